@@ -19,14 +19,14 @@ macro_rules! forward {
         #[cfg(target_arch = "aarch64")]
         forward!($new, concat!("b ", $old));
     };
-    ($new:literal, $jump:expr) => {
+    ($new:literal, $jump_instruction:expr) => {
         global_asm!(
             concat!(".pushsection .text.", $new, ",\"ax\""),
             ".balign 4",
             concat!(".globl ", $new),
             concat!(".hidden ", $new),
             concat!($new, ":"),
-            $jump,
+            $jump_instruction,
             ".popsection",
         );
     };

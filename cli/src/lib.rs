@@ -19,8 +19,8 @@ use baton_service::container::rescue;
 
 /// Entry point of the `baton` binary.
 pub fn main() -> ExitCode {
-    // The shim runs from this binary too. Its process must stay small, so it starts before anything
-    // else is set up.
+    // The shim (the small process that runs a service without systemd) starts from this binary too.
+    // It must use little memory, so it starts before anything else is set up.
     let mut arguments = std::env::args_os().skip(1).peekable();
     if baton_host::kernel::CAN_SERVE && arguments.next().is_some_and(|first| first == "shim") {
         return match arguments.next_if(|arg| arg == rescue::COMMAND) {

@@ -1,4 +1,5 @@
-//! The subcommands `false-alarms` and `sensitivity`, which measure the accuracy of the error guard.
+//! The subcommands `false-alarms` and `sensitivity`. They measure the accuracy of the error guard,
+//! which rolls a release back if it fails more requests than the old one.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,13 +15,14 @@ const ERROR_RATE_INCREASES: [u64; 7] = [1_000, 500, 200, 100, 50, 20, 10];
 /// Rolls out good releases, and fails if more than one in 1,000 is rolled back.
 pub fn false_alarms(seeds: Range<u64>, threads: usize) -> anyhow::Result<()> {
     let outcomes = run_trials(GuardTrial::Good, seeds.clone(), threads)?;
-    outcomes.iter().for_each(|(end, seeds)| println!("{end:?}: {}", seeds.len()));
-    let wrong = outcomes.get(&GuardTrialOutcome::RolledBack).cloned().unwrap_or_default();
-    for seed in &wrong {
+    outcomes.iter().for_each(|(outcome, seeds)| println!("{outcome:?}: {}", seeds.len()));
+    let rolled_back_seeds =
+        outcomes.get(&GuardTrialOutcome::RolledBack).cloned().unwrap_or_default();
+    for seed in &rolled_back_seeds {
         println!("# rolled back with --seed {seed}\n{}", GuardTrial::Good.scenario(*seed));
     }
     ensure!(
-        wrong.len() * 1_000 <= seeds.count(),
+        rolled_back_seeds.len() * 1_000 <= seeds.count(),
         "more than one good release in 1,000 was rolled back"
     );
     Ok(())
@@ -29,11 +31,16 @@ pub fn false_alarms(seeds: Range<u64>, threads: usize) -> anyhow::Result<()> {
 /// Prints how many bad releases the error guard stops. Tries ever smaller increases of the error
 /// rate, until the guard misses at least half of them.
 pub fn sensitivity(seeds: u64, threads: usize) -> anyhow::Result<()> {
-    for (rate, errors) in [1, 10, 100].into_iter().flat_map(|rate| [(rate, 0), (rate, 20)]) {
-        print!("{rate} a second, {} % fail anyway:", errors / 10);
+    // `rate` is in requests per second, and `errors` is in thousandths.
+    for (rate, baseline_errors) in [1, 10, 100].into_iter().flat_map(|rate| [(rate, 0), (rate, 20)])
+    {
+        print!("{rate} a second, {} % fail anyway:", baseline_errors / 10);
         for rise in ERROR_RATE_INCREASES {
-            let outcomes =
-                run_trials(GuardTrial::Bad { rate, errors, rise }, 1..seeds + 1, threads)?;
+            let outcomes = run_trials(
+                GuardTrial::Bad { rate, baseline_errors, added_errors: rise },
+                1..seeds + 1,
+                threads,
+            )?;
             let stopped = seeds - outcomes.get(&GuardTrialOutcome::Done).map_or(0, Vec::len) as u64;
             print!("  +{} %: {stopped} of {seeds}", rise / 10);
             if 2 * stopped <= seeds {
@@ -51,25 +58,25 @@ fn run_trials(
     seeds: Range<u64>,
     threads: usize,
 ) -> anyhow::Result<BTreeMap<GuardTrialOutcome, Vec<u64>>> {
-    let (mut outcomes, mut broken) = (BTreeMap::<_, Vec<_>>::new(), 0);
+    let (mut outcomes, mut failed_seed_count) = (BTreeMap::<_, Vec<_>>::new(), 0);
     for_each_seed(
         seeds,
         threads,
         |seed| trial.run(seed),
-        |seed, end| {
-            match end {
-                Ok(end) => outcomes.entry(end).or_default().push(seed),
+        |seed, outcome| {
+            match outcome {
+                Ok(outcome) => outcomes.entry(outcome).or_default().push(seed),
                 Err(failure) => {
                     eprintln!("# --seed {seed}: {}\n{}", failure.reason, trial.scenario(seed));
-                    broken += 1;
+                    failed_seed_count += 1;
                 }
             }
             true
         },
     );
     ensure!(
-        broken == 0,
-        "{broken} seeds broke a property; rolled back: {:?}",
+        failed_seed_count == 0,
+        "{failed_seed_count} seeds broke a property; rolled back: {:?}",
         outcomes.get(&GuardTrialOutcome::RolledBack)
     );
     Ok(outcomes)

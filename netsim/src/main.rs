@@ -193,12 +193,16 @@ fn main() -> anyhow::Result<()> {
         Command::Mutants { seeds } => run_mutants(&options, args.hosts, seeds, threads),
         Command::Replay { seed, quiet, without, mutant, picture, shrink: should_shrink } => {
             let without = BTreeSet::from_iter(without);
-            let options =
-                SimulationOptions { without, mutant, picture: picture.is_some(), ..options };
-            let loud = !quiet && !should_shrink;
+            let options = SimulationOptions {
+                omitted_items: without,
+                mutant,
+                picture: picture.is_some(),
+                ..options
+            };
+            let is_verbose = !quiet && !should_shrink;
             match run_and_draw(
                 seed,
-                SimulationOptions { verbose: loud, ..options.clone() },
+                SimulationOptions { verbose: is_verbose, ..options.clone() },
                 picture.as_deref(),
             )? {
                 Ok(summary) if quiet => println!("{}", summary.trace),
@@ -213,27 +217,27 @@ fn main() -> anyhow::Result<()> {
             Ok(())
         }
         Command::Scale { nodes, seed, full, rollout_seconds } => {
-            let rollout_for = rollout_seconds.map(std::time::Duration::from_secs);
+            let rollout_limit = rollout_seconds.map(std::time::Duration::from_secs);
             let meshes = nodes.into_iter().map(|nodes| ScaleOptions {
                 nodes,
                 seed,
-                full,
+                has_full_fidelity: full,
                 threads,
-                rollout_limit: rollout_for,
+                rollout_limit,
             });
             measure_meshes(meshes, args.output)
         }
         Command::Run { scenario, seed, without, mutant, picture } => {
-            let story = Scenario::open(&scenario)
+            let loaded_scenario = Scenario::open(&scenario)
                 .with_context(|| format!("{} cannot be read", scenario.display()))?;
-            println!("{}", story.about);
-            let options = SimulationOptions::for_scenario(story);
-            let (without, picture_too) = (BTreeSet::from_iter(without), picture.is_some());
+            println!("{}", loaded_scenario.about);
+            let options = SimulationOptions::for_scenario(loaded_scenario);
+            let (without, wants_picture) = (BTreeSet::from_iter(without), picture.is_some());
             let options = SimulationOptions {
                 verbose: true,
-                without,
+                omitted_items: without,
                 mutant,
-                picture: picture_too,
+                picture: wants_picture,
                 ..options
             };
             match run_and_draw(seed, options, picture.as_deref())? {
@@ -246,9 +250,9 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn parse_mutant(name: &str) -> Result<Mutant, String> {
-    let named = |mutant: &&Mutant| format!("{mutant:?}").eq_ignore_ascii_case(name);
+    let has_name = |mutant: &&Mutant| format!("{mutant:?}").eq_ignore_ascii_case(name);
     let names = || MUTANTS.map(|mutant| format!("{mutant:?}")).join(", ");
-    MUTANTS.iter().find(named).copied().ok_or_else(|| format!("it is one of {}", names()))
+    MUTANTS.iter().find(has_name).copied().ok_or_else(|| format!("it is one of {}", names()))
 }
 
 /// Runs one seed, and writes its picture even if the run fails.
@@ -258,30 +262,30 @@ fn run_and_draw(
     picture: Option<&Path>,
 ) -> anyhow::Result<Result<SimulationSummary, SimulationFailure>> {
     let outcome = run(seed, &options);
-    let drawn = match &outcome {
+    let svg = match &outcome {
         Ok(summary) => &summary.picture,
         Err(failure) => &failure.picture,
     };
-    if let Some((file, drawn)) = picture.zip(drawn.as_ref()) {
-        std::fs::write(file, drawn)?;
+    if let Some((file, svg)) = picture.zip(svg.as_ref()) {
+        std::fs::write(file, svg)?;
     }
     Ok(outcome)
 }
 
-/// Calls `work` for each seed, on several threads, and passes each result to `take` as soon as it
-/// is ready. Stops when `take` returns `false`.
+/// Calls `work` for each seed, on several threads, and passes each result to `on_result` as soon as
+/// it is ready. Stops when `on_result` returns `false`.
 fn for_each_seed<T: Send>(
     seeds: Range<u64>,
     threads: usize,
     work: impl Fn(u64) -> T + Sync,
-    mut take: impl FnMut(u64, T) -> bool,
+    mut on_result: impl FnMut(u64, T) -> bool,
 ) {
-    let next = AtomicU64::new(seeds.start);
+    let next_seed = AtomicU64::new(seeds.start);
     // The channel is bounded, so that no thread works far ahead of a result that ends the loop.
     let (sender, receiver) = mpsc::sync_channel(threads);
     std::thread::scope(|scope| {
         for _ in 0..threads {
-            let (sender, next, work, end) = (sender.clone(), &next, &work, seeds.end);
+            let (sender, next, work, end) = (sender.clone(), &next_seed, &work, seeds.end);
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -293,10 +297,10 @@ fn for_each_seed<T: Send>(
         }
         drop(sender);
         for (seed, outcome) in receiver {
-            if !take(seed, outcome) {
+            if !on_result(seed, outcome) {
                 // Start no more seeds, but wait for the lower ones that already run: the lowest
                 // failure counts.
-                next.store(seeds.end, Ordering::Relaxed);
+                next_seed.store(seeds.end, Ordering::Relaxed);
             }
         }
     });
@@ -310,7 +314,7 @@ fn explore(
     format: Format,
 ) -> anyhow::Result<()> {
     let started = std::time::Instant::now();
-    let mut failed: Vec<SimulationFailure> = Vec::new();
+    let mut failures: Vec<SimulationFailure> = Vec::new();
     let mut total = SimulationTally::default();
     for_each_seed(
         seeds,
@@ -326,10 +330,10 @@ fn explore(
                 }
                 Err(failure) => {
                     eprintln!("{seed}: FAILED: {}", failure.reason);
-                    failed.push(failure);
+                    failures.push(failure);
                 }
             }
-            keep_going || failed.is_empty()
+            keep_going || failures.is_empty()
         },
     );
     match format {
@@ -340,16 +344,16 @@ fn explore(
         }
         Format::Json => println!("{}", serde_json::to_string_pretty(&total)?),
     }
-    failed.sort_by_key(|failure| failure.seed);
-    let Some(first) = failed.first() else { return Ok(()) };
+    failures.sort_by_key(|failure| failure.seed);
+    let Some(first_failure) = failures.first() else { return Ok(()) };
     if !keep_going {
-        print_failure(&shrink(first));
+        print_failure(&shrink(first_failure));
     }
-    let numbers: Vec<_> = failed.iter().map(|failure| failure.seed).collect();
+    let failed_seeds: Vec<_> = failures.iter().map(|failure| failure.seed).collect();
     bail!(
-        "{} of {} seeds broke a property: {numbers:?}",
-        failed.len(),
-        total.seeds + numbers.len() as u64
+        "{} of {} seeds broke a property: {failed_seeds:?}",
+        failures.len(),
+        total.seeds + failed_seeds.len() as u64
     )
 }
 
@@ -357,9 +361,9 @@ fn format_summary(seed: u64, summary: &SimulationSummary) -> String {
     format!(
         "{seed}: ok, {:.0?} of virtual time, joined {:.1?}, first {:.1?}, later {:.1?}, {} faults, {} permits, {}{}",
         summary.tally.time,
-        summary.joined,
-        summary.rollouts[0],
-        summary.rollouts[1],
+        summary.join_duration,
+        summary.rollout_durations[0],
+        summary.rollout_durations[1],
         summary.tally.faults.values().sum::<u64>(),
         summary.tally.permits,
         format_counts(&summary.tally.rollouts),
@@ -392,52 +396,58 @@ fn print_total(total: &SimulationTally) {
         format_job_counts(total),
     );
     println!("rollouts that the log remembers: {}", format_counts(&total.rollouts));
-    println!("answers: {}", format_counts(&total.answers));
+    println!("answers: {}", format_counts(&total.responses));
     println!("faults, {} in all:", total.faults.values().sum::<u64>());
     for (kind, count) in &total.faults {
         println!("{count:>9} {kind}");
     }
-    for (about, counts) in [
-        ("in vain", &total.in_vain),
-        ("not noticed", &total.unnoticed),
-        ("runs with", &total.steps),
+    for (label, counts) in [
+        ("in vain", &total.faults_without_effect),
+        ("not noticed", &total.unnoticed_problems),
+        ("runs with", &total.notable_events),
         ("triggered actions", &total.triggered_actions),
     ] {
         if !counts.is_empty() {
-            println!("{about}: {}", format_counts(counts));
+            println!("{label}: {}", format_counts(counts));
         }
     }
 }
 
+/// Tries up to `seeds` seeds for each mutant (a deliberate bug in the daemon). Fails if a mutant is
+/// not caught.
 fn run_mutants(
     options: &SimulationOptions,
     hosts: Option<usize>,
     seeds: u64,
     threads: usize,
 ) -> anyhow::Result<()> {
-    let mut missed = 0_u64;
+    let mut missed_count = 0_u64;
     for mutant in MUTANTS {
-        let best = options_for(mutant);
-        let (hosts, two_slots) = (hosts.unwrap_or(best.hosts), options.two_slots || best.two_slots);
-        let upgrades = options.upgrades || best.upgrades;
-        let options = match best.scenario {
+        let recommended_options = options_for(mutant);
+        let (hosts, two_slots) = (
+            hosts.unwrap_or(recommended_options.hosts),
+            options.two_slots || recommended_options.two_slots,
+        );
+        let upgrades = options.upgrades || recommended_options.upgrades;
+        let options = match recommended_options.scenario {
             // A scenario names its own mesh.
-            Some(_) => SimulationOptions { mutant: Some(mutant), ..best },
+            Some(_) => SimulationOptions { mutant: Some(mutant), ..recommended_options },
             None => SimulationOptions {
                 mutant: Some(mutant),
                 hosts,
                 two_slots,
                 upgrades,
-                site: options.site || best.site,
-                settings: options.settings || best.settings,
-                documents: options.documents || best.documents,
-                once: options.once || best.once,
+                site: options.site || recommended_options.site,
+                settings: options.settings || recommended_options.settings,
+                documents: options.documents || recommended_options.documents,
+                once: options.once || recommended_options.once,
                 ..options.clone()
             },
         };
-        let unmutated = SimulationOptions { mutant: None, ..options.clone() };
+        let options_without_mutant = SimulationOptions { mutant: None, ..options.clone() };
         // A seed that also fails without the mutant has found a different bug.
-        let catch = |seed| run(seed, &options).err().filter(|_| run(seed, &unmutated).is_ok());
+        let catch =
+            |seed| run(seed, &options).err().filter(|_| run(seed, &options_without_mutant).is_ok());
         let mut caught: Vec<SimulationFailure> = Vec::new();
         for_each_seed(1..seeds + 1, threads, catch, |_, failure| {
             caught.extend(failure);
@@ -449,13 +459,13 @@ fn run_mutants(
                 println!("  {}", failure.replay_command());
             }
             None => {
-                missed += 1;
+                missed_count += 1;
                 println!("{mutant:?}: NOT caught by {seeds} seeds");
             }
         }
     }
-    if missed > 0 {
-        bail!("{missed} mistakes were not caught");
+    if missed_count > 0 {
+        bail!("{missed_count} mistakes were not caught");
     }
     Ok(())
 }
@@ -484,24 +494,24 @@ fn measure_meshes(
     }
     for mesh in meshes {
         let (nodes, started) = (mesh.nodes, std::time::Instant::now());
-        let measures = scale(mesh, &|line| eprintln!("{nodes} nodes: {line}"))
+        let results = scale(mesh, &|line| eprintln!("{nodes} nodes: {line}"))
             .map_err(|reason| anyhow::anyhow!("{nodes} nodes: {reason}"))?;
         match format {
-            Format::Json => println!("{}", serde_json::to_string(&measures)?),
+            Format::Json => println!("{}", serde_json::to_string(&results)?),
             Format::Text => println!(
                 "{:>6} {:>9.1} {:>7.3} {:>6.2} {:>11.0} {:>4} {:>9.1} {:>9.3} {:>9.0} {:>10.0} {:>7.1} {:>5} {:>7.0}",
-                measures.nodes,
-                measures.distribution_s,
-                measures.over_bound,
-                measures.copies_between_zones,
-                measures.frames_per_node,
-                measures.cap,
-                measures.rollout_s,
-                measures.over_restarts,
-                measures.leader_frames_per_s,
-                measures.leader_bytes_per_s,
-                measures.node_frames_per_s,
-                measures.most_down,
+                results.nodes,
+                results.distribution_s,
+                results.over_bound,
+                results.copies_between_zones,
+                results.frames_per_node,
+                results.cap,
+                results.rollout_s,
+                results.over_restarts,
+                results.leader_frames_per_s,
+                results.leader_bytes_per_s,
+                results.node_frames_per_s,
+                results.most_down,
                 started.elapsed().as_secs_f64(),
             ),
         }

@@ -47,16 +47,22 @@ pub enum DaemonError {
 }
 
 /// Runs a node until SIGTERM or SIGINT. Services keep running without the daemon, unless the
-/// machine is shutting down: then they are drained and stopped first. `load` reads the
+/// machine is shutting down: then they are drained and stopped first. `load_config` reads the
 /// configuration again for a reload.
 #[inline(never)] // a plain `async fn` is compiled in the caller's crate, with its level of optimization
-pub fn run(config: Config, load: ConfigLoader) -> BoxFuture<'static, Result<(), DaemonError>> {
-    Box::pin(run_node(config, load))
+pub fn run(
+    config: Config,
+    load_config: ConfigLoader,
+) -> BoxFuture<'static, Result<(), DaemonError>> {
+    Box::pin(run_node(config, load_config))
 }
 
-async fn run_node(mut config: Config, load: ConfigLoader) -> Result<(), DaemonError> {
+async fn run_node(mut config: Config, load_config: ConfigLoader) -> Result<(), DaemonError> {
     config.monitoring.web_sign_in = Some(
-        config.monitoring.web_sign_in.unwrap_or(web_auth::is_new_installation(&config.data_dir)),
+        config
+            .monitoring
+            .web_sign_in
+            .unwrap_or(web_auth::requires_sign_in_by_default(&config.data_dir)),
     );
     let current_config = Arc::new(config.clone());
     let socket = config.api_socket.clone();
@@ -68,9 +74,9 @@ async fn run_node(mut config: Config, load: ConfigLoader) -> Result<(), DaemonEr
     let monitor = Monitor::start(handle.clone(), monitor_state, &current_config);
     tokio::spawn(crate::local_nginx::run(handle.clone(), Arc::clone(&current_config)));
     tokio::spawn(crate::legacy_sites::report(handle.clone(), Arc::clone(&current_config)));
-    let reloader = Reloader { load, current: current_config, node: handle.clone() };
+    let reloader = Reloader { load_config, current_config, node: handle.clone() };
     tokio::spawn(reloader.clone().watch_definitions());
-    let api_state = ApiState { monitor, access: WebAuth::default(), reloader };
+    let api_state = ApiState { monitor, web_auth: WebAuth::default(), reloader };
     serve_web_and_metrics(&api_state, monitoring).await?;
     tokio::task::spawn_blocking(baton_source::checkouts::delete_abandoned);
     server_list::start(handle.clone(), socket.clone())?;
@@ -100,11 +106,11 @@ async fn run_node(mut config: Config, load: ConfigLoader) -> Result<(), DaemonEr
 /// Serves the API, and retries while the disk is full. The socket needs an inode, but the node must
 /// keep answering the balancer even if none is left.
 async fn serve_api(socket: PathBuf, api_state: ApiState) -> Result<(), ApiServerError> {
-    let mut is_logged = false;
+    let mut has_logged_error = false;
     loop {
         match server::serve(socket.clone(), api_state.clone()) {
             Err(error) if error.is_disk_full() => {
-                if !std::mem::replace(&mut is_logged, true) {
+                if !std::mem::replace(&mut has_logged_error, true) {
                     tracing::error!(%error, "the disk has no room or no inodes left, and commands work again when it has");
                 }
                 tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
@@ -115,22 +121,22 @@ async fn serve_api(socket: PathBuf, api_state: ApiState) -> Result<(), ApiServer
 }
 
 async fn serve_web_and_metrics(
-    ApiState { monitor, access, .. }: &ApiState,
+    ApiState { monitor, web_auth: access, .. }: &ApiState,
     config: MonitoringConfig,
 ) -> Result<(), DaemonError> {
     let metrics = Router::new().route("/metrics", get(metrics::scrape)).with_state(monitor.clone());
     if let Some(address) = config.metrics_listen {
-        let bound = TcpListener::bind(address).await;
-        let listener = bound.map_err(|error| DaemonError::Metrics(address, error))?;
+        let bind_result = TcpListener::bind(address).await;
+        let listener = bind_result.map_err(|error| DaemonError::Metrics(address, error))?;
         tokio::spawn(http::serve(listener, metrics.clone()));
     }
     let Some(address) = config.web_listen else { return Ok(()) };
     // The web page is on by default, so another process on its port must not keep the daemon from
     // starting.
     if let Some(listener) = access.bind(address).await {
-        let site = WebUi::new(Arc::new(monitor.clone()), access.clone(), config.web_names)
+        let web_ui = WebUi::new(Arc::new(monitor.clone()), access.clone(), config.web_names)
             .with_sign_in_required(config.web_sign_in == Some(true));
-        tokio::spawn(site.serve(listener, metrics));
+        tokio::spawn(web_ui.serve(listener, metrics));
     }
     Ok(())
 }

@@ -2,8 +2,9 @@
 //! nginx.
 //!
 //! It updates each site with its certificates and the addresses of the other balancers, and reports
-//! the state of the certificates to the log. It obtains certificates even while the log is not
-//! current. A `SiteGrant` is the file in which root allows the daemon to serve a group's domains.
+//! the state of the certificates to the Raft log. It obtains certificates even while the log is not
+//! current. Routine renewal is left to certbot's own timer. A `SiteGrant` is the file in which root
+//! allows the daemon to serve a group's domains.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -48,7 +49,7 @@ pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut run = async move || {
+    let mut update_loop = async move || {
         loop {
             for updater in &mut updaters {
                 let error = updater.poll(&node).await.err();
@@ -62,7 +63,7 @@ pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
     };
     std::thread::Builder::new()
         .name("domains".to_owned())
-        .spawn(move || runtime.block_on(run()))
+        .spawn(move || runtime.block_on(update_loop()))
         .map(drop)
 }
 
@@ -70,7 +71,7 @@ pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
 struct DesiredDomains {
     domains: GroupDomains,
     requested_at: LogIndex,
-    reported: CertificateReport,
+    last_report: CertificateReport,
     /// The other balancers that an operator command has named. A balancer that has only named
     /// itself is left out, or it could obtain certificates for the domains.
     other_balancers: BTreeMap<NodeId, Vec<NodeAddress>>,
@@ -78,18 +79,22 @@ struct DesiredDomains {
 
 impl DesiredDomains {
     fn for_group(node_state: &Node, name: &GroupName) -> Option<Self> {
-        let (cluster, me) = (node_state.cluster(), node_state.id());
-        let group = cluster
-            .groups()
-            .get(name)
-            .filter(|group| group.lists_balancer(me) && node_state.agent().has_current_log())?;
+        let (cluster, local_id) = (node_state.cluster(), node_state.id());
+        let group = cluster.groups().get(name).filter(|group| {
+            group.lists_balancer(local_id) && node_state.agent().has_current_log()
+        })?;
         let (definition, state) = (group.settings.definition.as_ref()?, &group.balancers);
-        let others = definition.balancers.iter().filter(|it| **it != me && !state.off.contains(it));
+        let other_ids =
+            definition.balancers.iter().filter(|it| **it != local_id && !state.off.contains(it));
         Some(Self {
             domains: definition.domains.clone()?,
-            requested_at: state.asked_at,
-            reported: state.certificates.get(&me).map(|it| it.report.clone()).unwrap_or_default(),
-            other_balancers: others
+            requested_at: state.check_requested_at,
+            last_report: state
+                .certificates
+                .get(&local_id)
+                .map(|it| it.report.clone())
+                .unwrap_or_default(),
+            other_balancers: other_ids
                 .filter_map(|balancer| {
                     Some((*balancer, cluster.members().get(balancer)?.addresses.clone()))
                 })
@@ -118,10 +123,10 @@ struct SiteUpdater {
 
 impl SiteUpdater {
     fn new(node: &NodeHandle, group: &GroupName) -> Self {
-        let keeper = CertificateManager::new(&node.data_dir, group);
+        let certificate_manager = CertificateManager::new(&node.data_dir, group);
         Self {
             group: group.clone(),
-            certificates: keeper,
+            certificates: certificate_manager,
             others_unknown_since: None,
             changed_at: Instant::now(),
             requested_at: LogIndex::default(),
@@ -145,21 +150,21 @@ impl SiteUpdater {
             return self.remove_site(node).await;
         }
         if let Some(desired) = desired.as_ref().filter(|desired| {
-            desired.requested_at > self.requested_at.max(desired.reported.answers)
+            desired.requested_at > self.requested_at.max(desired.last_report.responds_to)
         }) {
             self.requested_at = desired.requested_at;
             self.certificates.reset_backoff();
         }
         let states = self.update_certificates(node, desired.as_ref()).await;
         let Some(desired) = desired else { return states.map(drop) };
-        let granted = SiteGrant::load(&self.group).ok().flatten().map(|it| it.domains);
-        let differs = granted.filter(|granted| {
+        let granted_domains = SiteGrant::load(&self.group).ok().flatten().map(|it| it.domains);
+        let mismatched_grant = granted_domains.filter(|granted| {
             granted.has_own_certificate != desired.domains.has_own_certificate
                 || granted.names.iter().any(|it| !desired.domains.names.contains(it))
         });
         let state_of = |domain: &Domain| {
             let (urgency, message) = match &states {
-                Ok(_) if differs.is_some() => (
+                Ok(_) if mismatched_grant.is_some() => (
                     Urgency::Awaited,
                     format!(
                         "nginx is prepared for other domains or another certificate than {0} has. Run there: baton server prepare -g {0} --domain {1} --certificate {2}",
@@ -183,7 +188,7 @@ impl SiteUpdater {
                     (Urgency::Overdue, format!("baton cannot look after {domain}: {reason}"))
                 }
             };
-            Some(CertificateState { valid_until: None, trouble: Some((urgency, message)) })
+            Some(CertificateState { valid_until: None, problem: Some((urgency, message)) })
         };
         let domains = desired
             .domains
@@ -192,8 +197,8 @@ impl SiteUpdater {
             .map(|it| Some((it.clone(), state_of(it)?)))
             .collect::<Option<_>>();
         let report =
-            domains.map(|domains| CertificateReport { answers: desired.requested_at, domains });
-        if let Some(report) = report.filter(|it| *it != desired.reported) {
+            domains.map(|domains| CertificateReport { responds_to: desired.requested_at, domains });
+        if let Some(report) = report.filter(|it| *it != desired.last_report) {
             // If the report does not reach the log, the next poll repeats it.
             let _ = node.submit(Operation::ReportCertificates(self.group.clone(), report)).await;
         }
@@ -228,10 +233,12 @@ impl SiteUpdater {
         }
         // This loop is blocked while certbot runs. A site that does not know the other balancers
         // would reject their ACME challenges for that long.
-        let knows_others = desired.is_some() && self.proofs.values().all(|(.., at)| !at.is_empty());
+        let knows_other_balancers =
+            desired.is_some() && self.proofs.values().all(|(.., at)| !at.is_empty());
         let since = self.others_unknown_since.unwrap_or_else(Instant::now);
-        self.others_unknown_since = (grant.is_some() && !knows_others).then_some(since);
-        let awaits_others = !knows_others && since.elapsed() < OTHER_BALANCERS_TIMEOUT;
+        self.others_unknown_since = (grant.is_some() && !knows_other_balancers).then_some(since);
+        let awaits_other_balancers =
+            !knows_other_balancers && since.elapsed() < OTHER_BALANCERS_TIMEOUT;
         let mut states = BTreeMap::new();
         for (grant, domain) in
             grant.iter().flat_map(|grant| grant.domains.names.iter().map(move |it| (grant, it)))
@@ -240,7 +247,7 @@ impl SiteUpdater {
             let is_moving = SiteGrant::load_others(&self.group).iter().any(|other| {
                 other.is_serving(domain) && self.changed_at.elapsed() < DOMAIN_MOVE_TIMEOUT
             });
-            let state = match is_changed || awaits_others || is_moving {
+            let state = match is_changed || awaits_other_balancers || is_moving {
                 true => None,
                 false => self.certificates.step(grant, domain).await?,
             };
@@ -261,19 +268,22 @@ impl SiteUpdater {
             ManagedUpstream::load(&node.data_dir, &group)
                 .map_err(|error| format!("its record of --apply: {error}"))
         };
-        let Some(before) = load()?.map(|it| it.site) else { return Ok(false) };
-        let known = before.as_ref().map(|it| it.others.clone()).unwrap_or_default();
+        let Some(old_site) = load()?.map(|it| it.site) else { return Ok(false) };
+        let known_addresses =
+            old_site.as_ref().map(|it| it.other_balancers.clone()).unwrap_or_default();
         let site = match grant {
             Some(grant) => {
-                let others = match desired {
-                    Some(desired) => self.verify_balancers(&desired.other_balancers, &known).await,
-                    None => known,
+                let other_balancers = match desired {
+                    Some(desired) => {
+                        self.verify_balancers(&desired.other_balancers, &known_addresses).await
+                    }
+                    None => known_addresses,
                 };
-                let empty = ManagedSite {
-                    others,
+                let base_site = ManagedSite {
+                    other_balancers,
                     ..self.empty_site.get_or_insert_with(|| ManagedSite::empty(grant)).clone()
                 };
-                let served = |site: &ManagedSite| {
+                let count_certificates = |site: &ManagedSite| {
                     site.domains
                         .iter()
                         .filter(|(domain, certificate)| {
@@ -281,8 +291,9 @@ impl SiteUpdater {
                         })
                         .count()
                 };
-                if served(&empty.clone().with_grant(&group, grant))
-                    < before.as_ref().map_or(0, served)
+                // A certificate may be missing only because certbot is renewing it right now.
+                if count_certificates(&base_site.clone().with_grant(&group, grant))
+                    < old_site.as_ref().map_or(0, count_certificates)
                 {
                     tokio::time::sleep(RENEWAL_GRACE_PERIOD).await;
                 }
@@ -293,9 +304,9 @@ impl SiteUpdater {
                             other.domains.names.contains(domain) && !other.is_serving(domain)
                         })
                 };
-                let mut site = empty.with_grant(&group, grant);
+                let mut site = base_site.with_grant(&group, grant);
                 site.domains.extend(
-                    before
+                    old_site
                         .iter()
                         .flat_map(|it| &it.domains)
                         .filter(|(domain, _)| is_moving(domain))
@@ -303,14 +314,14 @@ impl SiteUpdater {
                 );
                 Some(site)
             }
-            None => before.clone().map(|site| ManagedSite {
+            None => old_site.clone().map(|site| ManagedSite {
                 domains: Vec::new(),
-                behind: None,
+                external_balancer: None,
                 is_default_server: false,
                 ..site
             }),
         };
-        if site == before {
+        if site == old_site {
             return Ok(false);
         }
         let _lock = managed_upstream::lock(&node.data_dir).map_err(|error| error.to_string())?;
@@ -320,24 +331,27 @@ impl SiteUpdater {
     }
 
     /// Returns the addresses at which the other balancers have proved their keys. A balancer that
-    /// does not respond keeps its `known` addresses.
+    /// does not respond keeps its `known_addresses` addresses.
     async fn verify_balancers(
         &mut self,
-        others: &BTreeMap<NodeId, Vec<NodeAddress>>,
-        known: &BTreeMap<NodeId, Vec<IpAddr>>,
+        other_balancers: &BTreeMap<NodeId, Vec<NodeAddress>>,
+        known_addresses: &BTreeMap<NodeId, Vec<IpAddr>>,
     ) -> BTreeMap<NodeId, Vec<IpAddr>> {
-        let mut earlier = std::mem::take(&mut self.proofs);
-        let attempts = others.iter().map(|(node, addresses)| {
-            let kept = earlier.remove(node).filter(|(at, tried, found)| {
-                tried == addresses && (!found.is_empty() || at.elapsed() < KEY_PROOF_RETRY_INTERVAL)
-            });
+        let mut old_proofs = std::mem::take(&mut self.proofs);
+        let attempts = other_balancers.iter().map(|(node, addresses)| {
+            let reusable_proof =
+                old_proofs.remove(node).filter(|(at, tried_addresses, proven_ips)| {
+                    tried_addresses == addresses
+                        && (!proven_ips.is_empty() || at.elapsed() < KEY_PROOF_RETRY_INTERVAL)
+                });
             async move {
-                if let Some(proof) = kept {
+                if let Some(proof) = reusable_proof {
                     return (*node, proof);
                 }
                 let responses =
                     join_all(addresses.iter().map(|it| identify_node(it.as_str()))).await;
-                let matching = responses.into_iter().flatten().filter(|(who, _)| who == node);
+                let matching =
+                    responses.into_iter().flatten().filter(|(responder, _)| responder == node);
                 (
                     *node,
                     (
@@ -350,8 +364,14 @@ impl SiteUpdater {
         });
         self.proofs = join_all(attempts).await.into_iter().collect_map();
         let addresses =
-            |(node, (.., found)): (&NodeId, &(Instant, Vec<NodeAddress>, Vec<IpAddr>))| {
-                Some((*node, Some(found).filter(|it| !it.is_empty()).or(known.get(node))?.clone()))
+            |(node, (.., proven_ips)): (&NodeId, &(Instant, Vec<NodeAddress>, Vec<IpAddr>))| {
+                Some((
+                    *node,
+                    Some(proven_ips)
+                        .filter(|it| !it.is_empty())
+                        .or(known_addresses.get(node))?
+                        .clone(),
+                ))
             };
         self.proofs.iter().filter_map(addresses).collect_map()
     }

@@ -23,7 +23,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) async fn serve(listener: TcpListener, router: Router) {
     let limiter = ConnectionLimiter::new(CONNECTIONS_MAX);
     loop {
-        let Ok((stream, from)) = listener.accept().await else {
+        let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
@@ -33,6 +33,6 @@ pub(crate) async fn serve(listener: TcpListener, router: Router) {
             .timer(TokioTimer::new())
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
-        tokio::spawn(limiter.serve(from.ip(), connection));
+        tokio::spawn(limiter.serve(peer.ip(), connection));
     }
 }

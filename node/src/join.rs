@@ -32,14 +32,14 @@ pub enum JoinError {
 pub fn join(data_dir: &Path, token: &JoinToken, role: MemberRole) -> Result<MeshFile, JoinError> {
     let node = NodeId(keys::load_or_create(data_dir, KeyFile::Node)?.public());
     let certificate = token.certify(node, role)?;
-    if let Some(earlier) = MeshFile::load(data_dir, node)? {
-        if earlier.admitted && earlier.mesh == token.mesh {
-            return refresh_contacts(data_dir, earlier, token);
+    if let Some(stored_mesh) = MeshFile::load(data_dir, node)? {
+        if stored_mesh.is_admitted && stored_mesh.mesh == token.mesh {
+            return refresh_contacts(data_dir, stored_mesh, token);
         }
-        if earlier.admitted {
-            return Err(JoinError::AlreadyMember(earlier.name));
+        if stored_mesh.is_admitted {
+            return Err(JoinError::AlreadyMember(stored_mesh.name));
         }
-        if earlier.mesh != token.mesh {
+        if stored_mesh.mesh != token.mesh {
             remove_state(data_dir)?;
         }
     }
@@ -48,7 +48,7 @@ pub fn join(data_dir: &Path, token: &JoinToken, role: MemberRole) -> Result<Mesh
         name: token.mesh_name.clone(),
         certificate,
         contacts: token.contacts.clone(),
-        admitted: false,
+        is_admitted: false,
     };
     mesh.store(data_dir)?;
     Ok(mesh)
@@ -96,7 +96,7 @@ mod tests {
         let (root, name) = (SecretKey::from_seed([mesh; 32]), format!("mesh{mesh}"));
         let terms = TokenTerms {
             expires: UnixTime(u64::MAX),
-            uses: 1,
+            uses_max: 1,
             role: MemberRole::Member,
             rights: ServerRights::all(),
         };
@@ -127,6 +127,6 @@ mod tests {
 
         let again = join(dir.path(), &token(4, 6), MemberRole::Member).unwrap();
         assert_eq!(again.contacts.voters.as_of, LogIndex(6), "a member learns of new voters");
-        assert_eq!((again.certificate, again.admitted), (other.certificate, true));
+        assert_eq!((again.certificate, again.is_admitted), (other.certificate, true));
     }
 }

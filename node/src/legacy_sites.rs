@@ -19,31 +19,32 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Reports the groups with a legacy site until none is left. This version never creates such a
 /// site, so polling can then stop.
 pub(crate) async fn report(node: NodeHandle, config: Arc<Config>) {
-    let mut reported = BTreeSet::new();
+    let mut reported_groups = BTreeSet::new();
     loop {
-        let found = groups_with_legacy_site(&config);
-        if found != reported {
-            node.feed(Input::LegacySites(found.clone())).await;
+        let legacy_groups = groups_with_legacy_site(&config);
+        if legacy_groups != reported_groups {
+            node.feed(Input::LegacySites(legacy_groups.clone())).await;
         }
-        if found.is_empty() {
+        if legacy_groups.is_empty() {
             return;
         }
-        reported = found;
+        reported_groups = legacy_groups;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 fn groups_with_legacy_site(config: &Config) -> BTreeSet<GroupName> {
-    let is_old = |grant: SiteGrant| {
+    let is_legacy = |grant: SiteGrant| {
         grant.edition == SiteEdition::First
-            && (grant.behind.is_some() || !grant.domains.names.is_empty())
+            && (grant.external_balancer.is_some() || !grant.domains.names.is_empty())
     };
-    let proxied = config.balancer.groups().map(|(group, _)| group);
-    let proxied = proxied.filter(|group| SiteGrant::load(group).ok().flatten().is_some_and(is_old));
-    let files = config.groups.iter().filter(|(group, settings)| {
+    let balanced_groups = config.balancer.groups().map(|(group, _)| group);
+    let proxied_groups = balanced_groups
+        .filter(|group| SiteGrant::load(group).ok().flatten().is_some_and(is_legacy));
+    let static_site_groups = config.groups.iter().filter(|(group, settings)| {
         settings.site.is_some()
             && baton_host::site::nginx_file(group).exists()
             && SiteEdition::detect(group) == SiteEdition::First
     });
-    proxied.chain(files.map(|(group, _)| group)).cloned().collect_set()
+    proxied_groups.chain(static_site_groups.map(|(group, _)| group)).cloned().collect_set()
 }

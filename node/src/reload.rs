@@ -25,15 +25,15 @@ pub type ConfigLoader = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
 /// Restarts the daemon with a new configuration. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reloader {
-    pub(crate) load: ConfigLoader,
-    pub(crate) current: Arc<Config>,
+    pub(crate) load_config: ConfigLoader,
+    pub(crate) current_config: Arc<Config>,
     pub(crate) node: NodeHandle,
 }
 
 impl Reloader {
     /// Restarts the daemon, unless the new configuration is invalid.
     pub(crate) async fn reload(&self) -> Result<(), String> {
-        let checked = (self.load)().and_then(|next| self.check(&next));
+        let checked = (self.load_config)().and_then(|new_config| self.check(&new_config));
         checked.map_err(|reason| format!("{reason}\nThe daemon goes on with its old settings"))?;
         self.node.reload().await;
         Ok(())
@@ -41,26 +41,30 @@ impl Reloader {
 
     /// Rejects a configuration with which the daemon would not start, or would start as a different
     /// node.
-    fn check(&self, next: &Config) -> Result<(), String> {
-        if (&next.data_dir, &next.run_dir) != (&self.current.data_dir, &self.current.run_dir) {
+    fn check(&self, new_config: &Config) -> Result<(), String> {
+        if (&new_config.data_dir, &new_config.run_dir)
+            != (&self.current_config.data_dir, &self.current_config.run_dir)
+        {
             return Err("data_dir and run_dir change only with a restart of the daemon".to_owned());
         }
-        classify_groups(next, InitSystem::detect())
+        classify_groups(new_config, InitSystem::detect())
             .map_err(|group| crate::driver::NodeError::NeedsSystemd(group).to_string())?;
         if let Some(group) =
-            find_orphaned_slot(next, &self.node.store()).map_err(|it| it.to_string())?
+            find_orphaned_slot(new_config, &self.node.store()).map_err(|it| it.to_string())?
         {
             return Err(crate::driver::NodeError::SlotInUse(group).to_string());
         }
-        let (old, new) = (listen_addresses(&self.current), listen_addresses(next));
-        for (at, address) in new.iter().enumerate() {
-            if new.iter().take(at).any(|it| it == address && it.port() != 0) {
+        let (old_addresses, new_addresses) =
+            (listen_addresses(&self.current_config), listen_addresses(new_config));
+        for (at, address) in new_addresses.iter().enumerate() {
+            if new_addresses.iter().take(at).any(|it| it == address && it.port() != 0) {
                 return Err(format!("two keys have the address {address}"));
             }
             // This daemon still holds its ports, so for those only the IP address can be tested.
-            let is_ours = old.iter().any(|it| it.port() == address.port());
-            let tried = SocketAddr::new(address.ip(), if is_ours { 0 } else { address.port() });
-            TcpListener::bind(tried)
+            let is_ours = old_addresses.iter().any(|it| it.port() == address.port());
+            let test_address =
+                SocketAddr::new(address.ip(), if is_ours { 0 } else { address.port() });
+            TcpListener::bind(test_address)
                 .map_err(|error| format!("cannot listen on {address}: {error}"))?;
         }
         Ok(())
@@ -69,12 +73,13 @@ impl Reloader {
     /// Keeps the stored definitions equal to those in the log, and reloads when they change one of
     /// this node's groups.
     pub(crate) async fn watch_definitions(self) {
-        let (mut sources, data_dir) = (self.current.sources.clone(), &self.current.data_dir);
-        let mut log = self.node.applied.clone();
-        log.mark_changed();
-        while log.changed().await.is_ok() {
+        let (mut sources, data_dir) =
+            (self.current_config.sources.clone(), &self.current_config.data_dir);
+        let mut applied_rx = self.node.applied.clone();
+        applied_rx.mark_changed();
+        while applied_rx.changed().await.is_ok() {
             tokio::time::sleep(DEFINITIONS_POLL_INTERVAL).await;
-            let known = sources.clone();
+            let current_sources = sources.clone();
             let snapshot = self.node.inspect(move |node, now| {
                 let is_member = |name: &_| {
                     node.cluster()
@@ -82,50 +87,54 @@ impl Reloader {
                         .get(name)
                         .is_some_and(|it| it.members.contains_key(&node.id()))
                 };
-                let definitions = node.definitions(now, |it| known.has_table(it))?;
-                Some((known.adjust_for_node(definitions, is_member), node.has_moving_slots()))
+                let definitions =
+                    node.definitions(now, |it| current_sources.has_node_toml_section(it))?;
+                Some((
+                    current_sources.adjust_for_node(definitions, is_member),
+                    node.has_moving_slots(),
+                ))
             });
-            let Some((definitions, is_moving)) = snapshot.await.flatten() else { continue };
-            if is_moving {
-                log.mark_changed(); // a slot gets free without an entry in the log
+            let Some((definitions, has_moving_slots)) = snapshot.await.flatten() else { continue };
+            if has_moving_slots {
+                applied_rx.mark_changed(); // a slot gets free without an entry in the log
                 // The daemon would not start with stored definitions that lack a slot in use.
-                let mut next = Config::clone(&self.current);
-                next.sources.definitions.clone_from(&definitions);
-                next.groups = next.sources.resolve(data_dir);
-                if !matches!(find_orphaned_slot(&next, &self.node.store()), Ok(None)) {
+                let mut new_config = Config::clone(&self.current_config);
+                new_config.sources.definitions.clone_from(&definitions);
+                new_config.groups = new_config.sources.resolve(data_dir);
+                if !matches!(find_orphaned_slot(&new_config, &self.node.store()), Ok(None)) {
                     continue;
                 }
             }
-            let stored = match definitions == sources.definitions {
+            let store_result = match definitions == sources.definitions {
                 true => Ok(()),
                 false => sources
                     .store(definitions, data_dir)
                     .map_err(|it| format!("{}: {it}", data_dir.display())),
             };
-            let applied = match stored {
-                Ok(()) if sources.resolve(data_dir) == self.current.groups => continue,
+            let apply_result = match store_result {
+                Ok(()) if sources.resolve(data_dir) == self.current_config.groups => continue,
                 Ok(()) => self.reload().await,
                 failed => failed,
             };
-            if let Err(error) = applied {
+            if let Err(error) = apply_result {
                 tracing::error!(
                     error,
                     "the groups that the mesh defines for this server cannot be applied"
                 );
             }
             tokio::time::sleep(RETRY_DELAY).await;
-            log.mark_changed();
+            applied_rx.mark_changed();
         }
     }
 }
 
 /// Returns the addresses that the daemon must bind in order to start.
 fn listen_addresses(config: &Config) -> Vec<SocketAddr> {
-    let all = [
+    let addresses = [
         Some(config.listen),
         config.agent_check,
         config.remote_listen,
         config.monitoring.metrics_listen,
     ];
-    all.into_iter().flatten().collect()
+    addresses.into_iter().flatten().collect()
 }

@@ -19,8 +19,8 @@ pub const INHERITED_STATE_FILE: &str = "inherited";
 #[derive(Debug, thiserror::Error)]
 pub enum MeshRestoreError {
     /// A file is damaged, or a newer baton has written it.
-    #[error("{} cannot be read: {why}. The file is left as it is", path.display())]
-    Unreadable { path: PathBuf, why: String },
+    #[error("{} cannot be read: {reason}. The file is left as it is", path.display())]
+    Unreadable { path: PathBuf, reason: String },
     /// The state of the directory does not allow the operation.
     #[error("{0}")]
     Refused(String),
@@ -37,7 +37,7 @@ pub enum MeshRestoreError {
 
 /// Returns a `map_err` adapter for a file that cannot be decoded.
 pub fn unreadable<E: ToString>(path: &Path) -> impl Fn(E) -> MeshRestoreError {
-    move |reason| MeshRestoreError::Unreadable { path: path.to_owned(), why: reason.to_string() }
+    move |reason| MeshRestoreError::Unreadable { path: path.to_owned(), reason: reason.to_string() }
 }
 
 /// Returns a `map_err` adapter for a failed system call on a file.
@@ -52,7 +52,7 @@ pub(crate) fn load_inherited_state(
     let path = data_dir.join(INHERITED_STATE_FILE);
     match std::fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => codec::decode_large(&read.map_err(io_error(&path))?)
+        read_result => codec::decode_large(&read_result.map_err(io_error(&path))?)
             .map(Some)
             .map_err(unreadable(&path)),
     }

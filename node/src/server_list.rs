@@ -46,7 +46,7 @@ pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let run = async move || {
+    let update_loop = async move || {
         let client = ApiClient::Local(socket);
         let mut updaters = Vec::from_iter(node.balancer.groups().map(ServerListUpdater::new));
         loop {
@@ -62,7 +62,7 @@ pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
     };
     std::thread::Builder::new()
         .name("listing".to_owned())
-        .spawn(move || runtime.block_on(run()))
+        .spawn(move || runtime.block_on(update_loop()))
         .map(drop)
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
 struct ServerListUpdater {
     group: GroupName,
     balancer: BalancerKind,
-    batch: ListDebouncer,
+    debouncer: ListDebouncer,
     /// The last attempt to verify each member: when it was made, the host tried, and the IP address
     /// at which the member proved its key.
     proofs: BTreeMap<NodeId, (Instant, String, Option<IpAddr>)>,
@@ -86,7 +86,7 @@ impl ServerListUpdater {
         Self {
             group: group.clone(),
             balancer,
-            batch: ListDebouncer::default(),
+            debouncer: ListDebouncer::default(),
             proofs: BTreeMap::new(),
             choices: BTreeMap::new(),
             last_failure: None,
@@ -107,7 +107,7 @@ impl ServerListUpdater {
         let (name, list, ports) = (group.clone(), upstream.list.clone(), upstream.ports.clone());
         let members = node.inspect(move |state, _| {
             let (mut members, group) = (
-                ListCandidate::all(state.cluster(), &name, &list)?,
+                ListCandidate::all_in_group(state.cluster(), &name, &list)?,
                 state.cluster().groups().get(&name)?,
             );
             members
@@ -133,12 +133,12 @@ impl ServerListUpdater {
             return Ok(());
         }
         self.choose_addresses(&mut members, &upstream, &ports).await;
-        let proven = self.verify_keys(&members, &upstream.list).await;
-        let (next, blockers) = next_list((&upstream.list, &ports), &members, &proven);
-        let is_due = self.batch.is_due(clock::now(), &upstream.list, &next);
-        self.last_failure.take_if(|_| next == upstream.list);
+        let proven_ips = self.verify_keys(&members, &upstream.list).await;
+        let (new_list, blockers) = next_list((&upstream.list, &ports), &members, &proven_ips);
+        let is_due = self.debouncer.is_due(clock::now(), &upstream.list, &new_list);
+        self.last_failure.take_if(|_| new_list == upstream.list);
         if !is_due
-            && upstream.untried.is_none()
+            && upstream.unverified_edit.is_none()
             && upstream.problems == self.problems(&upstream, &members, &blockers)
         {
             return Ok(());
@@ -147,37 +147,42 @@ impl ServerListUpdater {
         if load()?.as_ref() != Some(&upstream) {
             return Ok(()); // a person has run `--apply` meanwhile
         }
-        let mut backend = ServerListUpdate { client, data_dir, group: &group, managed: upstream };
-        backend.undo()?;
+        let mut update = ServerListUpdate { client, data_dir, group: &group, managed: upstream };
+        update.undo()?;
         if is_due {
-            let change = describe_change(&backend.managed.list, &next);
-            let changed = match self.balancer {
-                BalancerKind::Haproxy => HaProxyReader::update_servers(&mut backend, &next).await,
-                BalancerKind::Nginx => NginxController::update_servers(&mut backend, &next).await,
+            let change = describe_change(&update.managed.list, &new_list);
+            let update_result = match self.balancer {
+                BalancerKind::Haproxy => {
+                    HaProxyReader::update_servers(&mut update, &new_list).await
+                }
+                BalancerKind::Nginx => {
+                    NginxController::update_servers(&mut update, &new_list).await
+                }
             };
-            self.last_failure = changed.err().map(|reason| format!("cannot {change}: {reason}"));
+            self.last_failure =
+                update_result.err().map(|reason| format!("cannot {change}: {reason}"));
             match &self.last_failure {
                 None => tracing::info!(%group, change, "the balancer's servers follow the group"),
-                Some(_) => self.batch.record_failure(clock::now()),
+                Some(_) => self.debouncer.record_failure(clock::now()),
             }
         }
-        let problems = self.problems(&backend.managed, &members, &blockers);
-        for (problem, fix) in problems.iter().filter(|it| !backend.managed.problems.contains(it)) {
+        let problems = self.problems(&update.managed, &members, &blockers);
+        for (problem, fix) in problems.iter().filter(|it| !update.managed.problems.contains(it)) {
             tracing::warn!(%group, "{problem}; {fix}");
         }
-        backend.managed.problems = problems;
-        backend.store()
+        update.managed.problems = problems;
+        update.store()
     }
 
     /// For each member with several addresses, chooses the one at which this node reaches it.
     async fn choose_addresses(
         &mut self,
         members: &mut [ListCandidate],
-        mandate: &ManagedUpstream,
+        upstream: &ManagedUpstream,
         ports: &[Ports],
     ) {
-        let (now, mut earlier) = (clock::now(), std::mem::take(&mut self.choices));
-        let claim = if mandate.is_shared {
+        let (now, mut old_choices) = (clock::now(), std::mem::take(&mut self.choices));
+        let preference = if upstream.is_shared {
             AddressPreference::Converge
         } else {
             AddressPreference::KeepCurrent
@@ -185,28 +190,34 @@ impl ServerListUpdater {
         // A member that cannot get into the list must not make this node connect to an address of
         // its choice.
         let may_be_listed = |member: &ListCandidate| {
-            (member.is_admitted || member.listed(&mandate.list).is_some())
+            (member.is_admitted || member.entry_in(&upstream.list).is_some())
                 && ports.iter().any(|known| known.service == member.ports.service)
         };
         let attempts = members
             .iter_mut()
-            .filter(|member| member.announced.len() > 1 && may_be_listed(member))
+            .filter(|member| member.announced_addresses.len() > 1 && may_be_listed(member))
             .map(|member| {
-                let recent = earlier.remove(&member.node).filter(|(at, chosen)| {
-                    member.announced.contains(chosen) && now.since(*at) < KEY_PROOF_TTL
+                let recent_choice = old_choices.remove(&member.node).filter(|(at, chosen)| {
+                    member.announced_addresses.contains(chosen) && now.since(*at) < KEY_PROOF_TTL
                 });
                 async move {
-                    let choice = match recent {
+                    let choice = match recent_choice {
                         Some(choice) => choice,
                         None => {
-                            let announced =
-                                member.announced.iter().map(NodeAddress::as_str).collect();
+                            let announced = member
+                                .announced_addresses
+                                .iter()
+                                .map(NodeAddress::as_str)
+                                .collect();
                             let target =
                                 ProbeTarget { node: member.node, announced, ports: member.ports };
-                            let at = target
-                                .choose_address(member.listed_address_index(&mandate.list), claim)
+                            let address_index = target
+                                .choose_address(
+                                    member.listed_address_index(&upstream.list),
+                                    preference,
+                                )
                                 .await;
-                            (now, member.announced.get(at)?.clone())
+                            (now, member.announced_addresses.get(address_index)?.clone())
                         }
                     };
                     member.address = Some(choice.1.clone());
@@ -224,7 +235,7 @@ impl ServerListUpdater {
         members: &[ListCandidate],
         list: &ServerList,
     ) -> BTreeMap<NodeId, IpAddr> {
-        let needs_proof = |member: &&ListCandidate| match member.listed(list) {
+        let needs_proof = |member: &&ListCandidate| match member.entry_in(list) {
             Some(entry) => {
                 Some(&*entry.host) != member.host()
                     || entry.ports != member.ports
@@ -232,18 +243,19 @@ impl ServerListUpdater {
             }
             None => member.is_admitted && member.has_served,
         };
-        let (now, mut earlier) = (clock::now(), std::mem::take(&mut self.proofs));
+        let (now, mut old_proofs) = (clock::now(), std::mem::take(&mut self.proofs));
         let attempts = members.iter().filter(needs_proof).filter_map(|member| {
             let address = member.address.as_ref()?.to_string();
-            let recent = earlier
+            let recent_proof = old_proofs
                 .remove(&member.node)
                 .filter(|(at, tried, _)| *tried == address && now.since(*at) < KEY_PROOF_TTL);
             Some(async move {
-                if let Some(proof) = recent {
+                if let Some(proof) = recent_proof {
                     return (member.node, proof);
                 }
-                let found = identify_node(&address).await.filter(|(node, _)| *node == member.node);
-                (member.node, (now, address, found.map(|(_, at)| at.ip().to_canonical())))
+                let identity =
+                    identify_node(&address).await.filter(|(node, _)| *node == member.node);
+                (member.node, (now, address, identity.map(|(_, at)| at.ip().to_canonical())))
             })
         });
         self.proofs =
@@ -254,12 +266,12 @@ impl ServerListUpdater {
     /// Returns each reason why the list differs from the group, with its fix.
     fn problems(
         &self,
-        mandate: &ManagedUpstream,
+        upstream: &ManagedUpstream,
         members: &[ListCandidate],
         blockers: &BTreeMap<NodeName, ServerListBlocker>,
     ) -> Vec<(String, String)> {
         let (group, balancer) = (&self.group, self.balancer.name());
-        let apply = self.balancer.apply_command(group.as_str(), &mandate.file);
+        let apply_command = self.balancer.apply_command(group.as_str(), &upstream.file);
         let problem = |(server, blocker): (&NodeName, &ServerListBlocker)| match blocker {
             ServerListBlocker::NotAdmitted => (
                 format!(
@@ -271,7 +283,7 @@ impl ServerListUpdater {
                 format!(
                     "{server} names other ports than the servers of {group} have in {balancer}"
                 ),
-                format!("if they are right, beside {balancer}: {apply}"),
+                format!("if they are right, beside {balancer}: {apply_command}"),
             ),
             ServerListBlocker::Unproven => (
                 format!(
@@ -280,7 +292,7 @@ impl ServerListUpdater {
                         members
                             .iter()
                             .filter(|it| it.name == *server)
-                            .flat_map(|it| &it.announced)
+                            .flat_map(|it| &it.announced_addresses)
                             .map(NodeAddress::as_str)
                     )
                     .join(", ")
@@ -290,20 +302,20 @@ impl ServerListUpdater {
                 ),
             ),
         };
-        let failure = self
-            .last_failure
-            .clone()
-            .map(|reason| (reason, format!("correct that, then beside {balancer}: {apply}")));
+        let failure = self.last_failure.clone().map(|reason| {
+            (reason, format!("correct that, then beside {balancer}: {apply_command}"))
+        });
         blockers.iter().map(problem).chain(failure).collect()
     }
 }
 
 /// Describes a change, as in "add web3, remove web1".
 fn describe_change(old: &ServerList, new: &ServerList) -> String {
-    let gone = old.keys().filter(|it| !new.contains_key(*it)).map(|name| format!("remove {name}"));
-    let others = new.iter().filter_map(|(name, entry)| match old.get(name) {
+    let removals =
+        old.keys().filter(|it| !new.contains_key(*it)).map(|name| format!("remove {name}"));
+    let additions_and_moves = new.iter().filter_map(|(name, entry)| match old.get(name) {
         None => Some(format!("add {name}")),
         Some(old) => (old != entry).then(|| format!("move {name} to {}", entry.host)),
     });
-    Vec::from_iter(others.chain(gone)).join(", ")
+    Vec::from_iter(additions_and_moves.chain(removals)).join(", ")
 }

@@ -9,8 +9,9 @@ use baton_rollout::agent::visit::NEW_RESPONSE_TIMEOUT;
 use baton_service::visit::VisitClient;
 use baton_spec::http_probe::HttpProbeOptions;
 
-/// Returns the URL of a site's front page, and a visitor that requests it through the balancer.
-pub(crate) fn visitor(
+/// Returns the URL of a site's front page, and a client that sends baton's test requests to it
+/// through the balancer.
+pub(crate) fn front_page_client(
     SiteFrontend { address, site, path, .. }: &SiteFrontend,
 ) -> (String, VisitClient) {
     let (scheme, default_port) = if site.is_https { ("https", 443) } else { ("http", 80) };
@@ -19,12 +20,13 @@ pub(crate) fn visitor(
         host += &format!(":{}", address.port());
     }
     let (url, headers) = (format!("{scheme}://{host}{path}"), [("host".to_owned(), host)].into());
-    let probe = HttpProbeOptions { headers, has_tls: site.is_https, ..HttpProbeOptions::default() };
+    let probe_options =
+        HttpProbeOptions { headers, has_tls: site.is_https, ..HttpProbeOptions::default() };
     (
         url,
         VisitClient {
             authority: address.to_string(),
-            options: probe,
+            options: probe_options,
             site: None,
             user: None,
             timeout: NEW_RESPONSE_TIMEOUT,
@@ -33,9 +35,9 @@ pub(crate) fn visitor(
 }
 
 /// Returns the host by which others reach a site that has no domain. This machine reaches the site
-/// at `local`.
-fn public_host(local: IpAddr) -> String {
-    match likely_public_address().filter(|_| local.is_loopback()).unwrap_or(local) {
+/// at `local_ip`.
+fn public_host(local_ip: IpAddr) -> String {
+    match likely_public_address().filter(|_| local_ip.is_loopback()).unwrap_or(local_ip) {
         IpAddr::V4(ip) => ip.to_string(),
         IpAddr::V6(ip) => format!("[{ip}]"),
     }

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use crate::disk_reserve::DiskReserve;
 
-const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
+const STATE_TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 
 /// File in the data directory that holds the replicated log and everything else that must survive a
 /// crash.
@@ -44,11 +44,11 @@ pub enum StateDbError {
 /// The stored state, and the channels to the thread that writes it.
 pub(crate) struct StateDb {
     /// Contents of the database at startup.
-    pub(crate) stored: BTreeMap<DiskKey, DiskValue>,
+    pub(crate) initial_entries: BTreeMap<DiskKey, DiskValue>,
     /// Batches are written in the order in which they are sent.
     pub(crate) batches: mpsc::UnboundedSender<WriteBatch>,
     /// Tokens of the synced batches. The channel closes when the disk fails.
-    pub(crate) synced: mpsc::UnboundedReceiver<WriteToken>,
+    pub(crate) synced_tokens: mpsc::UnboundedReceiver<WriteToken>,
     pub(crate) disk_space: DiskSpace,
 }
 
@@ -67,12 +67,12 @@ impl DiskSpace {
     /// Returns a message for the admin while the state cannot be written, and `None` otherwise.
     pub(crate) fn full_disk_message(&self) -> Option<String> {
         self.is_full.load(Ordering::Relaxed).then(|| {
-            let (what, du_command) = match free_inodes(&self.directory) {
+            let (problem, du_command) = match free_inodes(&self.directory) {
                 Some(0) => ("has no inodes left", "du --inodes -xd2"),
                 _ => ("is full", "du -xahd2"),
             };
             format!(
-                "the disk of {0} {what}. The services go on, but this server takes no release until there is room. To see what \
+                "the disk of {0} {problem}. The services go on, but this server takes no release until there is room. To see what \
                  fills it: {du_command} $(stat -c %m {0}) | sort -h | tail",
                 self.directory.display()
             )
@@ -95,7 +95,7 @@ pub(crate) fn open(path: &Path) -> Result<StateDb, StateDbError> {
             let stored = read_decoded(&database, path)?;
             (Some(database), stored)
         }
-        Err(error) if is_full(&error) && path.exists() => (None, read_copy(path)?),
+        Err(error) if is_disk_full_error(&error) && path.exists() => (None, read_copy(path)?),
         Err(error) => return Err(database_error(path, &error)),
     };
     // The channel is unbounded: if the node's loop blocked here, it could not receive the events
@@ -103,16 +103,16 @@ pub(crate) fn open(path: &Path) -> Result<StateDb, StateDbError> {
     // journal per group, and an occasional address book or cluster state.
     let (batches, batch_rx) = mpsc::unbounded_channel();
     let (synced_tx, synced) = mpsc::unbounded_channel();
-    let room = DiskSpace {
+    let disk_space = DiskSpace {
         directory: path.with_file_name("").components().collect(),
         is_full: Arc::default(),
     };
-    let writer = StateWriter { path: path.to_owned(), database, room: room.clone() };
+    let writer = StateWriter { path: path.to_owned(), database, disk_space: disk_space.clone() };
     std::thread::Builder::new()
         .name("disk".to_owned())
         .spawn(move || writer.write_all(batch_rx, &synced_tx))
         .map_err(|it| database_error(path, &it))?;
-    Ok(StateDb { stored, batches, synced, disk_space: room })
+    Ok(StateDb { initial_entries: stored, batches, synced_tokens: synced, disk_space })
 }
 
 /// Opens the database, and makes sure that it can be written.
@@ -124,7 +124,7 @@ fn open_database(path: &Path) -> Result<Database, redb::Error> {
     Ok(database)
 }
 
-fn is_full(error: &redb::Error) -> bool {
+fn is_disk_full_error(error: &redb::Error) -> bool {
     matches!(error, redb::Error::Io(it) if matches!(it.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
@@ -156,32 +156,33 @@ pub fn read_copy(path: &Path) -> Result<BTreeMap<DiskKey, DiskValue>, StateDbErr
         .and_then(|()| copy.write(0, &bytes))
         .map_err(|it| database_error(path, &it))?;
     // redb panics at some kinds of damage.
-    let read = catch_unwind(AssertUnwindSafe(|| {
+    let read_result = catch_unwind(AssertUnwindSafe(|| {
         let database = Database::builder().create_with_backend(copy);
         read_decoded(&database.map_err(|it| database_error(path, &it))?, path)
     }));
-    read.unwrap_or_else(|_| Err(database_error(path, &"the file is damaged")))
+    read_result.unwrap_or_else(|_| Err(database_error(path, &"the file is damaged")))
 }
 
 /// Atomically replaces the state in `path` with `writes`. The caller must sync the directory.
 pub fn replace(path: &Path, writes: Vec<Write>) -> Result<(), StateDbError> {
-    let new = path.with_extension("new");
+    let temporary_path = path.with_extension("new");
     FileAccess::Private
-        .open_or_create(&new)
+        .open_or_create(&temporary_path)
         .and_then(|file| file.set_len(0))
-        .map_err(|it| database_error(&new, &it))?;
-    let database = Database::create(&new).map_err(|it| database_error(&new, &it))?;
+        .map_err(|it| database_error(&temporary_path, &it))?;
+    let database =
+        Database::create(&temporary_path).map_err(|it| database_error(&temporary_path, &it))?;
     write(&database, &[WriteBatch { token: WriteToken::default(), writes }])
-        .map_err(|it| database_error(&new, &it))?;
+        .map_err(|it| database_error(&temporary_path, &it))?;
     drop(database);
-    std::fs::rename(&new, path).map_err(|it| database_error(path, &it))
+    std::fs::rename(&temporary_path, path).map_err(|it| database_error(path, &it))
 }
 
 type RawEntries = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn read(database: &Database) -> Result<RawEntries, redb::Error> {
     let transaction = database.begin_read()?;
-    let table = match transaction.open_table(STATE) {
+    let table = match transaction.open_table(STATE_TABLE) {
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
         table => table?,
     };
@@ -198,7 +199,7 @@ struct StateWriter {
     path: PathBuf,
     /// `None` after an error, because redb rejects all further work until it is opened again.
     database: Option<Database>,
-    room: DiskSpace,
+    disk_space: DiskSpace,
 }
 
 impl StateWriter {
@@ -210,29 +211,29 @@ impl StateWriter {
         mut batches: mpsc::UnboundedReceiver<WriteBatch>,
         synced: &mpsc::UnboundedSender<WriteToken>,
     ) {
-        let mut waiting = Vec::new();
+        let mut pending_batches = Vec::new();
         while let Some(first) = batches.blocking_recv() {
-            waiting.push(first);
-            while waiting.len() < BATCHES_PER_SYNC {
+            pending_batches.push(first);
+            while pending_batches.len() < BATCHES_PER_SYNC {
                 let Ok(next) = batches.try_recv() else { break };
-                waiting.push(next);
+                pending_batches.push(next);
             }
-            while let Err(error) = self.write(&waiting) {
-                if !is_full(&error) || synced.is_closed() {
+            while let Err(error) = self.write(&pending_batches) {
+                if !is_disk_full_error(&error) || synced.is_closed() {
                     return tracing::error!(%error, "the state cannot be written");
                 }
-                if self.room.reserve().release_piece() {
+                if self.disk_space.reserve().release_piece() {
                     continue;
                 }
-                self.room.is_full.store(true, Ordering::Relaxed);
+                self.disk_space.is_full.store(true, Ordering::Relaxed);
                 std::thread::sleep(DISK_FULL_RETRY_INTERVAL);
             }
-            if self.room.is_full.swap(false, Ordering::Relaxed) {
+            if self.disk_space.is_full.swap(false, Ordering::Relaxed) {
                 tracing::info!("the disk has room again");
             }
             // The node acts on what it has stored, and those actions need disk space, too.
-            self.room.reserve().make_room();
-            for batch in waiting.drain(..) {
+            self.disk_space.reserve().make_room();
+            for batch in pending_batches.drain(..) {
                 let _ = synced.send(batch.token);
             }
         }
@@ -250,7 +251,7 @@ impl StateWriter {
 fn write(database: &Database, batches: &[WriteBatch]) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     {
-        let mut table = transaction.open_table(STATE)?;
+        let mut table = transaction.open_table(STATE_TABLE)?;
         for (key, value) in batches.iter().flat_map(|batch| &batch.writes) {
             let key = codec::encode(key);
             match value {

@@ -3,6 +3,8 @@
 //! A voter gets committed entries from the consensus. Every other node is a follower: the leader
 //! pushes new entries to the followers, and a follower pulls missed entries from a voter. The
 //! caller must drop entries from any other node, because a forged entry could change anything.
+//!
+//! A level is a version of the formats and of the rules for applying the log.
 
 mod push;
 mod snapshot_transfer;
@@ -156,14 +158,16 @@ pub enum Output {
 #[derive(Debug, Default)]
 pub struct Replica {
     state: Arc<ReplicatedState>,
+    /// Most recent entries, kept for followers.
     tail: VecDeque<(LogIndex, Arc<CommittedEntry>)>,
     tail_max: usize,
     tail_bytes: usize,
     /// Snapshot that other nodes may fetch.
-    offered: Option<OfferedSnapshot>,
-    pulling: Option<(NodeId, Instant)>,
+    offered_snapshot: Option<OfferedSnapshot>,
+    /// Node that was asked for entries, and the deadline for its response.
+    pending_pull: Option<(NodeId, Instant)>,
     download: Option<Download>,
-    push: PushQueue,
+    push_queue: PushQueue,
     is_leader: bool,
     stopped_at: Option<(LogIndex, Level)>,
     is_dirty: bool,
@@ -195,8 +199,8 @@ impl Replica {
         &self,
         after: LogIndex,
     ) -> impl Iterator<Item = &(LogIndex, Arc<CommittedEntry>)> {
-        let first = self.tail.partition_point(|(index, _)| *index <= after);
-        self.tail.range(first..)
+        let start_position = self.tail.partition_point(|(index, _)| *index <= after);
+        self.tail.range(start_position..)
     }
 
     fn apply(&mut self, now: Instant, index: LogIndex, entry: CommittedEntry) {
@@ -208,12 +212,12 @@ impl Replica {
         {
             return;
         }
-        let step = ReplicatedState::apply(core::mem::take(&mut self.state), entry);
-        let Transition { entry, applied, state } = step;
+        let transition = ReplicatedState::apply(core::mem::take(&mut self.state), entry);
+        let Transition { entry, applied, state } = transition;
         self.state = state;
         if self.is_leader {
-            let members = self.state.cluster().members().len();
-            self.push.add(now, Arc::clone(&entry), &applied, members);
+            let member_count = self.state.cluster().members().len();
+            self.push_queue.add(now, Arc::clone(&entry), &applied, member_count);
         }
         let changes_members = matches!(*entry, CommittedEntry::Voters(_))
             || applied
@@ -268,7 +272,7 @@ impl Replica {
         self.state = Arc::new(cluster.into());
         self.tail.clear();
         self.tail_bytes = 0;
-        self.push.clear();
+        self.push_queue.clear();
         self.schedule_persist(now, MEMBERS_PERSIST_DELAY);
         self.outputs.push_back(Output::Replaced);
     }
@@ -279,23 +283,23 @@ impl Replica {
     }
 
     fn pull(&mut self, now: Instant, from: NodeId) {
-        let waiting = self.pulling.is_some_and(|(_, deadline)| now < deadline);
-        if waiting || self.download.is_some() || self.stopped_at().is_some() {
+        let is_pull_pending = self.pending_pull.is_some_and(|(_, deadline)| now < deadline);
+        if is_pull_pending || self.download.is_some() || self.stopped_at().is_some() {
             return;
         }
-        self.pulling = Some((from, now.after(RESPONSE_TIMEOUT)));
+        self.pending_pull = Some((from, now.after(RESPONSE_TIMEOUT)));
         let after = self.cluster().applied();
         self.outputs.push_back(Output::Send(from, LogMessage::Pull { after }));
     }
 
     fn handle_message(&mut self, now: Instant, from: NodeId, message: LogMessage) {
         match message {
-            LogMessage::Pull { after } => self.serve(from, after),
+            LogMessage::Pull { after } => self.serve_entries(from, after),
             LogMessage::Entries { first, entries } => {
                 self.handle_entries(now, from, first, entries)
             }
             LogMessage::Snapshot { index, hash, length } => {
-                if self.pulling.take().is_some_and(|(asked, _)| asked == from)
+                if self.pending_pull.take().is_some_and(|(asked_node, _)| asked_node == from)
                     && index > self.cluster().applied()
                 {
                     self.start_download(now, from, index, hash, length, false);
@@ -312,34 +316,34 @@ impl Replica {
         &mut self,
         now: Instant,
         from: NodeId,
-        first: LogIndex,
+        first_index: LogIndex,
         entries: Vec<CommittedEntry>,
     ) {
-        let asked = self.pulling.is_some_and(|(asked, _)| asked == from);
-        let full = entries.len() >= ENTRIES_PER_FRAME;
-        let gap = first > self.cluster().applied().next();
+        let was_requested = self.pending_pull.is_some_and(|(asked_node, _)| asked_node == from);
+        let is_full_frame = entries.len() >= ENTRIES_PER_FRAME;
+        let has_gap = first_index > self.cluster().applied().next();
         // No real log reaches an index that overflows: ignore the rest.
         for (offset, entry) in (0..).zip(entries) {
-            let Some(index) = first.0.checked_add(offset) else { break };
+            let Some(index) = first_index.0.checked_add(offset) else { break };
             self.apply(now, LogIndex(index), entry);
         }
-        if asked {
-            self.pulling = None;
+        if was_requested {
+            self.pending_pull = None;
         }
-        if gap || (asked && full) {
+        if has_gap || (was_requested && is_full_frame) {
             self.pull(now, from);
         }
     }
 
-    fn serve(&mut self, to: NodeId, after: LogIndex) {
+    fn serve_entries(&mut self, to: NodeId, after: LogIndex) {
         if after >= self.cluster().applied() {
             let (first, entries) = (after.next(), Vec::new());
             return self
                 .outputs
                 .push_back(Output::Send(to, LogMessage::Entries { first, entries }));
         }
-        let kept = self.tail.front().is_some_and(|(first, _)| *first <= after.next());
-        let message = if kept {
+        let is_in_tail = self.tail.front().is_some_and(|(first, _)| *first <= after.next());
+        let message = if is_in_tail {
             let requested = self.tail.iter().skip_while(|(index, _)| *index <= after);
             let entries = first_that_fit(requested.map(|(_, entry)| entry.as_ref()));
             LogMessage::Entries { first: after.next(), entries }
@@ -390,7 +394,7 @@ impl Machine for Replica {
                 if self.download.as_ref().is_some_and(|download| download.deadline <= now) {
                     self.drop_download();
                 }
-                self.pulling = self.pulling.filter(|(_, deadline)| now < *deadline);
+                self.pending_pull = self.pending_pull.filter(|(_, deadline)| now < *deadline);
             }
             Input::Committed(index, entry) => self.apply(now, index, entry),
             Input::Install(index, bytes) => self.install(now, index, &bytes),
@@ -401,17 +405,17 @@ impl Machine for Replica {
             Input::Ahead(..) => {}
             Input::Message(from, message) => self.handle_message(now, from, message),
             Input::Down(node) => {
-                self.pulling = self.pulling.filter(|(asked, _)| *asked != node);
+                self.pending_pull = self.pending_pull.filter(|(asked_node, _)| *asked_node != node);
                 if self.download.as_ref().is_some_and(|download| download.from == node) {
                     self.drop_download();
                 }
             }
-            Input::Lead(leads) => {
-                self.is_leader = leads;
-                self.push.clear();
+            Input::Lead(is_leader) => {
+                self.is_leader = is_leader;
+                self.push_queue.clear();
             }
         }
-        self.outputs.extend(self.push.take(now, self.state.cluster().applied()));
+        self.outputs.extend(self.push_queue.take(now, self.state.cluster().applied()));
         self.persist_if_due(now);
     }
 
@@ -420,9 +424,11 @@ impl Machine for Replica {
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
-        let response = self.pulling.map(|(_, deadline)| deadline);
-        let piece = self.download.as_ref().map(|download| download.deadline);
-        [response, piece, self.persist_at, self.push.due()].into_iter().fold(None, earliest)
+        let pull_deadline = self.pending_pull.map(|(_, deadline)| deadline);
+        let download_deadline = self.download.as_ref().map(|download| download.deadline);
+        [pull_deadline, download_deadline, self.persist_at, self.push_queue.due_at()]
+            .into_iter()
+            .fold(None, earliest)
     }
 
     fn check(&self) {

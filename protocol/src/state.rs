@@ -19,8 +19,9 @@ use baton_rollout::cluster::{AppliedEntry, ClusterState};
 pub struct ReplicatedState {
     cluster: ClusterState,
     snapshot: OnceLock<Snapshot>,
-    members: RosterCache,
-    next: OnceLock<Transition>,
+    roster_cache: RosterCache,
+    /// Cached result of applying the next entry, for the other nodes that share this state.
+    next_transition: OnceLock<Transition>,
 }
 
 /// The members as a `Roster` for the membership machine, computed on first use.
@@ -36,22 +37,22 @@ impl RosterCache {
         self.roster.get_or_init(|| {
             let roster = build_roster(cluster);
             match &self.previous {
-                Some(before) if **before == roster => Arc::clone(before),
+                Some(previous_roster) if **previous_roster == roster => Arc::clone(previous_roster),
                 _ => Arc::new(roster),
             }
         })
     }
 
-    /// Returns the members after an entry was applied.
-    fn after(&self, applied: &AppliedEntry) -> Self {
-        let concerns = |event: &ClusterEvent| {
+    /// Returns the cache for the state after an entry was applied.
+    fn after_entry(&self, applied: &AppliedEntry) -> Self {
+        let affects_roster = |event: &ClusterEvent| {
             matches!(event, ClusterEvent::RosterChanged | ClusterEvent::VoterAllotted(..))
         };
-        if !applied.outcome.iter().flatten().any(concerns) {
+        if !applied.outcome.iter().flatten().any(affects_roster) {
             return self.clone();
         }
-        let before = self.roster.get().or(self.previous.as_ref()).cloned();
-        Self { roster: OnceLock::new(), previous: before }
+        let previous_roster = self.roster.get().or(self.previous.as_ref()).cloned();
+        Self { roster: OnceLock::new(), previous: previous_roster }
     }
 }
 
@@ -80,7 +81,7 @@ pub struct Transition {
 
 impl From<ClusterState> for ReplicatedState {
     fn from(cluster: ClusterState) -> Self {
-        Self::with_members(cluster, RosterCache::default())
+        Self::with_roster_cache(cluster, RosterCache::default())
     }
 }
 
@@ -91,7 +92,7 @@ impl ReplicatedState {
 
     /// Returns the members in the form that the membership machine uses.
     pub fn roster(&self) -> &Arc<Roster> {
-        self.members.get(&self.cluster)
+        self.roster_cache.get(&self.cluster)
     }
 
     /// Returns the encoded state and its hash.
@@ -105,19 +106,23 @@ impl ReplicatedState {
     /// Applies `entry`, which must be the next one in the log.
     pub fn apply(this: Arc<Self>, entry: CommittedEntry) -> Transition {
         match Arc::try_unwrap(this) {
-            Ok(mut owned) => match owned.next.take() {
+            Ok(mut owned_state) => match owned_state.next_transition.take() {
                 Some(next) if *next.entry == entry => next,
                 _ => Self::compute_transition(
-                    core::mem::take(&mut owned.cluster),
-                    &owned.members,
+                    core::mem::take(&mut owned_state.cluster),
+                    &owned_state.roster_cache,
                     entry,
                 ),
             },
-            Err(shared) => {
+            Err(shared_state) => {
                 let compute = || {
-                    Self::compute_transition(shared.cluster.clone(), &shared.members, entry.clone())
+                    Self::compute_transition(
+                        shared_state.cluster.clone(),
+                        &shared_state.roster_cache,
+                        entry.clone(),
+                    )
                 };
-                let next = shared.next.get_or_init(compute);
+                let next = shared_state.next_transition.get_or_init(compute);
                 // A different entry may be cached, although no correct consensus commits two at one
                 // index.
                 if *next.entry == entry { next.clone() } else { compute() }
@@ -127,17 +132,17 @@ impl ReplicatedState {
 
     fn compute_transition(
         mut cluster: ClusterState,
-        before: &RosterCache,
+        previous_cache: &RosterCache,
         entry: CommittedEntry,
     ) -> Transition {
         let applied = cluster.apply(cluster.applied().next(), &entry);
-        let members = before.after(&applied);
-        let state = Arc::new(Self::with_members(cluster, members));
+        let roster_cache = previous_cache.after_entry(&applied);
+        let state = Arc::new(Self::with_roster_cache(cluster, roster_cache));
         Transition { entry: Arc::new(entry), applied: Arc::new(applied), state }
     }
 
-    fn with_members(cluster: ClusterState, members: RosterCache) -> Self {
-        Self { cluster, snapshot: OnceLock::new(), members, next: OnceLock::new() }
+    fn with_roster_cache(cluster: ClusterState, roster_cache: RosterCache) -> Self {
+        Self { cluster, snapshot: OnceLock::new(), roster_cache, next_transition: OnceLock::new() }
     }
 }
 
@@ -145,9 +150,9 @@ impl ReplicatedState {
 /// stack.
 impl Drop for ReplicatedState {
     fn drop(&mut self) {
-        let mut next = self.next.take();
+        let mut next = self.next_transition.take();
         while let Some(mut state) = next.and_then(|next| Arc::into_inner(next.state)) {
-            next = state.next.take();
+            next = state.next_transition.take();
         }
     }
 }

@@ -1,8 +1,11 @@
 //! Messages between two nodes on a control connection.
 //!
 //! Each message is one frame of [`baton_base::codec`]. Until a peer has proved its membership, only
-//! [`Message::Proof`] is processed. If the proof is valid but the roster does not contain the peer
-//! yet, [`Message::Apply`] is processed as well.
+//! [`Message::Proof`] is processed. If the proof is valid but the roster (the member list) does not
+//! contain the peer yet, [`Message::Apply`] is processed as well.
+//!
+//! A level is a version of the formats. A permit is the leader's permission to disrupt a server. A
+//! visit is baton's own test requests to a site. A seed is the node that creates a release.
 
 use serde::{Deserialize, Serialize};
 

@@ -22,22 +22,23 @@ pub fn adapt_to_user(text: &str) -> String {
 }
 
 fn rewrite_commands(text: &str, context: &ShellContext) -> String {
-    let (mut result, mut done) = (String::new(), 0);
-    let starts =
+    let (mut result, mut copied_up_to) = (String::new(), 0);
+    let command_starts =
         text.match_indices("baton ").chain(text.match_indices("systemctl start ")).collect_set();
-    let starts = starts.into_iter().map(|(at, _)| text.split_at(at));
-    let starts = starts.filter(|(before, _)| {
+    let splits = command_starts.into_iter().map(|(at, _)| text.split_at(at));
+    // A suggested command follows one of these lead-ins. Elsewhere, "baton" is part of a sentence.
+    let candidates = splits.filter(|(before, _)| {
         [": ", "(", "`", "run ", "see ", "or "].iter().any(|lead| before.ends_with(lead))
     });
-    for (before, rest) in starts.take(if context.user.is_some() { COMMANDS_MAX } else { 0 }) {
+    for (before, rest) in candidates.take(if context.user.is_some() { COMMANDS_MAX } else { 0 }) {
         if let (Some(between), Some((fix, length))) =
-            (before.get(done..), parse_command(before, rest, context))
+            (before.get(copied_up_to..), parse_command(before, rest, context))
         {
             result.extend([between, &fix.parts(context).1]);
-            done = before.len() + length;
+            copied_up_to = before.len() + length;
         }
     }
-    result + &text[done..]
+    result + &text[copied_up_to..]
 }
 
 /// Parses the shortest valid command at the start of `text`, and returns it with its length in
@@ -65,17 +66,17 @@ fn parse_command(before: &str, text: &str, context: &ShellContext) -> Option<(Fi
         CommandLocation::Local(_) => return None,
         CommandLocation::NamedServer(_) => {
             let sentence = before.rsplit(". ").next()?;
-            let named = sentence
+            let names_after_on = sentence
                 .rmatch_indices("on ")
                 .filter_map(|(at, lead)| sentence[at + lead.len()..].split([':', ',']).next());
             // The server can also be a prefix, as in "lb1: its file is wrong. Run there: baton …".
             // This does not apply to `join`, which runs on a machine that is not a member yet.
-            let subjects = before
+            let prefix_names = before
                 .rsplit(' ')
                 .filter_map(|word| word.strip_suffix(':'))
                 .filter(|_| words[1] != "join");
-            Fix::from_args(words).on(named
-                .chain(subjects)
+            Fix::from_args(words).on(names_after_on
+                .chain(prefix_names)
                 .find(|name| context.servers.contains_key(*name))
                 .unwrap_or("SERVER"))
         }

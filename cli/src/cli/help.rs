@@ -48,9 +48,9 @@ pub const HEADINGS: [(&str, &str); 6] = [
 /// `None` for any other command line.
 pub fn show_all(command: impl FnOnce() -> Command) -> Option<CommandResult> {
     let args = Vec::from_iter(std::env::args_os().skip(1));
-    let [help, all] = args.as_slice() else { return None };
+    let [help, all_flag] = args.as_slice() else { return None };
     if !["help", "--help", "-h"].iter().any(|it| help == it)
-        || !["--all", "-a"].iter().any(|it| all == it)
+        || !["--all", "-a"].iter().any(|it| all_flag == it)
     {
         return None;
     }

@@ -177,8 +177,8 @@ enum Command {
 
 /// Parses the command line, and runs the command.
 pub fn run() -> ExitCode {
-    if let Some(shown) = help::show_all(Cli::command) {
-        return shown.map_or_else(report_failure, Into::into);
+    if let Some(help_result) = help::show_all(Cli::command) {
+        return help_result.map_or_else(report_failure, Into::into);
     }
     let matches = help::with_short_help(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -188,8 +188,8 @@ pub fn run() -> ExitCode {
     };
     let is_daemon = matches!(cli.command, Command::Daemon(_));
     // Run on a worker: between this thread and a worker, each message would cost a context switch.
-    let joined = runtime.block_on(runtime.spawn(dispatch(cli)));
-    let code = joined
+    let task_result = runtime.block_on(runtime.spawn(dispatch(cli)));
+    let code = task_result
         .unwrap_or_else(|panic| Err(CommandError::error(panic)))
         .unwrap_or_else(report_failure);
     // Blocked tasks must not keep the process from exiting. In the daemon, the shutdown also kills
@@ -258,6 +258,7 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
         }
         return Ok(shell_exit_code(status));
     }
+    // Reject `--remote` for a command that needs a daemon, and can use neither ssh nor the key.
     if !shared.remote.is_empty()
         && shared.laptop.is_none()
         && shared.outside.is_none()
@@ -338,11 +339,11 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
             Ok(Exit::Done)
         }
         Command::Man { directory } => {
-            let written = match directory {
+            let write_result = match directory {
                 Some(directory) => clap_mangen::generate_to(Cli::command(), directory),
                 None => clap_mangen::Man::new(Cli::command()).render(&mut std::io::stdout()),
             };
-            written.map(|()| Exit::Done).map_err(CommandError::error)
+            write_result.map(|()| Exit::Done).map_err(CommandError::error)
         }
     };
     outcome.map(Into::into)

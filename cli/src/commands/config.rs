@@ -131,28 +131,29 @@ async fn set(
         ));
     }
     let server = globals.client().status().await?.node.unwrap_or_else(|| "this server".to_owned());
-    let failed = |error| CommandError::error(format!("{DEFAULT_CONFIG}: {error}"));
-    let path = file::follow_links(Path::new(DEFAULT_CONFIG)).map_err(failed)?;
-    let lock = std::fs::File::open(path.parent().unwrap_or(&path)).map_err(failed)?;
-    lock.lock().map_err(failed)?;
-    let old = if path.exists() { config::read(&path).map_err(failed)? } else { String::new() };
-    let new = apply_edit(&old, key, value)
+    let file_error = |error| CommandError::error(format!("{DEFAULT_CONFIG}: {error}"));
+    let path = file::follow_links(Path::new(DEFAULT_CONFIG)).map_err(file_error)?;
+    let lock = std::fs::File::open(path.parent().unwrap_or(&path)).map_err(file_error)?;
+    lock.lock().map_err(file_error)?;
+    let old_text =
+        if path.exists() { config::read(&path).map_err(file_error)? } else { String::new() };
+    let new_text = apply_edit(&old_text, key, value)
         .map_err(|reason| CommandError::refused(format!("{reason}\nNothing was changed")))?;
-    writer.write(&path, &baton_files::text_file::encode(&new)).map_err(failed)?;
+    writer.write(&path, &baton_files::text_file::encode(&new_text)).map_err(file_error)?;
     // Some errors, such as a port that is in use, only show when the daemon reloads. Restore the
     // old file, or the next start of the daemon would fail.
     if let Err(reload_error) = reload(globals).await {
-        file::replace(&path, &old).map_err(failed)?;
+        file::replace(&path, &old_text).map_err(file_error)?;
         return Err(reload_error);
     }
     let message = match value {
         Some(_) => format!("{key} is set on {server}"),
-        None if new == old => format!("{key} was not set on {server}"),
+        None if new_text == old_text => format!("{key} was not set on {server}"),
         None => format!("{key} is removed on {server}"),
     };
     print_done(
         globals.output,
-        json!({"server": server, "key": key, "changed": new != old}),
+        json!({"server": server, "key": key, "changed": new_text != old_text}),
         &message,
     );
     Ok(())
@@ -160,34 +161,34 @@ async fn set(
 
 /// Returns the text of `node.toml` with `key` set or removed. Fails if a daemon would reject the
 /// result.
-fn apply_edit(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
+fn apply_edit(old_text: &str, key: &str, value: Option<&str>) -> Result<String, String> {
     if IMMUTABLE_KEYS.contains(&key) {
         return Err(format!(
             "{key} cannot be changed while a server is in its mesh and its daemon runs"
         ));
     }
     let texts = match value {
-        Some(value) => edit::with_value(old, key, value)?,
+        Some(value) => edit::candidates_with_value(old_text, key, value)?,
         None => vec![
-            edit::without_key(old, key)
+            edit::without_key(old_text, key)
                 .map_err(|it| it.to_string())?
-                .unwrap_or_else(|| old.to_owned()),
+                .unwrap_or_else(|| old_text.to_owned()),
         ],
     };
     let candidates =
         texts.into_iter().map(|text| Config::from_text(&text).map(|config| (text, config)));
     // The value is tried as several TOML types. Prefer one that parses, and then an error that is
     // not merely about the type.
-    let best = candidates.min_by_key(|result| {
+    let best_candidate = candidates.min_by_key(|result| {
         result.as_ref().err().map(|reason| reason.contains(TYPE_ERROR_MARKER))
     });
-    let (text, new) = best.ok_or("no value")??;
-    if let Ok(old) = Config::from_text(old) {
+    let (text, new_config) = best_candidate.ok_or("no value")??;
+    if let Ok(old_config) = Config::from_text(old_text) {
         // A typo in a group name would create a new group.
-        if !old.groups.keys().eq(new.groups.keys()) {
+        if !old_config.groups.keys().eq(new_config.groups.keys()) {
             return Err("this would change the groups of the server. Check the name of the group: baton group list".to_owned());
         }
-        if !old.balancer.groups().eq(new.balancer.groups()) {
+        if !old_config.balancer.groups().eq(new_config.balancer.groups()) {
             return Err("this would change the groups of the balancer. To connect one: baton group create GROUP --balancer SERVER".to_owned());
         }
     }
@@ -201,9 +202,9 @@ async fn reload(globals: &GlobalOptions) -> Result<(), CommandError> {
     // reloaded.
     let socket_mtime = || socket.metadata().and_then(|it| it.modified()).ok();
     client.nodes().await?;
-    let (before, deadline) = (socket_mtime(), Instant::now() + RELOAD_TIMEOUT);
+    let (old_mtime, deadline) = (socket_mtime(), Instant::now() + RELOAD_TIMEOUT);
     client.reload().await?;
-    while socket_mtime() == before || client.nodes().await.is_err() {
+    while socket_mtime() == old_mtime || client.nodes().await.is_err() {
         if Instant::now() >= deadline {
             return Err(CommandError::error(
                 "the daemon has not started again yet. It first ends the commands and releases under way: journalctl -u baton",

@@ -27,9 +27,9 @@ pub struct Arguments {
 }
 
 pub fn run(globals: &GlobalOptions, Arguments { servers, forget }: Arguments) -> CommandResult {
-    let mesh = globals.mesh.as_ref();
+    let requested_mesh = globals.mesh.as_ref();
     let (directory, project) = match servers.is_empty() {
-        true => projects::find(mesh)?.ok_or_else(|| {
+        true => projects::find(requested_mesh)?.ok_or_else(|| {
             CommandError::refused(
                 "no servers are known for this directory. To name them: baton connect USER@SERVER",
             )
@@ -37,37 +37,41 @@ pub fn run(globals: &GlobalOptions, Arguments { servers, forget }: Arguments) ->
         false => {
             // Keep the stored logins only if all named servers are among them. Otherwise a name
             // could resolve to a server of another mesh.
-            let known = projects::find(mesh)?
+            let stored_project = projects::find(requested_mesh)?
                 .map(|(_, it)| it)
-                .filter(|known| servers.iter().all(|it| known.known_login(it).is_some()));
-            let mut new = known.unwrap_or_default();
-            new.entries = servers
+                .filter(|stored| servers.iter().all(|it| stored.known_login(it).is_some()));
+            let mut new_project = stored_project.unwrap_or_default();
+            new_project.entries = servers
                 .iter()
-                .map(|server| new.known_login(server).unwrap_or_else(|| server.as_str().into()))
+                .map(|server| {
+                    new_project.known_login(server).unwrap_or_else(|| server.as_str().into())
+                })
                 .collect();
-            let name = check_same_mesh(&new)?;
-            if let Some(other) = mesh.filter(|it| **it != name) {
+            let mesh_name = check_same_mesh(&new_project)?;
+            if let Some(requested_name) = requested_mesh.filter(|it| **it != mesh_name) {
                 return Err(CommandError::refused(format!(
-                    "these servers are in the mesh {name}, and not in {other}"
+                    "these servers are in the mesh {mesh_name}, and not in {requested_name}"
                 )));
             }
-            new.name = Some(name);
+            new_project.name = Some(mesh_name);
             let directory = projects::current_directory()?;
-            let project = projects::update((&directory, mesh), |project| *project = new)?;
+            let project =
+                projects::update((&directory, requested_mesh), |project| *project = new_project)?;
             (directory, project)
         }
     };
     if forget {
-        projects::update((&directory, mesh), |project| project.entries.clear())?;
+        projects::update((&directory, requested_mesh), |project| project.entries.clear())?;
         print_done(
             globals.output,
             json!({"directory": directory, "servers": []}),
             &format!("the servers of {} are forgotten", directory.display()),
         );
     } else {
-        let others = projects::meshes()?.into_iter().filter(|it| Some(it) != project.name.as_ref());
+        let other_meshes =
+            projects::meshes()?.into_iter().filter(|it| Some(it) != project.name.as_ref());
         let other_meshes_hint = String::from_iter(
-            others.map(|name| format!("\nfor the mesh {name}: baton --mesh {name} …")),
+            other_meshes.map(|name| format!("\nfor the mesh {name}: baton --mesh {name} …")),
         );
         print_done(
             globals.output,
@@ -81,12 +85,12 @@ pub fn run(globals: &GlobalOptions, Arguments { servers, forget }: Arguments) ->
 /// Checks that all reachable servers are in the same mesh, and returns its name. Otherwise a
 /// command could go to another mesh whenever the first server is down.
 fn check_same_mesh(project: &Project) -> Result<MeshName, CommandError> {
-    let (mut first, mut unreachable) = (None, Vec::new());
+    let (mut first_reachable, mut connection_errors) = (None, Vec::new());
     for login in &project.entries {
         let (server, host) = match SshSession::open(login.clone()) {
             Ok(server) => (server, &login.host),
             Err(failed) if failed.exit == Exit::Error => {
-                unreachable.push(failed.message);
+                connection_errors.push(failed.message);
                 continue;
             }
             Err(failed) => return Err(failed),
@@ -97,15 +101,16 @@ fn check_same_mesh(project: &Project) -> Result<MeshName, CommandError> {
                 project.hosts().join(",")
             ))
         })?;
-        let (other, known) = first.get_or_insert_with(|| (host, mesh.clone()));
-        if *known != mesh {
+        let (first_host, first_mesh) = first_reachable.get_or_insert_with(|| (host, mesh.clone()));
+        if *first_mesh != mesh {
             return Err(CommandError::refused(format!(
-                "{other} and {host} are in different meshes"
+                "{first_host} and {host} are in different meshes"
             )));
         }
     }
-    let (_, mesh) = first.ok_or_else(|| CommandError::error(unreachable.join("\n")))?;
-    unreachable.iter().for_each(|message| {
+    let (_, mesh) =
+        first_reachable.ok_or_else(|| CommandError::error(connection_errors.join("\n")))?;
+    connection_errors.iter().for_each(|message| {
         eprint_line(&format!(
             "warning: {message}. It stays in the list, and nobody has checked that it is in {}",
             mesh.name

@@ -106,8 +106,9 @@ impl Arguments {
         let (asset, image): (AssetOptions, ImageOptions) =
             (self.asset.clone().into(), self.image.clone().into());
         let is_project = self.what.is_none() && image.image.is_none() && asset.asset.is_none();
-        let builds = (is_project && current_project_has_build()?) || self.build || self.clean_build;
-        Input::parse(self.source(), asset, image, builds)
+        let needs_build =
+            (is_project && current_project_has_build()?) || self.build || self.clean_build;
+        Input::parse(self.source(), asset, image, needs_build)
     }
 
     /// Returns the service name that selects the default group. For files, it comes from their own
@@ -125,7 +126,7 @@ impl Arguments {
             group: self.group.clone(),
             service: self.service_for(input),
             version: self.version.as_ref(),
-            is_real,
+            is_deployment: is_real,
         }
     }
 
@@ -147,12 +148,12 @@ impl Arguments {
             .resolve_for(&context.client, self.service_for(input).as_ref())
             .await?;
         if let Some(directory) = input.directory().filter(|_| globals.outside.is_none())
-            && let Ok(past) = context.client.past_rollouts(&group).await
+            && let Ok(past_rollouts) = context.client.past_rollouts(&group).await
         {
-            crate::views::lost_commit::warn(directory, &past);
+            crate::views::lost_commit::warn(directory, &past_rollouts);
         }
         Ok(DeployOptions {
-            what: Repository::without_credentials(self.source()),
+            input_name: Repository::without_credentials(self.source()),
             group,
             service: self.service.clone(),
             version: self.version.clone(),
@@ -164,8 +165,8 @@ impl Arguments {
             is_clean: self.clean_build,
             no_error_guard,
             allow_downtime,
-            queue: self.queue.then_some(self.timeout),
-            after: None,
+            queue_timeout: self.queue.then_some(self.timeout),
+            expected_last_rollout: None,
         })
     }
 }
@@ -177,9 +178,16 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
     before_hangup(job::detach)?;
     let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
-    let started = baton_deploy::deploy(&context, &input, &request).await?;
-    follow(&context, globals.output, &request.group, started, arguments.no_wait, arguments.timeout)
-        .await
+    let started_rollout = baton_deploy::deploy(&context, &input, &request).await?;
+    follow(
+        &context,
+        globals.output,
+        &request.group,
+        started_rollout,
+        arguments.no_wait,
+        arguments.timeout,
+    )
+    .await
 }
 
 pub async fn run_plan(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {

@@ -19,7 +19,7 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
         None => rules::diagnose(&globals.client_context(), relay::shell_context()).await?,
     };
     show(globals.output, &report, format_report);
-    Ok(if report.well { Exit::Done } else { Exit::Paused })
+    Ok(if report.is_healthy { Exit::Done } else { Exit::Paused })
 }
 
 /// Runs `baton doctor` on a server, and then requests each site from the laptop, to see it as a
@@ -32,14 +32,14 @@ async fn examine_from_laptop(laptop: &Laptop) -> Result<DoctorReport, CommandErr
     )?;
     let mut report: DoctorReport = serde_json::from_slice(output.stdout.as_bytes())
         .map_err(|_| output.to_error(&server.host))?;
-    let pages = Vec::from_iter(
+    let site_urls = Vec::from_iter(
         report
             .sites
             .iter()
             .filter_map(|(group, views)| Some((group.clone(), site_check::public_url(views)?))),
     );
     for outcome in futures::future::join_all(Vec::from_iter(
-        pages.iter().map(|(group, page)| site_check::check(group, page)),
+        site_urls.iter().map(|(group, url)| site_check::check(group, url)),
     ))
     .await
     {
@@ -55,19 +55,21 @@ async fn examine_from_laptop(laptop: &Laptop) -> Result<DoctorReport, CommandErr
 }
 
 fn format_report(report: &DoctorReport) -> String {
-    let verdict = report.well.then(|| match report.advice.is_empty() {
+    let verdict = report.is_healthy.then(|| match report.advice.is_empty() {
         true => "all is well".to_owned(),
         false => "all is well, as far as baton can see".to_owned(),
     });
     let advice = report.advice.iter().map(|it| format!("good to know: {it}"));
     let sites = report.sites.iter().flat_map(|(group, views)| {
-        let has_problem = report.findings.iter().any(|problem| {
+        let has_problem = report.rendered_problems.iter().any(|problem| {
             problem.check == ProblemKind::Site.check() && problem.subject.as_ref() == Some(group)
         });
+        // If the site has a problem in the report, describe only the views in which something is
+        // missing.
         SiteView::describe_all(views.iter().filter(|view| !has_problem || !view.missing.is_empty()))
     });
     sites
-        .chain(report.findings.iter().map(RenderedProblem::to_text))
+        .chain(report.rendered_problems.iter().map(RenderedProblem::to_text))
         .chain(verdict)
         .chain(advice)
         .map(|text| adapt_to_user(&text))

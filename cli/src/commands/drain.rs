@@ -56,23 +56,29 @@ pub struct ReturnArguments {
 pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandResult {
     let DrainArguments { node, reason, timeout } = arguments;
     let mut signals = Signals::catch()?;
-    let requested =
+    let request_result =
         request(&globals.client(), Some(node.clone()), MaintenanceWork::Described(reason.clone()))
             .await;
-    let (id, is_repeated) = match requested {
+    let (maintenance_id, is_repeated) = match request_result {
         Err(failed) if failed.exit == Exit::Conflict => {
             // Reuse only this user's own request. Another admin may return the server at any time,
             // so their drain cannot be relied on.
-            let earlier = globals.client().status().await?.maintenance.into_iter().find(|open| {
-                (open.node.as_str(), &open.work, &open.person)
-                    == (node.as_str(), &reason, &user_name())
-                    && !matches!(open.state, MaintenanceState::Failed | MaintenanceState::Returning)
-            });
-            (earlier.ok_or(failed)?.id, true)
+            let earlier_request =
+                globals.client().status().await?.maintenance.into_iter().find(|maintenance| {
+                    (maintenance.node.as_str(), &maintenance.work, &maintenance.person)
+                        == (node.as_str(), &reason, &user_name())
+                        && !matches!(
+                            maintenance.state,
+                            MaintenanceState::Failed | MaintenanceState::Returning
+                        )
+                });
+            (earlier_request.ok_or(failed)?.id, true)
         }
         requested => (requested?, false),
     };
-    match wait(globals, &mut signals, id, MaintenanceGoal::OutOfService, timeout).await? {
+    match wait(globals, &mut signals, maintenance_id, MaintenanceGoal::OutOfService, timeout)
+        .await?
+    {
         WaitOutcome::Reached => {
             let summary =
                 format!("{node} is out of service; when the work is over: baton return {node}");
@@ -89,7 +95,13 @@ pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandR
             Err(CommandError { message, exit: Exit::TimedOut })
         }
         WaitOutcome::Interrupted(blocker) => {
-            report(&globals.client(), Some(node.clone()), Some(id), WorkState::Returned).await?;
+            report(
+                &globals.client(),
+                Some(node.clone()),
+                Some(maintenance_id),
+                WorkState::Returned,
+            )
+            .await?;
             let blocker = blocker.map(|it| format!(" ({it})")).unwrap_or_default();
             let message = format!("{node} stays in service; the request is withdrawn{blocker}");
             Err(CommandError { message, exit: Exit::TimedOut })
@@ -100,8 +112,9 @@ pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandR
 pub async fn run_return(globals: &GlobalOptions, arguments: ReturnArguments) -> CommandResult {
     let ReturnArguments { node, timeout } = arguments;
     let mut signals = Signals::catch()?;
-    let id = report(&globals.client(), Some(node.clone()), None, WorkState::Returned).await?;
-    match wait(globals, &mut signals, id, MaintenanceGoal::Finished, timeout).await? {
+    let maintenance_id =
+        report(&globals.client(), Some(node.clone()), None, WorkState::Returned).await?;
+    match wait(globals, &mut signals, maintenance_id, MaintenanceGoal::Finished, timeout).await? {
         WaitOutcome::Reached | WaitOutcome::Returned => {
             check_services(&globals.client(), node.as_str()).await?;
             let summary = format!("{node} is back in service");

@@ -148,16 +148,17 @@ impl SetOptions {
     ) -> CommandResult {
         let request = self.request(values, self.build)?;
         let exit = self.activation.change(globals, group, request.clone()).await?;
-        let known = globals.client().variables(&group).await.unwrap_or_default();
-        let built = known
+        let group_variables = globals.client().variables(&group).await.unwrap_or_default();
+        let build_variables = group_variables
             .iter()
             .filter(|variable| variable.build && request.variables.contains_key(&variable.name));
-        let built = Vec::from_iter(built.map(|it| it.name.as_str())).join(", ");
-        if !built.is_empty()
+        let build_variable_names =
+            Vec::from_iter(build_variables.map(|it| it.name.as_str())).join(", ");
+        if !build_variable_names.is_empty()
             && !self.dry_run
             && fetch_group(globals, group).await.is_ok_and(|it| it.version.is_some())
         {
-            globals.print_progress(|| format!("the release in service keeps what its build has made of {built}. To build it anew: baton deploy -g {group}"));
+            globals.print_progress(|| format!("the release in service keeps what its build has made of {build_variable_names}. To build it anew: baton deploy -g {group}"));
         }
         Ok(exit)
     }
@@ -190,19 +191,19 @@ impl SetOptions {
         &self,
         globals: &GlobalOptions,
         group: &GroupName,
-        mut parts: BTreeMap<VariableScope, BTreeMap<String, String>>,
+        mut values_by_scope: BTreeMap<VariableScope, BTreeMap<String, String>>,
     ) -> CommandResult {
-        let (last_scope, last) = parts
+        let (last_scope, last_values) = values_by_scope
             .pop_last()
             .ok_or_else(|| CommandError::refused("there is no variable to import"))?;
-        for (scope, values) in parts {
+        for (scope, values) in values_by_scope {
             self.activation
                 .deferred()
                 .change(globals, group, self.request(values, self.build.or(Some(scope)))?)
                 .await?;
         }
         self.activation
-            .change(globals, group, self.request(last, self.build.or(Some(last_scope)))?)
+            .change(globals, group, self.request(last_values, self.build.or(Some(last_scope)))?)
             .await
     }
 }
@@ -216,8 +217,10 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
         }
         EnvSubcommand::Unset { names, group, activation } => {
             let group = group.resolve_strict(&client).await?;
-            let known = client.variables(&group).await?;
-            for name in names.iter().filter(|name| !known.iter().any(|it| it.name == **name)) {
+            let group_variables = client.variables(&group).await?;
+            for name in
+                names.iter().filter(|name| !group_variables.iter().any(|it| it.name == **name))
+            {
                 eprint_line(&format!("warning: {group} has no variable {name}"));
             }
             let variables = names.into_iter().map(|name| (name, None)).collect_map();
@@ -242,12 +245,12 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
             }
             let group = options.group.clone().resolve_strict(&client).await?;
             if let Some(archive) = archive {
-                let parts = read_archive(
+                let values_by_scope = read_archive(
                     globals,
                     transfer::uploaded_source()?.as_ref().map_or(&archive, |it| &it.path),
                     &group,
                 )?;
-                return options.restore(globals, &group, parts).await;
+                return options.restore(globals, &group, values_by_scope).await;
             }
             let ParsedVariables { values, warnings } = if env_file {
                 read_env_file(globals, &group)?
@@ -275,11 +278,12 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
         }
         EnvSubcommand::List { group } => {
             let group = group.resolve(&client).await?;
-            show(globals.output, &client.variables(&group).await?, |it| {
-                variables_table(&group, it)
+            show(globals.output, &client.variables(&group).await?, |variables| {
+                variables_table(&group, variables)
             });
-            let names = client.effects(&group).await.unwrap_or_default().overriding;
-            if let Some(text) = baton_api::text::override_warning(group.as_str(), &names) {
+            let overriding_names = client.effects(&group).await.unwrap_or_default().overriding;
+            if let Some(text) = baton_api::text::override_warning(group.as_str(), &overriding_names)
+            {
                 eprint_line(&format!("warning: {text}"));
             }
             Ok(Exit::Done)
@@ -323,7 +327,7 @@ fn check_names(names: &[String]) -> Result<(), CommandError> {
 /// from standard input.
 fn read_values(names: Vec<String>) -> Result<BTreeMap<String, String>, CommandError> {
     let [name] = match <[String; 1]>::try_from(names.clone()) {
-        Ok(only) if !std::io::stdin().is_terminal() => only,
+        Ok(single_name) if !std::io::stdin().is_terminal() => single_name,
         _ => {
             return names
                 .into_iter()
@@ -383,8 +387,8 @@ fn read_dotenv(file: Option<&Path>) -> Result<ParsedVariables, CommandError> {
             ("standard input".to_owned(), text_file::read_from(std::io::stdin(), FILE_BYTES_MAX))
         }
     };
-    let read = text.map_err(|it| it.to_string()).and_then(|it| ParsedVariables::from_dotenv(&it));
-    read.map_err(|reason| CommandError::refused(format!("{name}: {reason}. Nothing was changed")))
+    let parsed = text.map_err(|it| it.to_string()).and_then(|it| ParsedVariables::from_dotenv(&it));
+    parsed.map_err(|reason| CommandError::refused(format!("{name}: {reason}. Nothing was changed")))
 }
 
 fn read_env_file(
@@ -393,17 +397,18 @@ fn read_env_file(
 ) -> Result<ParsedVariables, CommandError> {
     let config =
         load_config(globals, std::env::var_os("BATON_CONFIG").map(PathBuf::from), |_| None)?;
-    let found = config.groups.get(group).and_then(|group_config| {
+    let env_file_entry = config.groups.get(group).and_then(|group_config| {
         Some((group_config.unit.environment.file.as_ref()?, group_config.container.is_some()))
     });
-    let (file, is_container) = found.ok_or_else(|| {
+    let (file, is_container) = env_file_entry.ok_or_else(|| {
         CommandError::refused(format!("node.toml of this server has no env_file for {group}"))
     })?;
-    let read =
+    let parse =
         if is_container { ParsedVariables::from_engine } else { ParsedVariables::from_systemd };
-    let read =
-        text_file::read(file, FILE_BYTES_MAX).map_err(|it| it.to_string()).and_then(|it| read(&it));
-    read.map_err(|reason| {
+    let parsed = text_file::read(file, FILE_BYTES_MAX)
+        .map_err(|it| it.to_string())
+        .and_then(|it| parse(&it));
+    parsed.map_err(|reason| {
         CommandError::refused(format!("{}: {reason}. Nothing was changed", file.display()))
     })
 }
@@ -419,36 +424,39 @@ fn read_archive(
         access::temporary_directory(&globals.data_dir, ".import-").map_err(CommandError::error)?;
     let MeshArchive { cluster, mesh, .. } =
         MeshArchive::open(file, scratch.path()).map_err(CommandError::refused)?;
-    let found = cluster.vault(group).zip(cluster.groups().get(group));
-    let (vault, old) =
-        found.ok_or_else(|| CommandError::refused(format!("the archive has no group {group}")))?;
+    let vault_and_group = cluster.vault(group).zip(cluster.groups().get(group));
+    let (vault, archived_group) = vault_and_group
+        .ok_or_else(|| CommandError::refused(format!("the archive has no group {group}")))?;
     let text = match std::io::stdin().is_terminal() {
         true => prompt_secret("Recovery key of the mesh that was exported")?,
         false => read_stdin_line().map_err(CommandError::error)?,
     };
-    let root = recovery::from_text(&text).map_err(CommandError::refused)?;
-    if root.public() != mesh.0 {
+    let root_key = recovery::from_text(&text).map_err(CommandError::refused)?;
+    if root_key.public() != mesh.0 {
         return Err(CommandError::refused(
             "this is not the recovery key of the mesh that was exported",
         ));
     }
-    let (settings, all) = (&old.settings, old.settings.newest_with_build_only());
-    let (mut values, mut parts) =
-        (vault.open(settings.keys(), &all, &[&root]), BTreeMap::<_, BTreeMap<_, _>>::new());
-    for name in all.variables.keys() {
+    let (settings, newest_with_build_only) =
+        (&archived_group.settings, archived_group.settings.newest_with_build_only());
+    let (mut values, mut values_by_scope) = (
+        vault.open(settings.keys(), &newest_with_build_only, &[&root_key]),
+        BTreeMap::<_, BTreeMap<_, _>>::new(),
+    );
+    for name in newest_with_build_only.variables.keys() {
         match values.remove(name).zip(settings.variable_scope(name)) {
             Some((value, scope)) => {
-                _ = parts.entry(scope).or_default().insert(name.clone(), value.0)
+                _ = values_by_scope.entry(scope).or_default().insert(name.clone(), value.0)
             }
             None => {
                 eprint_line(&format!("warning: {name} is damaged in the archive, and is left out"))
             }
         }
     }
-    let (in_force, newest) =
+    let (current_revision, newest_revision) =
         (settings.revision(settings.in_force), settings.revision(settings.newest));
-    for name in in_force.differences(&newest) {
-        eprint_line(&match in_force.vars.get(&name) == newest.vars.get(&name) {
+    for name in current_revision.differences(&newest_revision) {
+        eprint_line(&match current_revision.vars.get(&name) == newest_revision.vars.get(&name) {
             true => format!(
                 "warning: a change of {name} was waiting for a deployment, and is taken now"
             ),
@@ -457,7 +465,7 @@ fn read_archive(
             ),
         });
     }
-    Ok(parts)
+    Ok(values_by_scope)
 }
 
 fn variables_table(group: &GroupName, variables: &[VariableView]) -> String {

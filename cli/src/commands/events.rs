@@ -36,18 +36,18 @@ pub struct Arguments {
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let mut last = EventId(arguments.after);
-    let past = globals.client().events(&EventsQuery { after: Some(last) }).await?;
+    let mut last_event_id = EventId(arguments.after);
+    let past_events = globals.client().events(&EventsQuery { after: Some(last_event_id) }).await?;
     if !arguments.follow {
-        past.iter().all(|event| print(globals.output, event));
+        past_events.iter().all(|event| print(globals.output, event));
         return Ok(Exit::Done);
     }
-    if let Some(event) = past.last().filter(|_| arguments.new) {
-        last = event.id;
+    if let Some(event) = past_events.last().filter(|_| arguments.new) {
+        last_event_id = event.id;
     }
     let mut connected_at = Instant::now();
     loop {
-        match follow(globals, &mut last).await {
+        match follow(globals, &mut last_event_id).await {
             Ok(StreamEnd::OutputClosed) => return Ok(Exit::Done),
             Ok(StreamEnd::DaemonGone) => connected_at = Instant::now(),
             Err(failed) if connected_at.elapsed() > RECONNECT_TIMEOUT => return Err(failed),
@@ -62,19 +62,25 @@ enum StreamEnd {
     DaemonGone,
 }
 
-async fn follow(globals: &GlobalOptions, last: &mut EventId) -> Result<StreamEnd, CommandError> {
-    let mut body = globals.client().event_stream(&EventsQuery { after: Some(*last) }).await?;
-    let mut unread = Vec::new();
+/// Prints the daemon's server-sent events until the stream ends, and advances `last_event_id` with
+/// each.
+async fn follow(
+    globals: &GlobalOptions,
+    last_event_id: &mut EventId,
+) -> Result<StreamEnd, CommandError> {
+    let mut body =
+        globals.client().event_stream(&EventsQuery { after: Some(*last_event_id) }).await?;
+    let mut buffer = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
-        unread.extend(frame.into_data().unwrap_or_default());
-        while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<_> = unread.drain(..=end).collect();
+        buffer.extend(frame.into_data().unwrap_or_default());
+        while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<_> = buffer.drain(..=end).collect();
             if line.starts_with(b"event: gap") {
                 eprint_line("warning: this server no longer has some of the events");
             }
             let data = line.strip_prefix(b"data:").unwrap_or_default();
             let Ok(event) = serde_json::from_slice::<NumberedEvent>(data) else { continue };
-            *last = event.id;
+            *last_event_id = event.id;
             if !print(globals.output, &event) {
                 return Ok(StreamEnd::OutputClosed);
             }
@@ -84,13 +90,16 @@ async fn follow(globals: &GlobalOptions, last: &mut EventId) -> Result<StreamEnd
 }
 
 /// Prints an event. Returns `false` if standard output is closed.
-fn print(format: OutputFormat, numbered: &NumberedEvent) -> bool {
+fn print(format: OutputFormat, numbered_event: &NumberedEvent) -> bool {
     let line = match format {
-        OutputFormat::Json => serde_json::to_string(numbered).unwrap_or_default(),
+        OutputFormat::Json => serde_json::to_string(numbered_event).unwrap_or_default(),
         OutputFormat::Text => {
-            let detail = numbered.event.detail.as_deref().map(|it| format!(": {}", first_line(it)));
-            let (time, summary) =
-                (format_local_time(numbered.event.at.0), single_line(&numbered.event.summary));
+            let detail =
+                numbered_event.event.detail.as_deref().map(|it| format!(": {}", first_line(it)));
+            let (time, summary) = (
+                format_local_time(numbered_event.event.at.0),
+                single_line(&numbered_event.event.summary),
+            );
             format!("{time}  {summary}{}", detail.unwrap_or_default())
         }
     };

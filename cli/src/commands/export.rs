@@ -52,24 +52,26 @@ pub async fn run(globals: &GlobalOptions, Arguments { file }: Arguments) -> Comm
     };
     let destination = ArchiveDestination::open(&file).map_err(cannot_write)?;
     let handle = destination.open_temporary_file().map_err(cannot_write)?;
-    let exported = match &globals.laptop {
+    let summary = match &globals.laptop {
         Some(laptop) => download(&laptop.connect()?, handle)?,
         None => write_archive(globals, handle, &file).await?,
     };
     let is_stdout = destination.is_stdout();
-    if let Some(earlier) = destination.finish(!exported.missing.is_empty()).map_err(cannot_write)? {
+    if let Some(earlier_archive) =
+        destination.finish(!summary.missing.is_empty()).map_err(cannot_write)?
+    {
         eprint_line(&format!(
             "the earlier archive may have those files, and stays as {}",
-            earlier.display()
+            earlier_archive.display()
         ));
     }
-    let ExportSummary { releases, groups, audit_entries, .. } = &exported;
+    let ExportSummary { releases, groups, audit_entries, .. } = &summary;
     let message = format!(
         "{}: groups: {groups}, releases: {}, entries of the audit log: {audit_entries}",
         file.display(),
         releases.len()
     );
-    let result = json!(ExportSummary { file, ..exported });
+    let result = json!(ExportSummary { file, ..summary });
     match (is_stdout, globals.output) {
         (true, OutputFormat::Text) => eprint_line(&message),
         (true, OutputFormat::Json) => eprint_line(&result.to_string()),
@@ -104,6 +106,8 @@ async fn write_archive(
     }
     let mut writer = ArchiveWriter::create(handle, file, &export).map_err(CommandError::error)?;
     let local_copies = globals.client().transfers().await?;
+    // Include the releases that the mesh keeps, and those that are staged (unpacked) on this
+    // server.
     let is_kept = |view: &&ReleaseView| {
         export.kept.contains(&view.id)
             || local_copies.iter().any(|copy| copy.staged && copy.release == view.id)
@@ -116,11 +120,11 @@ async fn write_archive(
             Ok((_, tree)) => {
                 let id = release.id.parse().map_err(CommandError::error)?;
                 let (globals, request) = (globals.clone(), request.clone());
-                let keeping =
+                let keep_alive_task =
                     tokio::spawn(async move { transfer::keep_alive(&globals, &request).await });
-                let added = tokio::task::block_in_place(|| writer.add_release(id, &tree));
-                keeping.abort();
-                added.map_err(|error| {
+                let add_result = tokio::task::block_in_place(|| writer.add_release(id, &tree));
+                keep_alive_task.abort();
+                add_result.map_err(|error| {
                     CommandError::error(format!(
                         "{name}: {error}. To repair a release: baton release scrub"
                     ))

@@ -8,7 +8,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::health::FollowerState;
 use baton_base::id::GroupName;
 use baton_deploy::follow::{self, FollowSettings};
-use baton_source::{absolute, github};
+use baton_source::{canonical_path, github};
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;
@@ -112,17 +112,17 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         return Err(CommandError::refused("--after needs another group than -g"));
     }
     // The path must be absolute, because the systemd unit has another working directory.
-    let token_file = token_file.map(|path| absolute(&path.to_string_lossy())).transpose()?;
+    let token_file = token_file.map(|path| canonical_path(&path.to_string_lossy())).transpose()?;
     let settings = FollowSettings {
         source,
-        releases,
+        follows_releases: releases,
         asset,
         group,
-        after,
+        predecessor: after,
         interval: every,
         webhook,
         token_file,
-        api,
+        api_url: api,
     };
     if foreground {
         follow::run(&globals.client_context(), &settings, Signals::catch()?.next()).await?;
@@ -130,9 +130,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
     let unit = follow::install(&globals.client_context(), &settings).await?;
     let FollowSettings { source, group, .. } = settings;
-    let what = if releases { "release" } else { "push" };
+    let trigger = if releases { "release" } else { "push" };
     let message = format!(
-        "{group} follows {source}: this server deploys each {what}. Its messages: journalctl -u {unit}"
+        "{group} follows {source}: this server deploys each {trigger}. Its messages: journalctl -u {unit}"
     );
     let result = json!({"group": group, "branch": source, "releases": releases, "unit": unit});
     print_done(globals.output, result, &message);

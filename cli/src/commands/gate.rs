@@ -1,4 +1,5 @@
-//! `baton gate`: measures a gate once, so that its configuration can be tested without a rollout.
+//! `baton gate`: measures a gate (a check that a release must pass between the stages of a rollout)
+//! once, so that its configuration can be tested without a rollout.
 
 use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::GateState;

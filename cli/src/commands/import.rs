@@ -88,14 +88,14 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let keys = FounderKeys::create(dir)?;
     archive.prepare_new_mesh(&store, &keys.signer, &confirmed).map_err(CommandError::error)?;
     drop(store);
-    let started = keys.create_mesh(globals, archive.name.clone()).await?;
+    let is_daemon_running = keys.create_mesh(globals, archive.name.clone()).await?;
     old_files.inspect(|directory| {
         eprint_line(&format!(
             "the keys and the state of the old mesh stay in {}",
             directory.display()
         ))
     });
-    if !started {
+    if !is_daemon_running {
         eprint_line(&format!("Start the daemon: {}", daemon::MANUAL_START_HINT));
     }
     eprint_line(&format!(
@@ -109,7 +109,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
 /// or at a prompt.
 fn confirm_releases(
     releases: &[ArchivedRelease],
-    named: &[String],
+    confirm_args: &[String],
 ) -> Result<BTreeSet<ReleaseId>, CommandError> {
     let row = |release: &ArchivedRelease| {
         vec![
@@ -123,7 +123,7 @@ fn confirm_releases(
         &["RELEASE", "ID", "SIGNED BY", "IN SERVICE"],
         &releases.iter().map(row).collect::<Vec<_>>(),
     ));
-    if named.is_empty() {
+    if confirm_args.is_empty() {
         if !(releases.is_empty()
             || std::io::stdin().is_terminal() && std::io::stderr().is_terminal())
         {
@@ -139,7 +139,7 @@ fn confirm_releases(
             .map(|it| it.id)
             .collect_set());
     }
-    select_releases(releases, named)
+    select_releases(releases, confirm_args)
         .map_err(|reason| CommandError::refused(format!("{reason}; nothing was changed")))
 }
 
@@ -148,12 +148,14 @@ fn confirm_releases(
 /// by its id.
 fn select_releases(
     releases: &[ArchivedRelease],
-    named: &[String],
+    confirm_args: &[String],
 ) -> Result<BTreeSet<ReleaseId>, String> {
-    let is_named_by_id = |it: &ArchivedRelease| named.contains(&it.id.to_string());
+    let is_named_by_id = |it: &ArchivedRelease| confirm_args.contains(&it.id.to_string());
     let mut chosen = BTreeSet::new();
-    for name in named {
+    for name in confirm_args {
         let is_match = |release: &&ArchivedRelease| match name.as_str() {
+            // `all` also matches an untrusted release that is in service, so that it is reported
+            // below instead of being left out.
             "all" => release.is_trusted || !release.groups.is_empty(),
             name => release.name == name || release.id.to_string() == name,
         };
@@ -176,11 +178,11 @@ fn select_releases(
 }
 
 /// Returns a warning for each way in which the import changes a group.
-fn describe_changes(old: &ClusterState, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
+fn describe_changes(old_cluster: &ClusterState, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
     let mut changes = Vec::new();
-    for (name, group) in old.groups() {
-        if let Some(rollout) = group.active() {
-            let version = old.version_of(rollout.release);
+    for (name, group) in old_cluster.groups() {
+        if let Some(rollout) = group.active_rollout() {
+            let version = old_cluster.version_of(rollout.release);
             changes.push(format!("{name}: the rollout of {version} is aborted. Servers that run it restart when they join"));
         }
         if !group.settings.newest_with_build_only().variables.is_empty() {
@@ -192,12 +194,17 @@ fn describe_changes(old: &ClusterState, confirmed: &BTreeSet<ReleaseId>) -> Vec<
         if group.settings.definition.is_some() {
             changes.push(format!("{name}: once its servers have joined, name them again: baton group create {name} --servers SERVER,…"));
         }
-        let Some(current) = group.stable.filter(|it| !confirmed.contains(it)) else { continue };
-        let instead = match group.stable_among(confirmed) {
-            Some(release) => format!("Each server restarts with {} as soon as it joins", old.version_of(release)),
+        let Some(stable_release) = group.stable.filter(|it| !confirmed.contains(it)) else {
+            continue;
+        };
+        let consequence = match group.stable_among(confirmed) {
+            Some(release) => format!("Each server restarts with {} as soon as it joins", old_cluster.version_of(release)),
             None => "Servers of the old mesh KEEP RUNNING it until the next deployment, which restarts all of them at once".to_owned(),
         };
-        changes.push(format!("{name}: {} is not confirmed. {instead}", old.version_of(current)));
+        changes.push(format!(
+            "{name}: {} is not confirmed. {consequence}",
+            old_cluster.version_of(stable_release)
+        ));
     }
     changes
 }

@@ -63,9 +63,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             )));
         }
         install_if_missing(globals)?;
-        let started = found_mesh(globals, name.clone()).await?;
+        let is_running = found_mesh(globals, name.clone()).await?;
         if globals.output == OutputFormat::Text {
-            print_line(&next_steps(&name, started));
+            print_line(&next_steps(&name, is_running));
         }
         return Ok(Exit::Done);
     }
@@ -126,10 +126,10 @@ async fn daemon_responds(globals: &GlobalOptions) -> bool {
 /// Returns whether this server has founded the mesh already.
 fn is_founded(globals: &GlobalOptions, name: &MeshName) -> Result<bool, CommandError> {
     let dir = &globals.data_dir;
-    let Some(node) = keys::load(dir, KeyFile::Node).map_err(CommandError::error)? else {
+    let Some(node_key) = keys::load(dir, KeyFile::Node).map_err(CommandError::error)? else {
         return Ok(false);
     };
-    let Some(mesh) = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?
+    let Some(mesh) = MeshFile::load(dir, NodeId(node_key.public())).map_err(CommandError::error)?
     else {
         return Ok(false);
     };
@@ -148,12 +148,14 @@ fn is_founded(globals: &GlobalOptions, name: &MeshName) -> Result<bool, CommandE
 /// running.
 async fn found_mesh(globals: &GlobalOptions, name: MeshName) -> Result<bool, CommandError> {
     let dir = &globals.data_dir;
-    let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
-    let node = NodeId(node.public());
-    let root = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
+    let node_key = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
+    let node = NodeId(node_key.public());
+    let root_key = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
     if MeshFile::load(dir, node).map_err(CommandError::error)?.is_some() {
-        let what = if root.is_some() { "has founded a mesh" } else { "has joined a mesh" };
-        let text = format!("{}: this node {what} already; nothing was changed", dir.display());
+        let membership =
+            if root_key.is_some() { "has founded a mesh" } else { "has joined a mesh" };
+        let text =
+            format!("{}: this node {membership} already; nothing was changed", dir.display());
         return Err(CommandError::refused(text));
     }
     if dir.join(STATE_FILE).exists() || keys::has_founded(dir).map_err(CommandError::error)? {
@@ -171,8 +173,8 @@ async fn found_mesh(globals: &GlobalOptions, name: MeshName) -> Result<bool, Com
     FounderKeys::create(dir)?.create_mesh(globals, name).await
 }
 
-fn next_steps(name: &MeshName, started: bool) -> String {
-    let start = match started {
+fn next_steps(name: &MeshName, is_running: bool) -> String {
+    let start = match is_running {
         true => "The daemon runs.".to_owned(),
         false => format!("Start the daemon: {}", daemon::MANUAL_START_HINT),
     };

@@ -36,12 +36,12 @@ pub async fn run(globals: &GlobalOptions, command: clap::Command) -> CommandResu
             "only root can install baton on a server: repeat this with sudo. A laptop needs only the binary, anywhere in its PATH",
         ));
     }
-    let system = ServerPlatform::detect_local()?;
+    let platform = ServerPlatform::detect_local()?;
     let contents = BatonBinary::running().and_then(|it| PackageContents::new(it, &command, &[]));
-    package::install(&contents.map_err(CommandError::error)?, &system)?;
+    package::install(&contents.map_err(CommandError::error)?, &platform)?;
     let message = format!("baton {VERSION} is installed as {INSTALLED_PATH}");
-    let started = daemon::await_start().await;
-    started.map_err(|reason| {
+    let start_result = daemon::await_start().await;
+    start_result.map_err(|reason| {
         CommandError::error(format!("{message}, but its daemon does not start: {reason}"))
     })?;
     let is_member = matches!(MeshFile::read_mesh_id(DATA_DIR.as_ref()), Ok(Some(_)));

@@ -45,25 +45,33 @@ pub async fn run(globals: &GlobalOptions, command: JobSubcommand) -> CommandResu
                 )));
             }
             jobs.retain(|job| is_selected(&job.group));
-            let off = groups.iter().filter(|view| view.policy.as_ref().is_some_and(|it| !it.jobs));
-            let off = off.filter(|it| is_selected(&it.name)).map(|view| {
-                format!(
-                    "\n{0}: jobs are off. To turn them on: baton group set {0} --jobs on",
-                    view.name
-                )
+            let groups_without_jobs =
+                groups.iter().filter(|view| view.policy.as_ref().is_some_and(|it| !it.jobs));
+            let jobs_off_hints =
+                groups_without_jobs.filter(|it| is_selected(&it.name)).map(|view| {
+                    format!(
+                        "\n{0}: jobs are off. To turn them on: baton group set {0} --jobs on",
+                        view.name
+                    )
+                });
+            show(globals.output, &jobs, |jobs| {
+                jobs_table(jobs) + &jobs_off_hints.collect::<String>()
             });
-            show(globals.output, &jobs, |jobs| jobs_table(jobs) + &off.collect::<String>());
         }
         JobSubcommand::Show { job, group } => {
             let group = group.resolve(&client).await?;
             let is_match =
                 |view: &&JobView| view.group == group.as_str() && view.name == job.as_str();
-            let unknown = || {
+            let unknown_job_error = || {
                 CommandError::refused(format!(
                     "{group} has no job {job}; to list them: baton job list"
                 ))
             };
-            show(globals.output, jobs.iter().find(is_match).ok_or_else(unknown)?, format_job);
+            show(
+                globals.output,
+                jobs.iter().find(is_match).ok_or_else(unknown_job_error)?,
+                format_job,
+            );
         }
     }
     Ok(Exit::Done)
@@ -74,15 +82,15 @@ fn jobs_table(jobs: &[JobView]) -> String {
         return "no jobs are scheduled. They come from [[job]] in the baton.toml of the release in service".to_owned();
     }
     let row = |job: &JobView| {
-        let last = job.runs.first();
+        let last_run = job.runs.first();
         vec![
             job.group.clone(),
             job.name.clone(),
             job.schedule.clone(),
             or_dash(job.next.as_ref().map(|next| &next.local)),
-            or_dash(last.map(|run| &run.due.local)),
-            or_dash(last.map(|run| &run.state)),
-            or_dash(last.and_then(|run| run.server.as_ref())),
+            or_dash(last_run.map(|run| &run.due.local)),
+            or_dash(last_run.map(|run| &run.state)),
+            or_dash(last_run.and_then(|run| run.server.as_ref())),
         ]
     };
     let rows: Vec<_> = jobs.iter().map(row).collect();
@@ -97,8 +105,8 @@ fn format_job(job: &JobView) -> String {
         return text;
     }
     let row = |run: &RunView| {
-        let duration = run.ended_at.filter(|_| run.server.is_some());
-        let duration = duration.map(|at| format!("{} s", at.0.saturating_sub(run.due.at.0)));
+        let ended_at = run.ended_at.filter(|_| run.server.is_some());
+        let duration = ended_at.map(|at| format!("{} s", at.0.saturating_sub(run.due.at.0)));
         let (server, version) = (or_dash(run.server.as_ref()), or_dash(run.version.as_ref()));
         vec![
             run.due.local.clone(),

@@ -49,11 +49,11 @@ pub struct Arguments {
 impl Arguments {
     /// Builds the command that a laptop relays to the server. A token in the arguments is sent as
     /// standard input instead, which `sudo` does not log.
-    pub fn relay(&self, feed: RelayInput) -> Result<RelayedCommand, CommandError> {
+    pub fn relay(&self, default_input: RelayInput) -> Result<RelayedCommand, CommandError> {
         let relay = RelayedCommand::from_command_line()?;
         Ok(match &self.token {
             Some(token) => relay.without_arg(token).with_input(RelayInput::Text(token.clone())),
-            None => relay.with_input(feed),
+            None => relay.with_input(default_input),
         })
     }
 }
@@ -69,20 +69,22 @@ struct JoinResult {
 /// Stores the token. If the daemon could be started, waits until the mesh has admitted this node.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let token = read_token(&arguments)?;
-    let granted = token.verified_grant().map_err(CommandError::refused)?.role;
-    let role = if arguments.witness { MemberRole::Witness } else { granted };
+    let granted_role = token.verified_grant().map_err(CommandError::refused)?.role;
+    let role = if arguments.witness { MemberRole::Witness } else { granted_role };
     crate::package::install_if_missing(globals)?;
+    // `--instead-of` may name the token's own mesh. Leave it only if this server is not, or is no
+    // longer, a member.
     let must_rejoin = arguments.instead_of == Some(token.mesh)
         && globals.client().status().await.is_ok_and(|it| it.node.is_none() || it.has_left);
-    if let Some(old) = arguments.instead_of.filter(|old| *old != token.mesh || must_rejoin) {
-        leave(globals, old)?;
+    if let Some(old_mesh) = arguments.instead_of.filter(|old| *old != token.mesh || must_rejoin) {
+        leave(globals, old_mesh)?;
     }
     let mesh = join::join(&globals.data_dir, &token, role).map_err(|error| match error {
         JoinError::AlreadyMember(_) | JoinError::Token(_) => CommandError::refused(error),
         _ => CommandError::error(error),
     })?;
-    let started = daemon::restart(&globals.client_context())?;
-    let name = if started {
+    let is_daemon_running = daemon::restart(&globals.client_context())?;
+    let name = if is_daemon_running {
         Some(await_admission(globals, token.mesh, arguments.no_retry).await?)
     } else {
         None
@@ -105,8 +107,8 @@ async fn await_admission(
     mesh: MeshId,
     no_retry: bool,
 ) -> Result<String, CommandError> {
-    let admitted = daemon::await_admission(&globals.client_context()).await;
-    if admitted.is_err()
+    let admission = daemon::await_admission(&globals.client_context()).await;
+    if admission.is_err()
         && no_retry
         && let Ok(status) = globals.client().status().await
         && status.node.is_none()
@@ -118,17 +120,17 @@ async fn await_admission(
             status.describe_pending_join()
         )));
     }
-    admitted
+    admission
 }
 
-/// Leaves the mesh `old`, if this server is in it.
-fn leave(globals: &GlobalOptions, old: MeshId) -> Result<(), CommandError> {
-    if MeshFile::read_mesh_id(&globals.data_dir).map_err(CommandError::error)? != Some(old) {
+/// Leaves the mesh `old_mesh`, if this server is in it.
+fn leave(globals: &GlobalOptions, old_mesh: MeshId) -> Result<(), CommandError> {
+    if MeshFile::read_mesh_id(&globals.data_dir).map_err(CommandError::error)? != Some(old_mesh) {
         return Ok(());
     }
     daemon::stop(&globals.client_context())?;
     let store = Store::open(&globals.data_dir).map_err(daemon::explain_store_error)?;
-    import::leave(&store, old).map(drop).map_err(CommandError::error)
+    import::leave(&store, old_mesh).map(drop).map_err(CommandError::error)
 }
 
 fn read_token(arguments: &Arguments) -> Result<JoinToken, CommandError> {
@@ -138,18 +140,19 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, CommandError> {
         );
         return token.parse().map_err(CommandError::refused);
     }
-    let failed = |from: &str, error: io::Error| CommandError::refused(format!("{from}: {error}"));
+    let read_error =
+        |source: &str, error: io::Error| CommandError::refused(format!("{source}: {error}"));
     let text = match &arguments.token_file {
         Some(path) => {
             let read = std::fs::File::open(path).and_then(baton_files::file::read_secret);
-            read.map_err(|error| failed(&path.display().to_string(), error))?
+            read.map_err(|error| read_error(&path.display().to_string(), error))?
         }
         None => {
             if io::stdin().is_terminal() {
                 eprintln!("Token from baton token:");
             }
             crate::options::value::read_stdin_line()
-                .map_err(|error| failed("standard input", error))?
+                .map_err(|error| read_error("standard input", error))?
         }
     };
     text.parse().map_err(CommandError::refused)

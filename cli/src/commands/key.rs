@@ -115,7 +115,7 @@ pub async fn run(globals: &GlobalOptions, command: KeySubcommand) -> CommandResu
             all_groups,
             ttl,
         } => {
-            let named = [
+            let requested_permissions = [
                 dockerfile.then_some(Permission::Dockerfile),
                 promote.then_some(Permission::Promote),
                 logs.then_some(Permission::Logs),
@@ -123,7 +123,11 @@ pub async fn run(globals: &GlobalOptions, command: KeySubcommand) -> CommandResu
             let permissions = match deployments.is_empty() {
                 true => BTreeSet::new(),
                 false => {
-                    deploy_permissions(globals, named.into_iter().flatten().collect_set()).await?
+                    deploy_permissions(
+                        globals,
+                        requested_permissions.into_iter().flatten().collect_set(),
+                    )
+                    .await?
                 }
             };
             warn_of_unknown_groups(globals, deployments.iter().chain(&groups).collect_set())
@@ -150,14 +154,14 @@ fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
 /// before its group.
 async fn warn_of_unknown_groups(
     globals: &GlobalOptions,
-    named: BTreeSet<&GroupName>,
+    group_names: BTreeSet<&GroupName>,
 ) -> Result<(), CommandError> {
-    if named.is_empty() {
+    if group_names.is_empty() {
         return Ok(());
     }
-    let known = globals.client().status().await?.groups;
-    for name in named {
-        if known.iter().all(|group| group.name != name.as_str()) {
+    let existing_groups = globals.client().status().await?.groups;
+    for name in group_names {
+        if existing_groups.iter().all(|group| group.name != name.as_str()) {
             eprint_line(&format!(
                 "warning: the mesh has no group {name} yet, and the rights of a key cannot be changed. Check the name: baton status"
             ));
@@ -166,22 +170,22 @@ async fn warn_of_unknown_groups(
     Ok(())
 }
 
-/// Returns the permissions of a new deploy key: the `named` ones, plus the defaults if the level of
-/// the mesh supports them.
+/// Returns the permissions of a new deploy key: those in `permissions`, plus the defaults if the
+/// level (feature version) of the mesh supports them.
 async fn deploy_permissions(
     globals: &GlobalOptions,
-    mut named: BTreeSet<Permission>,
+    mut permissions: BTreeSet<Permission>,
 ) -> Result<BTreeSet<Permission>, CommandError> {
     let level = globals.client().status().await?.level;
     if level.is_some_and(|level| Level(level.mesh) >= Level::SIXTH) {
-        named.extend([Permission::Build, Permission::Rollback]);
-        if named.contains(&Permission::Dockerfile) {
+        permissions.extend([Permission::Build, Permission::Rollback]);
+        if permissions.contains(&Permission::Dockerfile) {
             eprint_line(
                 "warning: an engine builds this key's Dockerfiles as root. A build can read all images on its server, also those of other \
                  groups, and a fault of the engine can give it that server. To keep builds away from the service: baton group create GROUP --builder SERVER",
             );
         }
-    } else if let Some(permission) = named.first() {
+    } else if let Some(permission) = permissions.first() {
         return Err(CommandError::refused(format!(
             "--{permission} needs the features of baton 0.6. Upgrade all servers, and then: baton level raise"
         )));
@@ -190,7 +194,7 @@ async fn deploy_permissions(
             "warning: this key can only deploy. One that is made after baton level raise can also let a server build, and roll back",
         );
     }
-    Ok(named)
+    Ok(permissions)
 }
 
 async fn create(
@@ -242,15 +246,16 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
 }
 
 async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
-    let root = token::mesh_key(&globals.client_context())?;
-    let all = globals.client().credentials().await?;
+    let root_key = token::mesh_key(&globals.client_context())?;
+    let credentials = globals.client().credentials().await?;
+    // A prefix of the id must have at least four digits.
     let is_match = |credential: &&CredentialView| {
         !credential.is_revoked
             && (credential.name == name_or_id
                 || (name_or_id.len() >= 4 && credential.key.starts_with(name_or_id)))
     };
-    let found: Vec<_> = all.iter().filter(is_match).collect();
-    let view = match found.as_slice() {
+    let matches: Vec<_> = credentials.iter().filter(is_match).collect();
+    let view = match matches.as_slice() {
         [one] => *one,
         [] => {
             let text = format!("there is no key {name_or_id} with rights; see baton key list");
@@ -265,7 +270,7 @@ async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
         }
     };
     let credential = Credential {
-        mesh: MeshId(root.public()),
+        mesh: MeshId(root_key.public()),
         key: view.key.parse().map_err(CommandError::error)?,
         name: view.name.parse().map_err(CommandError::error)?,
         serial: view.serial,
@@ -274,7 +279,7 @@ async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
     };
     credential::announce(
         &globals.client_context(),
-        SignedCredential::issue(&root, &credential.revocation()),
+        SignedCredential::issue(&root_key, &credential.revocation()),
     )
     .await?;
     let message = format!(
@@ -303,13 +308,13 @@ async fn store(globals: &GlobalOptions) -> CommandResult {
         )));
     }
     keys::store_signer(dir, &signer).map_err(CommandError::refused)?;
-    let next = match daemon::restart(&globals.client_context())? {
+    let restart_hint = match daemon::restart(&globals.client_context())? {
         true => daemon::await_admission(&globals.client_context()).await.map(|_| "")?,
         false => "; restart the daemon now",
     };
     let Credential { name, rights, .. } = signer.credential();
     let message = baton_api::with_current_names(format!(
-        "this server signs {rights} with the key {name}{next}"
+        "this server signs {rights} with the key {name}{restart_hint}"
     ));
     print_done(globals.output, json!({"key": name}), &message);
     Ok(Exit::Done)

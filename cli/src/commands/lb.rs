@@ -107,11 +107,11 @@ async fn run_nginx(
 
 fn print_result(
     globals: &GlobalOptions,
-    BalancerApplyReport { backend, changed, used, warnings, message: words }: BalancerApplyReport,
+    BalancerApplyReport { backend, changed, used, warnings, message: summary }: BalancerApplyReport,
 ) {
     let result =
         json!({"backend": backend, "changed": changed, "used": used, "warnings": warnings});
-    print_done(globals.output, result, &words);
+    print_done(globals.output, result, &summary);
 }
 
 async fn run_haproxy(globals: &GlobalOptions, arguments: HaproxyArguments) -> CommandResult {

@@ -58,40 +58,43 @@ pub async fn run(globals: &GlobalOptions, Arguments { timeout }: Arguments) -> C
     }
     let mut signals = Signals::catch()?;
     // Reuse the maintenance request of an earlier `baton leave` that was killed.
-    let earlier =
-        status.maintenance.iter().find(|it| it.node == server && it.work == MAINTENANCE_REASON);
-    let id = match earlier {
+    let earlier_request = status
+        .maintenance
+        .iter()
+        .find(|request| request.node == server && request.work == MAINTENANCE_REASON);
+    let maintenance_id = match earlier_request {
         Some(maintenance) => maintenance.id,
         None => {
             request(&client, None, MaintenanceWork::Described(MAINTENANCE_REASON.to_owned()))
                 .await?
         }
     };
-    await_permit(globals, &mut signals, (&server, id), "the server stays", timeout).await?;
-    let data = client.server_data(&server).await;
-    let mut left = client.leave(&AdminRequest { person: user_name() }).await;
+    await_permit(globals, &mut signals, (&server, maintenance_id), "the server stays", timeout)
+        .await?;
+    let user_data = client.server_data(&server).await;
+    let mut leave_result = client.leave(&AdminRequest { person: user_name() }).await;
     for _ in 1..ATTEMPTS_MAX {
-        if left.as_ref().is_err_and(|it| it.exit == Exit::NoQuorum) {
-            left = client.leave(&AdminRequest { person: user_name() }).await;
+        if leave_result.as_ref().is_err_and(|it| it.exit == Exit::NoQuorum) {
+            leave_result = client.leave(&AdminRequest { person: user_name() }).await;
         }
     }
-    if let Err(failed) = left {
-        report_with_retry(globals, id, WorkState::Returned, &server).await?;
+    if let Err(failed) = leave_result {
+        report_with_retry(globals, maintenance_id, WorkState::Returned, &server).await?;
         return Err(CommandError {
             message: format!("{server} has not left: {}", failed.message),
             ..failed
         });
     }
-    let advice = match &data {
+    let advice = match &user_data {
         Ok(data) if data.places.is_empty() && data.has_answered => ". Its machine can be deleted".to_owned(),
         Ok(data) if !data.places.is_empty() => warning(&server, data).unwrap_or_default(),
         _ => ". It has not said whether it holds data of users: look at its paths of persist before you delete the machine".to_owned(),
     };
-    let key = keys::local_signer(&globals.client_context()).ok().flatten().map(|signer| {
+    let key_warning = keys::local_signer(&globals.client_context()).ok().flatten().map(|signer| {
         format!("\nIts key {} is still valid. If others may get its disk, read: baton key remove --help", signer.credential().key)
     });
-    let advice = advice + &key.unwrap_or_default();
-    let paths = data.map(|it| it.places).unwrap_or_default();
+    let advice = advice + &key_warning.unwrap_or_default();
+    let paths = user_data.map(|it| it.places).unwrap_or_default();
     print_done(
         globals.output,
         json!({"left": server, "data": paths}),

@@ -59,9 +59,9 @@ async fn current_level(globals: &GlobalOptions) -> Result<LevelView, CommandErro
 }
 
 fn format_level(level: &LevelView) -> String {
-    let highest =
+    let describe_highest =
         || format!("the mesh is at level {}, the highest that this baton has", level.mesh);
-    let lines = std::iter::once(level.describe_next_raise().unwrap_or_else(highest))
+    let lines = std::iter::once(level.describe_next_raise().unwrap_or_else(describe_highest))
         .chain(level.problems());
     lines.collect::<Vec<_>>().join("\n")
 }

@@ -31,7 +31,7 @@ pub struct Arguments {
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let config = load_config(globals, arguments.config, |_| None)?;
-    let migrated =
+    let summary =
         migrate(&config.data_dir, &config.run_dir, arguments.as_is).await.map_err(|error| {
             match error {
                 MeshRestoreError::Store(error) => daemon::explain_store_error(error),
@@ -39,7 +39,13 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                 _ => CommandError::error(error),
             }
         })?;
-    let Some(MigrationSummary { mesh, is_founder, stopped, lost_commands, old_files }) = migrated
+    let Some(MigrationSummary {
+        mesh,
+        is_founder,
+        stopped_groups: stopped,
+        lost_commands,
+        old_files,
+    }) = summary
     else {
         let message = format!("{} has the present format already", config.data_dir.display());
         print_done(globals.output, json!({"migrated": false}), &message);
@@ -58,12 +64,12 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     not_carried_over.extend(
         (lost_commands > 0).then(|| format!("the last {lost_commands} commands of the log")),
     );
-    let next = match is_founder {
+    let next_step = match is_founder {
         true => "and then migrate the other servers, one at a time",
         false => "which finds the mesh once the founder is migrated",
     };
     let message = format!(
-        "this server of {mesh} is migrated, and its old files are in {}\nNot carried over:\n  {}\nNext, start the daemon, {next}",
+        "this server of {mesh} is migrated, and its old files are in {}\nNot carried over:\n  {}\nNext, start the daemon, {next_step}",
         old_files.display(),
         not_carried_over.join("\n  ")
     );

@@ -1,4 +1,5 @@
-//! `baton permit`: lists the open permits.
+//! `baton permit`: lists the open permits. A permit is the mesh's permission for one server to take
+//! a service down or to run a task.
 
 use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::{PermitView, PurposeView};

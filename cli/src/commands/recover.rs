@@ -53,16 +53,16 @@ pub struct Arguments {
 /// Restores the keys from the recovery key, and takes over if the mesh has no leader.
 pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResult {
     let dir = &globals.data_dir;
-    let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
-    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?;
+    let node_key = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
+    let mesh = MeshFile::load(dir, NodeId(node_key.public())).map_err(CommandError::error)?;
     let mesh = mesh.ok_or_else(|| {
         CommandError::refused(
             "this server is in no mesh; run baton recover on one of the mesh's servers",
         )
     })?;
-    let known = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
-    let had_key = known.is_some();
-    let root = match known {
+    let stored_root_key = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
+    let had_key = stored_root_key.is_some();
+    let root = match stored_root_key {
         Some(root) => root,
         None => store_keys(globals, &mesh)?,
     };
@@ -93,11 +93,11 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         }
         let mut unreachable = globals.client().nodes().await?;
         unreachable.retain(|it| !it.connected);
-        let lost = match unreachable.as_slice() {
-            [only] => &only.name,
+        let lost_name = match unreachable.as_slice() {
+            [node] => &node.name,
             _ => "LOST_SERVER",
         };
-        messages.push(format!("next: baton server replace {lost} USER@NEW_HOST"));
+        messages.push(format!("next: baton server replace {lost_name} USER@NEW_HOST"));
     } else {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         // The server may first have to fetch the last changes from another one.
@@ -194,24 +194,24 @@ async fn take_over(
         }));
     }
     let lost_node_id = |name: &NodeName| {
-        let found = nodes.iter().find(|it| it.name == name.as_str());
-        let found =
-            found.ok_or_else(|| CommandError::refused(format!("there is no node {name}")))?;
-        if found.connected {
+        let node = nodes.iter().find(|it| it.name == name.as_str());
+        let node = node.ok_or_else(|| CommandError::refused(format!("there is no node {name}")))?;
+        if node.connected {
             return Err(CommandError::refused(format!(
                 "{name} is not off: this server is connected to it"
             )));
         }
-        found.id.parse().map_err(CommandError::error)
+        node.id.parse().map_err(CommandError::error)
     };
     let lost: BTreeSet<NodeId> = lost.iter().map(lost_node_id).collect::<Result<_, _>>()?;
     // A random offset keeps two servers that take over at the same time from starting at the same
     // log index.
-    let random = keys::random_seed().map_err(CommandError::error)?;
-    let random = u64::from(u32::from_le_bytes([random[0], random[1], random[2], 0]));
-    let at = LogIndex(status.log_floor.saturating_add(ENTRIES_SKIPPED).saturating_add(random));
+    let seed = keys::random_seed().map_err(CommandError::error)?;
+    let random_offset = u64::from(u32::from_le_bytes([seed[0], seed[1], seed[2], 0]));
+    let start_index =
+        LogIndex(status.log_floor.saturating_add(ENTRIES_SKIPPED).saturating_add(random_offset));
     let voter = status.id.parse().map_err(CommandError::error)?;
-    let takeover = Takeover { mesh: MeshId(root.public()), voter, at, lost };
+    let takeover = Takeover { mesh: MeshId(root.public()), voter, start_index, lost_servers: lost };
     let takeover = SignedTakeover::issue(root, &takeover);
     let request = TakeoverRequest { takeover, as_is: arguments.as_is, person: user_name() };
     client.take_over(&request).await?;

@@ -39,6 +39,7 @@ pub struct Arguments {
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let (context, group) =
         (globals.client_context(), &arguments.group.resolve_strict(&globals.client()).await?);
-    let started = baton_deploy::restart(&context, group, arguments.node).await?;
-    follow(&context, globals.output, group, started, arguments.no_wait, arguments.timeout).await
+    let started_rollout = baton_deploy::restart(&context, group, arguments.node).await?;
+    follow(&context, globals.output, group, started_rollout, arguments.no_wait, arguments.timeout)
+        .await
 }

@@ -83,9 +83,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
             .await
         }
         ServiceEnvironment::Container { unit, settings, client, image } => {
-            let input = if has_terminal() { "-it" } else { "-i" };
+            let stdin_flags = if has_terminal() { "-it" } else { "-i" };
             let bypass = bypass_entrypoint.then(|| "--entrypoint=".to_owned());
-            let args = client.into_iter().chain(bypass).chain([input.to_owned(), image]);
+            let args = client.into_iter().chain(bypass).chain([stdin_flags.to_owned(), image]);
             let args = args.map(OsString::from);
             run_in_unit(&unit, &settings, &args.chain(command).collect::<Vec<_>>()).await
         }
@@ -95,9 +95,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
                     .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
                 variables.append(&mut serde_json::from_slice(&text).map_err(CommandError::error)?);
             }
-            let mut run = Command::new(SHELL_WRAPPER[0]);
-            run.args(&SHELL_WRAPPER[1..]).args(command).current_dir(directory).envs(variables);
-            Err(cannot_run(&run.exec()))
+            let mut process = Command::new(SHELL_WRAPPER[0]);
+            process.args(&SHELL_WRAPPER[1..]).args(command).current_dir(directory).envs(variables);
+            Err(cannot_run(&process.exec()))
         }
     }
 }
@@ -108,15 +108,15 @@ async fn connect_to_group(
     laptop: &Laptop,
     group: GroupOption,
 ) -> Result<Arc<SshSession>, CommandError> {
-    let entry = Arc::new(laptop.connect()?);
-    let mesh = MeshHandle::Ssh(Arc::clone(&entry));
+    let entry_server = Arc::new(laptop.connect()?);
+    let mesh = MeshHandle::Ssh(Arc::clone(&entry_server));
     let (status, mut nodes) = (mesh.status().await?, mesh.nodes().await?);
     let group = group.select(&status.groups)?;
-    nodes.retain(|it| it.groups.iter().any(|name| name == group.as_str()));
+    nodes.retain(|node| node.groups.iter().any(|name| name == group.as_str()));
     match nodes.iter().find(|it| it.connected).filter(|_| nodes.iter().all(|it| it.id != status.id))
     {
-        Some(other) => SshSession::open(laptop.login_for(&other.name)).map(Arc::new),
-        None => Ok(entry),
+        Some(member) => SshSession::open(laptop.login_for(&member.name)).map(Arc::new),
+        None => Ok(entry_server),
     }
 }
 
@@ -125,38 +125,42 @@ async fn run_in_unit(
     settings: &[String],
     command: &[OsString],
 ) -> Result<ExitCode, CommandError> {
-    let mut run = systemd_run_command(unit, settings, command);
-    if has_terminal() { Err(cannot_run(&run.exec())) } else { supervise(run, unit).await }
+    let mut systemd_run = systemd_run_command(unit, settings, command);
+    if has_terminal() {
+        Err(cannot_run(&systemd_run.exec()))
+    } else {
+        supervise(systemd_run, unit).await
+    }
 }
 
 /// Builds the `systemd-run` command that runs `command` in a transient unit.
 fn systemd_run_command(unit: &str, settings: &[String], command: &[OsString]) -> Command {
-    let mut run = Command::new("systemd-run");
-    run.args(["--quiet", "--wait", "--collect", "--service-type=exec"]);
-    run.arg(if has_terminal() { "--pty" } else { "--pipe" }).arg(format!("--unit={unit}"));
-    settings.iter().for_each(|setting| _ = run.args(["-p", setting]));
-    let args = command.iter().map(|word| escape_dollars(&word.to_string_lossy()));
-    run.arg("--").args(args);
-    run
+    let mut systemd_run = Command::new("systemd-run");
+    systemd_run.args(["--quiet", "--wait", "--collect", "--service-type=exec"]);
+    systemd_run.arg(if has_terminal() { "--pty" } else { "--pipe" }).arg(format!("--unit={unit}"));
+    settings.iter().for_each(|setting| _ = systemd_run.args(["-p", setting]));
+    let args = command.iter().map(|arg| escape_dollars(&arg.to_string_lossy()));
+    systemd_run.arg("--").args(args);
+    systemd_run
 }
 
 /// Runs a command without a terminal, and waits for it. Stops its unit if this process is
 /// interrupted or its output is closed, for example after a lost connection.
-async fn supervise(run: Command, unit: &str) -> Result<ExitCode, CommandError> {
+async fn supervise(systemd_run: Command, unit: &str) -> Result<ExitCode, CommandError> {
     let mut signals = Signals::catch()?;
-    let mut running = tokio::process::Command::from(run)
+    let mut child = tokio::process::Command::from(systemd_run)
         // Ctrl-C reaches only this process, which then stops the unit.
         .process_group(0)
         .spawn()
         .map_err(|it| cannot_run(&it))?;
     tokio::select! {
-        ended = running.wait() => return ended.map(shell_exit_code).map_err(CommandError::error),
+        ended = child.wait() => return ended.map(shell_exit_code).map_err(CommandError::error),
         _ = signals.next() => {}
         () = output_closed() => {}
     }
     let stopped = tokio::process::Command::new("systemctl").args(["stop", unit]).status().await;
     stopped.map_err(CommandError::error)?;
-    running.wait().await.map(shell_exit_code).map_err(CommandError::error)
+    child.wait().await.map(shell_exit_code).map_err(CommandError::error)
 }
 
 fn cannot_run(error: &std::io::Error) -> CommandError {

@@ -15,7 +15,7 @@ use baton_api::view::{
 use baton_api::wall_clock::unix_time;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
-use baton_rollout::monitor::problems::CONFIRM_DELAY;
+use baton_rollout::monitor::problems::CONFIRM_DELAY_SECS;
 
 use crate::cli::advice::adapt_to_user;
 use crate::laptop::relay;
@@ -40,11 +40,11 @@ pub async fn run(globals: &GlobalOptions, check: bool) -> CommandResult {
         }
         OutputFormat::Text => {
             let mut overview = globals.client().overview().await.map_err(explain)?;
-            let (unshared, deployers) = tokio::join!(
+            let (unshared_hints, deployer_hint) = tokio::join!(
                 unshared_files_hints(globals, &overview.status.groups),
                 crate::provision::deployers::status_hint(globals)
             );
-            overview.status.notices.extend(unshared.into_iter().chain(deployers));
+            overview.status.notices.extend(unshared_hints.into_iter().chain(deployer_hint));
             print_line(&format_overview(&overview));
             overview.status
         }
@@ -57,9 +57,9 @@ pub async fn run(globals: &GlobalOptions, check: bool) -> CommandResult {
 /// reload, and `--check` should not fail for that.
 async fn wait_out_transient_problems(globals: &GlobalOptions) {
     let is_new = |problem: &Problem| {
-        problem.since.is_none_or(|since| unix_time().as_secs().abs_diff(since) < CONFIRM_DELAY)
+        problem.since.is_none_or(|since| unix_time().as_secs().abs_diff(since) < CONFIRM_DELAY_SECS)
     };
-    for _ in 0..CONFIRM_DELAY {
+    for _ in 0..CONFIRM_DELAY_SECS {
         if globals
             .client()
             .status()
@@ -163,29 +163,35 @@ fn format_problem(problem: &Problem) -> String {
 fn format_versions(overview: &Overview, group: &GroupView) -> String {
     let mut servers: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (server, service) in overview.members(&group.name) {
-        let state = match (service.state, &service.version) {
+        let label = match (service.state, &service.version) {
             (ServiceState::Unknown, Some(version)) => format!("last known, {version} on"),
             (ServiceState::Serving, Some(version)) => {
                 format!("{version} on")
             }
             (state, _) => format!("{state}:"),
         };
-        servers.entry((service.state, state)).or_default().push(server.name.as_str());
+        servers.entry((service.state, label)).or_default().push(server.name.as_str());
     }
     let format_state = |((_, state), names): ((_, String), Vec<&str>)| match names.len() {
         ..=LISTED_SERVERS_MAX => format!("{state} {}", names.join(", ")),
         count => format!("{state} {count} servers"),
     };
-    let ended = group.last_rollout.as_ref().and_then(|it| it.ended_at).map(|at| {
+    let last_rollout_text = group.last_rollout.as_ref().and_then(|it| it.ended_at).map(|at| {
         let ago = format_duration(unix_time().as_secs().saturating_sub(at));
         format!("the last rollout ended {ago} ago ({})", format_local_time(at))
     });
-    let once = group
+    // Workers with `once` run on only one server of the group.
+    let singleton_workers_text = group
         .once
         .as_ref()
         .filter(|_| group.maintenance().is_none())
         .and_then(|once| Some(format!("workers with once on {}", once.server.as_ref()?)));
-    let parts: Vec<_> = servers.into_iter().map(format_state).chain(once).chain(ended).collect();
+    let parts: Vec<_> = servers
+        .into_iter()
+        .map(format_state)
+        .chain(singleton_workers_text)
+        .chain(last_rollout_text)
+        .collect();
     let traffic = group
         .traffic
         .iter()

@@ -40,9 +40,9 @@ pub async fn run(globals: &GlobalOptions, command: TaskSubcommand) -> CommandRes
     let group = group.resolve(&globals.client()).await?;
     let request = TaskRequest { is_done, person: user_name() };
     globals.client().settle_task(&group, &task, &request).await?;
-    let what = if is_done { "counts as done" } else { "runs again" };
+    let outcome = if is_done { "counts as done" } else { "runs again" };
     let message = format!(
-        "the task {task} {what}, and the rollout continues. To wait for its end: baton rollout show -g {group} --wait"
+        "the task {task} {outcome}, and the rollout continues. To wait for its end: baton rollout show -g {group} --wait"
     );
     print_done(globals.output, json!({"task": task, "group": group, "is_done": is_done}), &message);
     Ok(Exit::Done)

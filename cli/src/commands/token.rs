@@ -86,8 +86,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     match arguments.command.unwrap_or(Command::New(arguments.new)) {
         Command::New(options) => {
             let TokenOptions { uses, ttl, witness, groups, balancers, addresses } = options;
-            let new = JoinTokenOptions { uses, ttl, witness, groups, balancers, addresses };
-            let token = token::issue(&globals.client_context(), new).await?;
+            let token_options =
+                JoinTokenOptions { uses, ttl, witness, groups, balancers, addresses };
+            let token = token::issue(&globals.client_context(), token_options).await?;
             show(globals.output, &IssuedToken { token: token.to_string() }, |it| it.token.clone());
         }
         Command::List => {
@@ -125,8 +126,8 @@ fn tokens_table(tokens: &[TokenView]) -> String {
 async fn withdraw(globals: &GlobalOptions, id_prefix: &str) -> Result<(), CommandError> {
     let client = globals.client();
     let tokens = client.tokens().await?;
-    let mut found = tokens.iter().filter(|it| it.token.starts_with(id_prefix));
-    let token = match (found.next(), found.next()) {
+    let mut matches = tokens.iter().filter(|it| it.token.starts_with(id_prefix));
+    let token = match (matches.next(), matches.next()) {
         (Some(token), None) => token,
         (None, _) => {
             return Err(CommandError::refused(format!(

@@ -57,8 +57,10 @@ async fn run_with_tunnel(globals: &GlobalOptions, server: &SshSession) -> Comman
     let response: Value = server.run_json("web", Input::Empty)?;
     let parts =
         response["link"].as_str().and_then(|url| url.strip_prefix("http://")?.split_once('/'));
-    let parts = parts.and_then(|(address, rest)| Some((address.parse::<SocketAddr>().ok()?, rest)));
-    let (remote_address, rest) = parts
+    let parts = parts.and_then(|(address, sign_in_fragment)| {
+        Some((address.parse::<SocketAddr>().ok()?, sign_in_fragment))
+    });
+    let (remote_address, sign_in_fragment) = parts
         .ok_or_else(|| CommandError::error(format!("{}: its link cannot be read", server.host)))?;
     // Prefer the server's port number, so that bookmarks keep working.
     let try_bind =
@@ -68,7 +70,7 @@ async fn run_with_tunnel(globals: &GlobalOptions, server: &SshSession) -> Comman
         .filter_map(try_bind)
         .find(|local_address| server.forward(*local_address, remote_address));
     let link = format!(
-        "http://{}/{rest}",
+        "http://{}/{sign_in_fragment}",
         local_address.ok_or_else(|| CommandError::error("ssh opens no tunnel"))?
     );
     let message = format!(
@@ -77,9 +79,9 @@ async fn run_with_tunnel(globals: &GlobalOptions, server: &SshSession) -> Comman
     );
     print_done(globals.output, json!({"link": link, "seconds": response["seconds"]}), &message);
     // Keeps the tunnel open: the remote `cat` only exits when the connection closes its input.
-    let (input, _open) = std::io::pipe().map_err(CommandError::error)?;
-    let waiting = server.start("exec cat", Input::File(OwnedFd::from(input).into()))?;
-    relay::wait(server, waiting).await.map(|_| Exit::Done)
+    let (input, _write_end) = std::io::pipe().map_err(CommandError::error)?;
+    let remote_cat = server.start("exec cat", Input::File(OwnedFd::from(input).into()))?;
+    relay::wait(server, remote_cat).await.map(|_| Exit::Done)
 }
 
 fn tunnel_hint(address: SocketAddr, server: &str) -> String {

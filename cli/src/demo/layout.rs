@@ -45,20 +45,22 @@ impl DemoNode {
     /// Returns the node's `node.toml`. All nodes except the founder need a `token` file. `haproxy`
     /// is the stats socket, which only one node reads.
     pub fn config_text(&self, token: Option<&Path>, haproxy: Option<&Path>) -> String {
-        let text = |path: &Path| toml::Value::String(path.display().to_string());
-        let token = token.map(|file| format!("token_file = {}\n", text(file))).unwrap_or_default();
-        let balancer_section =
-            |socket| format!("\n[balancer]\ngroups = [\"web\"]\nhaproxy = {}\n", text(socket));
+        let toml_string = |path: &Path| toml::Value::String(path.display().to_string());
+        let token =
+            token.map(|file| format!("token_file = {}\n", toml_string(file))).unwrap_or_default();
+        let balancer_section = |socket| {
+            format!("\n[balancer]\ngroups = [\"web\"]\nhaproxy = {}\n", toml_string(socket))
+        };
         let balancer = haproxy.map(balancer_section).unwrap_or_default();
         format!(
             "data_dir = {}\nname = \"{}\"\n{token}listen = \"127.0.0.1:{mesh}\"\n\
              advertise = [\"127.0.0.1:{mesh}\"]\nagent_check = \"127.0.0.1:{}\"\n\
              web_listen = \"off\"\napi_socket = {}\nrun_dir = {}\n\n[groups.web]\nvars = {{ port = \"{}\" }}\n{balancer}",
-            text(&self.data_dir()),
+            toml_string(&self.data_dir()),
             self.name,
             self.agent_port,
-            text(&self.socket_path()),
-            text(&self.dir.join("run")),
+            toml_string(&self.socket_path()),
+            toml_string(&self.dir.join("run")),
             self.service_port,
             mesh = self.mesh_port,
         )
@@ -68,9 +70,10 @@ impl DemoNode {
 /// Assigns ports, and directories below `dir`, to `nodes` nodes. Also returns a port for the load
 /// balancer. Fails if too few ports are free.
 pub fn allocate(dir: &Path, nodes: usize) -> io::Result<(Vec<DemoNode>, u16)> {
+    // Three ports for each node, and one for the balancer.
     let mut ports = free_ports(3 * nodes + 1)?.into_iter();
-    let mut port = || ports.next().ok_or_else(|| io::Error::other("no free port"));
-    let frontend_port = port()?;
+    let mut next_port = || ports.next().ok_or_else(|| io::Error::other("no free port"));
+    let frontend_port = next_port()?;
     let node = |n: usize, mesh, agent, service| {
         let name = format!("n{n}");
         DemoNode {
@@ -81,8 +84,8 @@ pub fn allocate(dir: &Path, nodes: usize) -> io::Result<(Vec<DemoNode>, u16)> {
             service_port: service,
         }
     };
-    let all = (1..=nodes).map(|n| Ok(node(n, port()?, port()?, port()?)));
-    Ok((all.collect::<io::Result<_>>()?, frontend_port))
+    let demo_nodes = (1..=nodes).map(|n| Ok(node(n, next_port()?, next_port()?, next_port()?)));
+    Ok((demo_nodes.collect::<io::Result<_>>()?, frontend_port))
 }
 
 /// Returns ports on which nobody listens. The search starts at a random port.
@@ -90,9 +93,9 @@ fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     let span = PORT_LAST - PORT_FIRST + 1;
     let mut bytes = [0; 2];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
-    let first = u16::from_ne_bytes(bytes) % span;
-    let tried = (0..span).map(|n| PORT_FIRST + (first + n) % span);
-    let ports: Vec<_> = tried.filter(|port| is_free(*port)).take(count).collect();
+    let start_offset = u16::from_ne_bytes(bytes) % span;
+    let candidates = (0..span).map(|n| PORT_FIRST + (start_offset + n) % span);
+    let ports: Vec<_> = candidates.filter(|port| is_free(*port)).take(count).collect();
     if ports.len() < count {
         return Err(io::Error::other(format!("{count} free ports are needed")));
     }
@@ -112,7 +115,7 @@ pub fn cap(max_unavailable: &str, nodes: usize) -> Result<usize, String> {
     let cap: Cap = max_unavailable.trim().parse().map_err(|it: ParseCapError| it.to_string())?;
     match cap.limit(nodes) {
         Ok(limit) => Ok(limit as usize),
-        Err(CapError::Half { limit, members, most }) => Err(format!(
+        Err(CapError::Half { limit, members, max_without_flag: most }) => Err(format!(
             "max_unavailable {limit} of {members} nodes is half or more: at most {most} here"
         )),
         Err(error) => Err(error.to_string()),

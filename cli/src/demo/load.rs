@@ -29,8 +29,8 @@ const CHECK_FALL: usize = 2;
 
 /// State of a service in the built-in balancer, from its agent-check and its health check.
 struct Backend {
-    service: u16,
-    agent: u16,
+    service_port: u16,
+    agent_port: u16,
     agent_up: AtomicBool,
     weight: AtomicUsize,
     check_up: AtomicBool,
@@ -58,37 +58,44 @@ impl Backend {
 /// Chooses the port for each request: HAProxy's, or that of one of the services.
 pub struct DemoBalancer {
     servers: Vec<Backend>,
-    next: AtomicUsize,
-    proxy: Option<u16>,
+    next_index: AtomicUsize,
+    proxy_port: Option<u16>,
 }
 
 impl DemoBalancer {
     /// Sends requests to a load balancer that listens on this port.
     pub fn proxy(port: u16) -> Arc<Self> {
-        Arc::new(Self { servers: Vec::new(), next: AtomicUsize::new(0), proxy: Some(port) })
+        Arc::new(Self {
+            servers: Vec::new(),
+            next_index: AtomicUsize::new(0),
+            proxy_port: Some(port),
+        })
     }
 
     /// Sends requests directly to the available services, round-robin.
     pub fn direct(nodes: &[DemoNode]) -> Arc<Self> {
         let server = |node: &DemoNode| Backend {
-            service: node.service_port,
-            agent: node.agent_port,
+            service_port: node.service_port,
+            agent_port: node.agent_port,
             agent_up: AtomicBool::new(true),
             weight: AtomicUsize::new(100),
             check_up: AtomicBool::new(false),
         };
         let servers = nodes.iter().map(server).collect();
-        Arc::new(Self { servers, next: AtomicUsize::new(0), proxy: None })
+        Arc::new(Self { servers, next_index: AtomicUsize::new(0), proxy_port: None })
     }
 
     /// Returns the port for the next request; `None` while no service takes requests.
     fn choose(&self) -> Option<u16> {
-        if self.proxy.is_some() {
-            return self.proxy;
+        if self.proxy_port.is_some() {
+            return self.proxy_port;
         }
-        let from = self.next.fetch_add(1, Relaxed) % self.servers.len().max(1);
-        let candidates = self.servers.iter().cycle().skip(from).take(self.servers.len());
-        candidates.into_iter().find(|server| server.accepts_requests()).map(|server| server.service)
+        let start_index = self.next_index.fetch_add(1, Relaxed) % self.servers.len().max(1);
+        let candidates = self.servers.iter().cycle().skip(start_index).take(self.servers.len());
+        candidates
+            .into_iter()
+            .find(|server| server.accepts_requests())
+            .map(|server| server.service_port)
     }
 }
 
@@ -133,17 +140,17 @@ pub async fn responds_ok(port: u16, path: &'static str, time_limit: Duration) ->
 
 /// Starts the built-in balancer's checks, if it is in use. They stop when `tasks` is dropped.
 fn spawn_checks(balancer: &Arc<DemoBalancer>, tasks: &mut JoinSet<()>) {
-    for n in 0..balancer.servers.len() {
-        tasks.spawn(poll_agent(balancer.clone(), n));
-        tasks.spawn(poll_health(balancer.clone(), n));
+    for index in 0..balancer.servers.len() {
+        tasks.spawn(poll_agent(balancer.clone(), index));
+        tasks.spawn(poll_health(balancer.clone(), index));
     }
 }
 
-async fn poll_agent(balancer: Arc<DemoBalancer>, n: usize) {
-    let Some(server) = balancer.servers.get(n) else { return };
+async fn poll_agent(balancer: Arc<DemoBalancer>, index: usize) {
+    let Some(server) = balancer.servers.get(index) else { return };
     loop {
         // Like HAProxy, ignore an agent that cannot be reached or says nothing.
-        if let Ok(Ok(line)) = timeout(AGENT_INTERVAL, query_agent(server.agent)).await {
+        if let Ok(Ok(line)) = timeout(AGENT_INTERVAL, query_agent(server.agent_port)).await {
             server.apply_agent_response(&line);
         }
         sleep(AGENT_INTERVAL).await;
@@ -157,11 +164,11 @@ async fn query_agent(port: u16) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&line).lines().next().unwrap_or_default().to_owned())
 }
 
-async fn poll_health(balancer: Arc<DemoBalancer>, n: usize) {
-    let Some(server) = balancer.servers.get(n) else { return };
+async fn poll_health(balancer: Arc<DemoBalancer>, index: usize) {
+    let Some(server) = balancer.servers.get(index) else { return };
     let mut failures = 0;
     loop {
-        failures = if responds_ok(server.service, "/ready", CHECK_INTERVAL).await {
+        failures = if responds_ok(server.service_port, "/ready", CHECK_INTERVAL).await {
             0
         } else {
             failures + 1
@@ -188,7 +195,7 @@ mod tests {
     #[test]
     fn drained_down_and_unhealthy_servers_get_no_requests() {
         let balancer = healthy_balancer();
-        let (first, other) = (&balancer.servers[0], balancer.servers[1].service);
+        let (first, other) = (&balancer.servers[0], balancer.servers[1].service_port);
         let all_to_other = || (0..6).all(|_| balancer.choose() == Some(other));
         assert!(!all_to_other());
         first.apply_agent_response("up 0%\n");

@@ -1,5 +1,6 @@
 //! `baton demo`: runs a mesh of real processes on one machine, and checks baton's guarantees during
-//! a rollout: the cap holds, and no request fails.
+//! a rollout: the cap (the number of services that may be down at once) holds, and no request
+//! fails.
 
 mod haproxy;
 mod layout;

@@ -40,8 +40,8 @@ pub struct ProbeStats {
     ports: Vec<PortState>,
     peak_down: usize,
     downtimes: Vec<Duration>,
-    first_down: Option<Instant>,
-    last_up: Option<Instant>,
+    first_down_at: Option<Instant>,
+    last_up_at: Option<Instant>,
     probes: u64,
 }
 
@@ -50,26 +50,26 @@ impl ProbeStats {
     pub fn new(ports: usize) -> Self {
         let ports = vec![PortState::default(); ports];
         let (peak_down, downtimes, probes) = (0, Vec::new(), 0);
-        Self { ports, peak_down, downtimes, first_down: None, last_up: None, probes }
+        Self { ports, peak_down, downtimes, first_down_at: None, last_up_at: None, probes }
     }
 
-    /// Records the result of a probe. `port` is an index, not a port number.
-    pub fn record(&mut self, port: usize, result: DemoProbeResult, at: Instant) {
+    /// Records the result of a probe. `port_index` is an index, not a port number.
+    pub fn record(&mut self, port_index: usize, result: DemoProbeResult, at: Instant) {
         self.probes += 1;
-        let Some(port) = self.ports.get_mut(port) else { return };
+        let Some(port) = self.ports.get_mut(port_index) else { return };
         match result {
             DemoProbeResult::Ready(version) => {
                 port.was_ever_up = true;
                 port.version = version;
-                let ended = port.down_since.take();
-                self.last_up = ended.map(|_| at).or(self.last_up);
-                self.downtimes.extend(ended.map(|since| at.saturating_duration_since(since)));
+                let down_since = port.down_since.take();
+                self.last_up_at = down_since.map(|_| at).or(self.last_up_at);
+                self.downtimes.extend(down_since.map(|since| at.saturating_duration_since(since)));
             }
             DemoProbeResult::NotReady(reason) => {
                 port.reason = reason;
                 if port.was_ever_up && port.down_since.is_none() {
                     port.down_since = Some(at);
-                    self.first_down.get_or_insert(at);
+                    self.first_down_at.get_or_insert(at);
                 }
             }
         }
@@ -80,12 +80,12 @@ impl ProbeStats {
     pub fn start_measurement(&mut self) {
         self.peak_down = self.count_down();
         self.downtimes.clear();
-        (self.first_down, self.last_up) = (None, None);
+        (self.first_down_at, self.last_up_at) = (None, None);
     }
 
     /// Returns the time from the first service that went down to the last that came back.
     pub fn rollout_duration(&self) -> Option<Duration> {
-        Some(self.last_up?.saturating_duration_since(self.first_down?))
+        Some(self.last_up_at?.saturating_duration_since(self.first_down_at?))
     }
 
     pub fn ports(&self) -> &[PortState] {

@@ -22,16 +22,16 @@ impl DemoProber {
     /// Starts probing these local ports.
     pub fn start(ports: Vec<u16>) -> Self {
         let stats = Arc::new(Mutex::new(ProbeStats::new(ports.len())));
-        let (shared, addresses) =
+        let (shared_stats, addresses) =
             (Arc::clone(&stats), Vec::from_iter(ports.into_iter().map(loopback)));
         let probes = probe::ReadinessProber::start(
             &addresses,
             PROBE_TIMEOUT,
-            move |ProbeSample { index, result: answer, .. }| {
-                let result = answer.map_or_else(DemoProbeResult::NotReady, |version| {
+            move |ProbeSample { index, result: response, .. }| {
+                let result = response.map_or_else(DemoProbeResult::NotReady, |version| {
                     DemoProbeResult::Ready(format!("{:.80}", version.trim()))
                 });
-                shared.lock().unwrap_or_else(PoisonError::into_inner).record(
+                shared_stats.lock().unwrap_or_else(PoisonError::into_inner).record(
                     index,
                     result,
                     Instant::now(),
@@ -41,7 +41,7 @@ impl DemoProber {
         Self { stats, _probes: probes }
     }
 
-    pub fn with_stats<T>(&self, view: impl FnOnce(&mut ProbeStats) -> T) -> T {
-        view(&mut self.stats.lock().unwrap_or_else(PoisonError::into_inner))
+    pub fn with_stats<T>(&self, action: impl FnOnce(&mut ProbeStats) -> T) -> T {
+        action(&mut self.stats.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -18,7 +18,7 @@ pub struct DemoProcesses {
     dir: PathBuf,
     executable: PathBuf,
     reaper: Child,
-    started: Vec<Child>,
+    children: Vec<Child>,
 }
 
 impl DemoProcesses {
@@ -32,7 +32,7 @@ impl DemoProcesses {
         let reaper = reaper.inspect_err(|_| {
             let _ = std::fs::remove_dir(&dir);
         })?;
-        Ok(Self { dir, executable: program, reaper, started: Vec::new() })
+        Ok(Self { dir, executable: program, reaper, children: Vec::new() })
     }
 
     pub fn dir(&self) -> &Path {
@@ -69,7 +69,7 @@ impl DemoProcesses {
     pub fn start(&mut self, mut command: Command, log: &Path) -> io::Result<()> {
         let log = FileAccess::Private.create_file(log)?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-        self.started.push(child);
+        self.children.push(child);
         Ok(())
     }
 
@@ -79,7 +79,7 @@ impl DemoProcesses {
             Ok(Some(status)) => Some((n, status.to_string())),
             _ => None,
         };
-        self.started.iter_mut().enumerate().filter_map(exit_of).collect()
+        self.children.iter_mut().enumerate().filter_map(exit_of).collect()
     }
 
     /// Leaves all processes running, and returns the directory.
@@ -96,7 +96,7 @@ impl Drop for DemoProcesses {
         // Closing the pipe makes the reaper clean up, unless `keep` was called.
         drop(self.reaper.stdin.take());
         let _ = self.reaper.wait();
-        for child in &mut self.started {
+        for child in &mut self.children {
             let _ = child.try_wait();
         }
     }

@@ -57,9 +57,9 @@ pub fn run(args: &Arguments) -> ExitCode {
 /// Removes the demo's directory. Several threads share the nodes' directories in it.
 fn remove_all(dir: &Path) -> io::Result<()> {
     let entries = Mutex::new(std::fs::read_dir(dir)?.flatten());
-    let next = || entries.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let next_entry = || entries.lock().unwrap_or_else(PoisonError::into_inner).next();
     let remove_some = || {
-        while let Some(entry) = next() {
+        while let Some(entry) = next_entry() {
             // The final removal below tries again, and reports errors.
             let _ = baton_files::remove::tree(entry.path());
         }
@@ -77,10 +77,10 @@ fn remove_all(dir: &Path) -> io::Result<()> {
 /// to find it.
 fn kill_all(dir: &Path) {
     let started = Instant::now();
-    let mut empty = 0;
-    while empty < EMPTY_SCANS_REQUIRED && started.elapsed() < KILL_TIMEOUT {
+    let mut empty_scans = 0;
+    while empty_scans < EMPTY_SCANS_REQUIRED && started.elapsed() < KILL_TIMEOUT {
         let remaining = processes_of(dir);
-        empty = if remaining.is_empty() { empty + 1 } else { 0 };
+        empty_scans = if remaining.is_empty() { empty_scans + 1 } else { 0 };
         for pid in remaining {
             let _ = kill_process(pid, Signal::KILL);
         }
@@ -116,8 +116,8 @@ fn is_zombie(proc: &Path) -> bool {
 }
 
 fn is_marked(environ: &[u8], dir: &Path) -> bool {
-    let mark = format!("{MARKER_VARIABLE}={}", dir.display());
-    environ.split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes())
+    let marker = format!("{MARKER_VARIABLE}={}", dir.display());
+    environ.split(|byte| *byte == 0).any(|variable| variable == marker.as_bytes())
 }
 
 fn runs_this_binary(proc: &Path) -> bool {
@@ -133,7 +133,8 @@ fn is_inside(proc: &Path, dir: &Path) -> bool {
     let args = std::fs::read(proc.join("cmdline")).unwrap_or_default();
     let mut args = args.split(|byte| *byte == 0);
     cwd.starts_with(dir)
-        || args.any(|arg| std::str::from_utf8(arg).is_ok_and(|w| Path::new(w).starts_with(dir)))
+        || args
+            .any(|arg| std::str::from_utf8(arg).is_ok_and(|path| Path::new(path).starts_with(dir)))
 }
 
 #[cfg(test)]

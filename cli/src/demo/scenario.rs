@@ -42,12 +42,14 @@ const BALANCER_DELAY_MS: u64 = 1000;
 
 struct DemoScenario<'a> {
     args: &'a Arguments,
+    /// Number of services that may be down at once.
     cap: usize,
     processes: DemoProcesses,
     nodes: Vec<DemoNode>,
     frontend_port: u16,
     view: DemoView,
     output: OutputFormat,
+    /// Bytes that the founder, which seeds the releases, has sent for version 1.
     first_seed_sent: Option<u64>,
 }
 
@@ -71,39 +73,39 @@ pub(super) async fn run(
 }
 
 impl DemoScenario<'_> {
-    fn tree(&self, version: &str) -> PathBuf {
+    fn tree_path(&self, version: &str) -> PathBuf {
         self.processes.dir().join(version)
     }
 
     /// Creates the trees of both versions. This writes many files, so it runs on a thread for
     /// blocking tasks.
     async fn make_trees(&self) -> anyhow::Result<()> {
-        let (one, two) = (self.tree("v1"), self.tree("v2"));
+        let (v1_tree, v2_tree) = (self.tree_path("v1"), self.tree_path("v2"));
         let (path, bad) = (self.args.path.clone(), self.args.bad);
         let program = self.processes.executable().to_owned();
-        let made = tokio::task::spawn_blocking(move || -> std::io::Result<()> {
+        let make_task = tokio::task::spawn_blocking(move || -> std::io::Result<()> {
             match &path {
-                Some(path) => tree::copy(path, &one)?,
-                None => tree::generate(&one)?,
+                Some(path) => tree::copy(path, &v1_tree)?,
+                None => tree::generate(&v1_tree)?,
             }
-            tree::copy(&one, &two)?;
-            tree::change(&two)?;
-            let define = |bad| tree::DemoServiceConfig {
+            tree::copy(&v1_tree, &v2_tree)?;
+            tree::change(&v2_tree)?;
+            let service_config = |bad| tree::DemoServiceConfig {
                 executable: &program,
                 balancer_delay_ms: BALANCER_DELAY_MS,
                 bad,
             };
-            define(false).write(&one, "v1")?;
-            define(bad).write(&two, "v2")
+            service_config(false).write(&v1_tree, "v1")?;
+            service_config(bad).write(&v2_tree, "v2")
         });
-        made.await?.context("the trees of the two versions")?;
+        make_task.await?.context("the trees of the two versions")?;
         let (bytes, files) = self.size_of("v2")?;
         self.view.print_step(&format!("two versions of {files} files, {}", mib(bytes)));
         Ok(())
     }
 
     fn size_of(&self, version: &str) -> std::io::Result<(u64, usize)> {
-        let files = tree::files(&self.tree(version))?;
+        let files = tree::files(&self.tree_path(version))?;
         Ok((files.iter().map(|(_, bytes)| bytes).sum(), files.len()))
     }
 
@@ -114,8 +116,8 @@ impl DemoScenario<'_> {
     async fn start_founder(&mut self) -> anyhow::Result<()> {
         let founder = self.founder()?.clone();
         FileAccess::Private.create_new_directory(&founder.dir)?;
-        let data = founder.data_dir().display().to_string();
-        self.baton(&["init", "demo", "--data-dir", &data]).await.context("baton init")?;
+        let data_dir = founder.data_dir().display().to_string();
+        self.baton(&["init", "demo", "--data-dir", &data_dir]).await.context("baton init")?;
         self.start_node(&founder, None)
     }
 
@@ -124,11 +126,11 @@ impl DemoScenario<'_> {
         let founder = self.founder()?.clone();
         // Only a running founder can issue a token.
         self.wait_for_members(&founder, 1).await?;
-        let data = founder.data_dir().display().to_string();
+        let data_dir = founder.data_dir().display().to_string();
         let (uses, address) =
             (self.nodes.len().to_string(), format!("127.0.0.1:{}", founder.mesh_port));
         let socket = founder.socket_path().display().to_string();
-        let args = ["token", "--data-dir", &data, "--socket", &socket, "--uses", &uses];
+        let args = ["token", "--data-dir", &data_dir, "--socket", &socket, "--uses", &uses];
         let args = [&args[..], &["--address", &address]].concat();
         let stdout = self.baton(&args).await.context("baton token")?;
         let token = stdout.split_whitespace().find(|word| word.starts_with("btn1."));
@@ -197,14 +199,18 @@ impl DemoScenario<'_> {
 
     /// Fails if a process has exited. For a node, the error includes the last lines of its log.
     fn check_nodes(&mut self) -> anyhow::Result<()> {
-        let Some((n, status)) = self.processes.exited().into_iter().next() else { return Ok(()) };
-        let Some(node) = self.nodes.get(n) else { bail!("the load balancer ended: {status}") };
+        let Some((process_index, status)) = self.processes.exited().into_iter().next() else {
+            return Ok(());
+        };
+        let Some(node) = self.nodes.get(process_index) else {
+            bail!("the load balancer ended: {status}")
+        };
         let log = std::fs::read_to_string(node.log_path()).unwrap_or_default();
-        let last: Vec<_> = log.lines().rev().take(5).collect();
+        let last_lines: Vec<_> = log.lines().rev().take(5).collect();
         bail!(
             "node {} ended: {status}\n{}",
             node.name,
-            last.into_iter().rev().collect::<Vec<_>>().join("\n")
+            last_lines.into_iter().rev().collect::<Vec<_>>().join("\n")
         )
     }
 
@@ -237,7 +243,7 @@ impl DemoScenario<'_> {
         mut on_poll: impl FnMut(&mut DemoView),
     ) -> anyhow::Result<Option<i32>> {
         let socket = self.founder()?.socket_path().display().to_string();
-        let tree = self.tree(version).display().to_string();
+        let tree = self.tree_path(version).display().to_string();
         let args =
             ["deploy", &tree, "-g", "web", "--version", version, "-o", "json", "--socket", &socket];
         let log = FileAccess::Private.create_file(self.deploy_log_path(version))?;
@@ -267,25 +273,26 @@ impl DemoScenario<'_> {
 
     fn deploy_log_tail(&self, version: &str) -> String {
         let text = std::fs::read_to_string(self.deploy_log_path(version)).unwrap_or_default();
-        let last: Vec<_> = text.lines().rev().take(5).collect();
-        last.into_iter().rev().collect::<Vec<_>>().join("\n")
+        let last_lines: Vec<_> = text.lines().rev().take(5).collect();
+        last_lines.into_iter().rev().collect::<Vec<_>>().join("\n")
     }
 
     async fn roll_out(&mut self) -> anyhow::Result<DemoSummary> {
         let prober = DemoProber::start(self.nodes.iter().map(|node| node.service_port).collect());
         self.wait_for_version(&prober, "v1").await?;
-        let (target, balancer) = self.wait_for_balancer().await?;
-        let traffic = DemoTraffic::start(&target, tree::request_paths(&self.tree("v1"))?).await;
+        let (balancer_target, balancer_name) = self.wait_for_balancer().await?;
+        let traffic =
+            DemoTraffic::start(&balancer_target, tree::request_paths(&self.tree_path("v1"))?).await;
         let load = &traffic.load;
         self.wait_for_requests(load).await?;
         let baseline = (Instant::now(), load.requests());
         prober.with_stats(super::probe_stats::ProbeStats::start_measurement);
         sleep(STEADY_TRAFFIC_DURATION).await;
         self.view.print_step("deploying version 2");
-        let staged = tokio::spawn(time_until_staged(self.nodes.clone(), Instant::now()));
+        let staging_timer = tokio::spawn(time_until_staged(self.nodes.clone(), Instant::now()));
         let code = self
             .deploy("v2", ROLLOUT_TIMEOUT, |view| {
-                prober.with_stats(|tally| view.show(tally, &load.stats()));
+                prober.with_stats(|stats| view.show(stats, &load.stats()));
             })
             .await?;
         let expected = if self.args.bad { Exit::RolledBack } else { Exit::Done } as i32;
@@ -297,33 +304,34 @@ impl DemoScenario<'_> {
         }
         self.view.print_step("the rollout has ended");
         sleep(STEADY_TRAFFIC_DURATION).await;
-        staged.abort();
-        let staged = staged.await.ok().flatten();
-        let sent = load.requests();
-        let rate = (sent - baseline.1) as f64 / baseline.0.elapsed().as_secs_f64();
+        staging_timer.abort();
+        let staging_time = staging_timer.await.ok().flatten();
+        let requests_sent = load.requests();
+        let rate = (requests_sent - baseline.1) as f64 / baseline.0.elapsed().as_secs_f64();
         let mut summary = self.summary().await?;
-        summary.staging_time = staged;
-        (summary.balancer, summary.rate, summary.sent) = (balancer, rate, sent);
+        summary.staging_time = staging_time;
+        (summary.balancer, summary.rate, summary.requests_sent) =
+            (balancer_name, rate, requests_sent);
         let LoadStats { failed, failures, .. } = load.stats();
-        (summary.failed, summary.failures) =
+        (summary.requests_failed, summary.failures) =
             (failed, failures.into_iter().take(FAILURES_SHOWN).collect());
-        prober.with_stats(|tally| {
+        prober.with_stats(|stats| {
             (summary.rollout_time, summary.median_downtime) =
-                (tally.rollout_duration(), tally.median_downtime());
-            (summary.peak_down, summary.probes) = (tally.peak_down(), tally.probes());
-            summary.on_expected_version = tally.count_on_version(&summary.expected_version);
+                (stats.rollout_duration(), stats.median_downtime());
+            (summary.peak_down, summary.probes) = (stats.peak_down(), stats.probes());
+            summary.on_expected_version = stats.count_on_version(&summary.expected_version);
         });
         Ok(summary)
     }
 
     async fn wait_for_version(&mut self, prober: &DemoProber, version: &str) -> anyhow::Result<()> {
         let started = Instant::now();
-        while prober.with_stats(|tally| tally.count_on_version(version)) < self.nodes.len() {
+        while prober.with_stats(|stats| stats.count_on_version(version)) < self.nodes.len() {
             if started.elapsed() > JOIN_TIMEOUT {
-                let failures = prober.with_stats(|tally| tally.failure_reasons()).join("; ");
+                let failures = prober.with_stats(|stats| stats.failure_reasons()).join("; ");
                 bail!(
                     "{}; not ready: {failures}",
-                    prober.with_stats(|tally| view::version_counts(tally))
+                    prober.with_stats(|stats| view::version_counts(stats))
                 );
             }
             self.check_nodes()?;
@@ -377,50 +385,51 @@ impl DemoScenario<'_> {
     /// Collects the parts of the summary that come from files and nodes.
     async fn summary(&self) -> anyhow::Result<DemoSummary> {
         let (release_bytes, release_files) = self.size_of("v2")?;
-        let mut reported = Vec::new();
+        let mut node_transfers = Vec::new();
         for node in &self.nodes {
-            reported.push(transfers::query(node, "v2").await);
+            node_transfers.push(transfers::query(node, "v2").await);
         }
         // A node with only part of the release would make the total look too small, so the total is
         // unknown in that case.
-        let of_staged = |reported: &Option<ReleaseTransferView>| {
-            Some(reported.as_ref().filter(|reported| reported.staged)?.bytes_received)
+        let bytes_if_staged = |transfer: &Option<ReleaseTransferView>| {
+            Some(transfer.as_ref().filter(|reported| reported.staged)?.bytes_received)
         };
-        let received = reported.iter().skip(1).map(of_staged).sum();
-        let seed_sent = reported.first().and_then(|reported| Some(reported.as_ref()?.bytes_sent));
-        let desired = if self.args.bad { "v1" } else { "v2" }.to_owned();
+        let received = node_transfers.iter().skip(1).map(bytes_if_staged).sum();
+        let seed_sent =
+            node_transfers.first().and_then(|reported| Some(reported.as_ref()?.bytes_sent));
+        let version = if self.args.bad { "v1" } else { "v2" }.to_owned();
         Ok(DemoSummary {
             hosts: self.nodes.len(),
             release_bytes,
             release_files,
             first_bytes: self.size_of("v1")?.0,
             first_seed_sent: self.first_seed_sent,
-            seed_sent,
-            received,
+            second_seed_sent: seed_sent,
+            bytes_received: received,
             cap: self.cap,
-            expected_version: desired,
+            expected_version: version,
             bad: self.args.bad,
-            reason: rollout_reason(&self.deploy_log_tail("v2")),
+            rollback_reason: rollout_reason(&self.deploy_log_tail("v2")),
             ..DemoSummary::default()
         })
     }
 
     fn finish(mut self, summary: &DemoSummary) -> anyhow::Result<ExitCode> {
         self.view.close();
-        let broken = summary.violations();
+        let violations = summary.violations();
         match self.output {
             OutputFormat::Json => println!("{:#}", summary.to_json()),
             OutputFormat::Text => println!("\n{summary}"),
         }
-        for broken in &broken {
-            self.view.print_line(&format!("NOT HELD: {broken}"));
+        for violation in &violations {
+            self.view.print_line(&format!("NOT HELD: {violation}"));
         }
         if self.args.keep {
             self.leave_running()?;
         } else {
             self.view.print_line("All of it is being ended and removed.");
         }
-        Ok(match (broken.is_empty(), summary.bad) {
+        Ok(match (violations.is_empty(), summary.bad) {
             (false, _) => ExitCode::FAILURE,
             (true, true) => Exit::RolledBack.into(),
             (true, false) => ExitCode::SUCCESS,
@@ -452,11 +461,11 @@ impl DemoScenario<'_> {
     /// Runs a `baton` command to completion, and returns its standard output.
     async fn baton(&self, args: &[&str]) -> anyhow::Result<String> {
         let command = self.processes.baton(args);
-        stdout_of(&tokio::task::spawn_blocking(move || output(command)).await??)
+        stdout_of(&tokio::task::spawn_blocking(move || run_captured(command)).await??)
     }
 }
 
-fn output(mut command: Command) -> std::io::Result<Output> {
+fn run_captured(mut command: Command) -> std::io::Result<Output> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).output()
 }
 
@@ -468,7 +477,7 @@ fn rollout_reason(log: &str) -> Option<String> {
 /// Waits until all nodes have all of version 2, and returns how long that took.
 async fn time_until_staged(nodes: Vec<DemoNode>, started: Instant) -> Option<Duration> {
     for node in &nodes {
-        while !transfers::query(node, "v2").await.is_some_and(|reported| reported.staged) {
+        while !transfers::query(node, "v2").await.is_some_and(|transfer| transfer.staged) {
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -84,8 +84,8 @@ async fn serve_file(State(state): State<AppState>, uri: Uri) -> Result<Vec<u8>, 
 /// directory.
 fn relative_path(path: &str) -> Option<&Path> {
     let path = Path::new(path.trim_start_matches('/'));
-    let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
-    plain.then_some(path)
+    let stays_inside = path.components().all(|part| matches!(part, Component::Normal(_)));
+    stays_inside.then_some(path)
 }
 
 #[cfg(test)]

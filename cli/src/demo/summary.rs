@@ -16,10 +16,10 @@ pub struct DemoSummary {
     /// Bytes that the seeding node sent for version 1; `None` if unknown.
     pub first_seed_sent: Option<u64>,
     /// Bytes that the seeding node sent for version 2; `None` if unknown.
-    pub seed_sent: Option<u64>,
+    pub second_seed_sent: Option<u64>,
     /// Bytes of version 2 that the other nodes received, all together.
-    pub received: Option<u64>,
-    /// Time from the command until version 2 was staged everywhere.
+    pub bytes_received: Option<u64>,
+    /// Time from the command until version 2 was staged (complete on disk) everywhere.
     pub staging_time: Option<Duration>,
     /// Time from the first service that went down to the last that came back.
     pub rollout_time: Option<Duration>,
@@ -31,8 +31,8 @@ pub struct DemoSummary {
     pub cap: usize,
     pub probes: u64,
     /// Number of requests sent.
-    pub sent: u64,
-    pub failed: u64,
+    pub requests_sent: u64,
+    pub requests_failed: u64,
     /// Requests per second.
     pub rate: f64,
     /// Messages of the first failures.
@@ -45,7 +45,7 @@ pub struct DemoSummary {
     /// Whether version 2 was broken on purpose.
     pub bad: bool,
     /// Reason why version 2 was rolled back, if it was.
-    pub reason: Option<String>,
+    pub rollback_reason: Option<String>,
 }
 
 impl DemoSummary {
@@ -58,10 +58,10 @@ impl DemoSummary {
                 self.peak_down, self.cap
             ));
         }
-        if self.failed > 0 {
-            violations.push(format!("{} requests failed", self.failed));
+        if self.requests_failed > 0 {
+            violations.push(format!("{} requests failed", self.requests_failed));
         }
-        if self.sent == 0 {
+        if self.requests_sent == 0 {
             violations.push("no request was sent".to_owned());
         }
         if self.on_expected_version != self.hosts {
@@ -75,7 +75,7 @@ impl DemoSummary {
 
     /// Returns the mean number of bytes of version 2 that a node received.
     fn received_per_node(&self) -> Option<u64> {
-        self.received?.checked_div(self.receivers()?)
+        self.bytes_received?.checked_div(self.receivers()?)
     }
 
     fn receivers(&self) -> Option<u64> {
@@ -92,9 +92,9 @@ impl DemoSummary {
             "second": {
                 "bytes": self.release_bytes,
                 "files": self.release_files,
-                "sent_by_seed": self.seed_sent,
+                "sent_by_seed": self.second_seed_sent,
                 "new_to_each_host": self.received_per_node(),
-                "saved": self.saved(),
+                "saved": self.bytes_saved(),
             },
             "staged_seconds": seconds(self.staging_time),
             "rollout_seconds": seconds(self.rollout_time),
@@ -103,20 +103,20 @@ impl DemoSummary {
             "cap": self.cap,
             "probes": self.probes,
             "balancer": self.balancer,
-            "requests": self.sent,
+            "requests": self.requests_sent,
             "requests_a_second": self.rate,
-            "requests_failed": self.failed,
+            "requests_failed": self.requests_failed,
             "failures": self.failures,
             "wanted": self.expected_version,
             "on_wanted": self.on_expected_version,
-            "rolled_back_because": self.reason,
+            "rolled_back_because": self.rollback_reason,
             "not_held": self.violations(),
         })
     }
 
     /// Returns the bytes of version 2 that the other nodes did not have to receive.
-    fn saved(&self) -> Option<u64> {
-        Some((self.release_bytes * self.receivers()?).saturating_sub(self.received?))
+    fn bytes_saved(&self) -> Option<u64> {
+        Some((self.release_bytes * self.receivers()?).saturating_sub(self.bytes_received?))
     }
 }
 
@@ -125,15 +125,16 @@ impl fmt::Display for DemoSummary {
         let mut line = |name: &str, value: String| writeln!(f, "  {name:<24}{value}");
         line("hosts", self.hosts.to_string())?;
         line("release", format!("{} in {} files", mib(self.release_bytes), self.release_files))?;
-        let first =
+        let describe_first =
             |sent| format!("{} of {} to a mesh that had none", mib(sent), mib(self.first_bytes));
-        line("version 1: seed sent", format_or_unknown(self.first_seed_sent, first))?;
-        let new = format_or_unknown(self.received_per_node(), mib);
-        let second = |sent| format!("{}; {new} of it was new to each host", mib(sent));
-        line("version 2: seed sent", format_or_unknown(self.seed_sent, second))?;
+        line("version 1: seed sent", format_or_unknown(self.first_seed_sent, describe_first))?;
+        let received_per_node = format_or_unknown(self.received_per_node(), mib);
+        let describe_second =
+            |sent| format!("{}; {received_per_node} of it was new to each host", mib(sent));
+        line("version 2: seed sent", format_or_unknown(self.second_seed_sent, describe_second))?;
         line(
             "saved by deduplication",
-            format_or_unknown(self.saved(), |bytes| {
+            format_or_unknown(self.bytes_saved(), |bytes| {
                 format!(
                     "{} of what {} hosts would have to receive",
                     mib(bytes),
@@ -145,16 +146,18 @@ impl fmt::Display for DemoSummary {
         line("rollout took", format_or_unknown(self.rollout_time, seconds))?;
         let restart = |time| format!("{} without an answer", seconds(time));
         line("a single restart", format_or_unknown(self.median_downtime, restart))?;
-        let most = format!("{} at once, cap {} ({} probes)", self.peak_down, self.cap, self.probes);
-        line("most services down", most)?;
-        let flow = format!("{} sent by {}, {:.0} a second", self.sent, self.balancer, self.rate);
-        line("requests", flow)?;
-        line("requests failed", self.failed.to_string())?;
+        let peak_text =
+            format!("{} at once, cap {} ({} probes)", self.peak_down, self.cap, self.probes);
+        line("most services down", peak_text)?;
+        let requests_text =
+            format!("{} sent by {}, {:.0} a second", self.requests_sent, self.balancer, self.rate);
+        line("requests", requests_text)?;
+        line("requests failed", self.requests_failed.to_string())?;
         line(
             &format!("on {}", self.expected_version),
             format!("{} of {}", self.on_expected_version, self.hosts),
         )?;
-        if let Some(reason) = &self.reason {
+        if let Some(reason) = &self.rollback_reason {
             line("rolled back because", reason.clone())?;
         }
         line("min_healthy", "1s, for a short demo; the default is 10s".to_owned())?;
@@ -186,7 +189,7 @@ mod tests {
             release_bytes: 64 << 20,
             peak_down: 2,
             cap: 2,
-            sent: 1000,
+            requests_sent: 1000,
             rate: 220.0,
             expected_version: "v2".into(),
             on_expected_version: 20,
@@ -198,8 +201,8 @@ mod tests {
     fn each_violated_guarantee_is_reported() {
         assert!(passing_summary().violations().is_empty());
         let over = DemoSummary { peak_down: 3, ..passing_summary() };
-        let failed = DemoSummary { failed: 1, ..passing_summary() };
-        let unused = DemoSummary { sent: 0, ..passing_summary() };
+        let failed = DemoSummary { requests_failed: 1, ..passing_summary() };
+        let unused = DemoSummary { requests_sent: 0, ..passing_summary() };
         let left = DemoSummary { on_expected_version: 19, ..passing_summary() };
         for summary in [over, failed, unused, left] {
             assert_eq!(summary.violations().len(), 1, "{:?}", summary.violations());
@@ -212,8 +215,11 @@ mod tests {
         let line = |name: &str| text.lines().find(|line| line.contains(name)).unwrap().to_owned();
         assert!(line("version 2: seed sent").ends_with("unknown"));
         assert!(line("saved by dedup").ends_with("unknown"));
-        let measured =
-            DemoSummary { seed_sent: Some(2 << 20), received: Some(19 << 20), ..passing_summary() };
+        let measured = DemoSummary {
+            second_seed_sent: Some(2 << 20),
+            bytes_received: Some(19 << 20),
+            ..passing_summary()
+        };
         let text = measured.to_string();
         assert!(text.contains("2.0 MiB") && text.contains("1197.0 MiB"), "{text}");
         assert!(text.contains("1s"));

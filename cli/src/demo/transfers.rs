@@ -13,9 +13,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a node's transfer of a version; `None` if the node does not report one.
 pub async fn query(node: &DemoNode, version: &str) -> Option<ReleaseTransferView> {
-    let all = timeout(REQUEST_TIMEOUT, ApiClient::Local(node.socket_path()).transfers())
+    let transfers = timeout(REQUEST_TIMEOUT, ApiClient::Local(node.socket_path()).transfers())
         .await
         .ok()?
         .ok()?;
-    all.into_iter().find(|transfer| transfer.version.as_deref() == Some(version))
+    transfers.into_iter().find(|transfer| transfer.version.as_deref() == Some(version))
 }

@@ -120,26 +120,26 @@ pub fn change(tree: &Path) -> io::Result<()> {
     let mut random = blake3::Hasher::new().update(b"baton demo, version 2").finalize_xof();
     for (path, _) in files(tree)?.iter().step_by(CHANGED_ONE_IN) {
         let bytes = fs::read(path)?;
-        let (before, rest) = bytes.split_at(bytes.len() / 4);
-        let changed = (bytes.len() / 2).min(CHANGED_BYTES_MAX);
-        let mut new = vec![0; changed + GROWTH_BYTES];
-        random.fill(&mut new);
+        let (head, rest) = bytes.split_at(bytes.len() / 4);
+        let changed_len = (bytes.len() / 2).min(CHANGED_BYTES_MAX);
+        let mut replacement = vec![0; changed_len + GROWTH_BYTES];
+        random.fill(&mut replacement);
         let mut file = FileAccess::Public.create_file(path)?;
-        file.write_all(before)?;
-        file.write_all(&new)?;
-        file.write_all(rest.get(changed..).unwrap_or_default())?;
+        file.write_all(head)?;
+        file.write_all(&replacement)?;
+        file.write_all(rest.get(changed_len..).unwrap_or_default())?;
     }
     Ok(())
 }
 
 /// Returns the request paths of small files in a tree.
 pub fn request_paths(tree: &Path) -> io::Result<Vec<String>> {
-    let all = files(tree)?;
-    let small = all.iter().filter(|(_, bytes)| *bytes <= REQUESTED_BYTES_MAX);
-    let plain =
+    let all_files = files(tree)?;
+    let small_files = all_files.iter().filter(|(_, bytes)| *bytes <= REQUESTED_BYTES_MAX);
+    let is_url_safe =
         |path: &str| path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b));
-    let inside = small.filter_map(|(path, _)| path.strip_prefix(tree).ok()?.to_str());
-    let paths = inside.filter(|path| plain(path)).map(|path| format!("/{path}"));
+    let relative_paths = small_files.filter_map(|(path, _)| path.strip_prefix(tree).ok()?.to_str());
+    let paths = relative_paths.filter(|path| is_url_safe(path)).map(|path| format!("/{path}"));
     Ok(paths.take(REQUESTED_FILES_MAX).collect())
 }
 

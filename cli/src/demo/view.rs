@@ -19,7 +19,7 @@ pub struct DemoView {
     bar: Option<ProgressBar>,
     output: OutputFormat,
     started: Instant,
-    last_line: Instant,
+    last_line_at: Instant,
 }
 
 impl DemoView {
@@ -27,8 +27,8 @@ impl DemoView {
     /// everything else goes to standard error.
     pub fn new(output: OutputFormat) -> Self {
         let now = Instant::now();
-        let plain = output == OutputFormat::Text && !std::io::stdout().is_terminal();
-        let bar = (!plain && std::io::stderr().is_terminal()).then(|| {
+        let is_redirected = output == OutputFormat::Text && !std::io::stdout().is_terminal();
+        let bar = (!is_redirected && std::io::stderr().is_terminal()).then(|| {
             let bar = ProgressBar::new_spinner();
             bar.enable_steady_tick(Duration::from_millis(200));
             match ProgressStyle::with_template("{spinner} {msg}") {
@@ -36,7 +36,7 @@ impl DemoView {
                 Err(_) => bar,
             }
         });
-        Self { bar, output, started: now, last_line: now }
+        Self { bar, output, started: now, last_line_at: now }
     }
 
     /// Prints a step, with the time since the start.
@@ -57,14 +57,19 @@ impl DemoView {
     }
 
     /// Shows the state of the services.
-    pub fn show(&mut self, stats: &ProbeStats, served: &LoadStats) {
-        let flow = format!("{} requests, {} failed", served.requests, served.failed);
+    pub fn show(&mut self, stats: &ProbeStats, load_stats: &LoadStats) {
+        let requests_text =
+            format!("{} requests, {} failed", load_stats.requests, load_stats.failed);
         if let Some(bar) = &self.bar {
-            bar.set_message(format!("{flow}, {} down\n{}", stats.count_down(), render_grid(stats)));
-        } else if self.last_line.elapsed() >= LINE_INTERVAL {
-            self.last_line = Instant::now();
+            bar.set_message(format!(
+                "{requests_text}, {} down\n{}",
+                stats.count_down(),
+                render_grid(stats)
+            ));
+        } else if self.last_line_at.elapsed() >= LINE_INTERVAL {
+            self.last_line_at = Instant::now();
             self.print_step(&format!(
-                "{}; {} down; {flow}",
+                "{}; {} down; {requests_text}",
                 version_counts(stats),
                 stats.count_down()
             ));
@@ -92,10 +97,11 @@ fn render_grid(stats: &ProbeStats) -> String {
 
 /// Returns how many services run each version.
 pub fn version_counts(stats: &ProbeStats) -> String {
-    let mut names: Vec<_> = stats.ports().iter().filter(|port| port.is_up()).collect();
-    names.sort_by_key(|port| port.version());
-    names.dedup_by_key(|port| port.version().to_owned());
-    let texts = names
+    let mut one_port_per_version: Vec<_> =
+        stats.ports().iter().filter(|port| port.is_up()).collect();
+    one_port_per_version.sort_by_key(|port| port.version());
+    one_port_per_version.dedup_by_key(|port| port.version().to_owned());
+    let texts = one_port_per_version
         .iter()
         .map(|port| format!("{} on {}", stats.count_on_version(port.version()), port.version()));
     let texts: Vec<_> = texts.collect();

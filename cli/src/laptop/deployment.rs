@@ -29,7 +29,7 @@ pub struct RelayedDeployment<'a> {
     pub service: Option<ServiceName>,
     pub version: Option<&'a Version>,
     /// Whether this really deploys, so that a `[build]` would run. `false` for a plan.
-    pub is_real: bool,
+    pub is_deployment: bool,
 }
 
 /// Uploads the deployment's files, if it has any, and runs the user's command on a server.
@@ -38,7 +38,7 @@ pub async fn run(
     laptop: &Laptop,
     deployment: RelayedDeployment<'_>,
 ) -> CommandResult {
-    let RelayedDeployment { input, group, service, version, is_real } = deployment;
+    let RelayedDeployment { input, group, service, version, is_deployment: is_real } = deployment;
     let Input::Files(files) = input else {
         let server = laptop.connect()?;
         let exit = RelayedCommand::from_command_line()?.run(&server).await?;
@@ -48,23 +48,23 @@ pub async fn run(
         return Ok(exit);
     };
     let source = files.for_upload(&globals.client_context(), version).await?;
-    let (mut server, builds) = (laptop.connect()?, is_real && may_build(&source));
+    let (mut server, will_build) = (laptop.connect()?, is_real && may_build(&source));
     let checkout = input.directory().filter(|_| source.origin.is_some());
     // Errors are ignored here. The relayed command reports a problem with the daemon or the group
     // itself.
-    if (builds || checkout.is_some())
+    if (will_build || checkout.is_some())
         && let Ok(status) = server.run_json::<MeshStatus>("status", ssh::Input::Empty)
         && let Ok(group) = group.clone().select_for(&status.groups, service.as_ref())
     {
         if let Some(checkout) = checkout
-            && let Ok(past) = server.run_json::<Vec<PastRolloutView>>(
+            && let Ok(past_rollouts) = server.run_json::<Vec<PastRolloutView>>(
                 &format!("rollout list -g {group}"),
                 ssh::Input::Empty,
             )
         {
-            lost_commit::warn(checkout, &past);
+            lost_commit::warn(checkout, &past_rollouts);
         }
-        if builds {
+        if will_build {
             server = connect_to_builder(laptop, &status, &group)
                 .filter(|builder| !builder.is_daemon_stopped)
                 .unwrap_or(server);
@@ -72,11 +72,11 @@ pub async fn run(
     }
     let mut relay = upload(globals, &server, source)?;
     relay.service.clone_from(&service);
-    let built = relay.upload.filter(|_| builds);
+    let upload_to_build = relay.upload.filter(|_| will_build);
     let status = relay.status(&server).await?;
     // The server cannot tell an interrupted `ssh` from a lost connection, so the build must be
     // canceled explicitly.
-    if let Some(upload) = built.filter(|_| {
+    if let Some(upload) = upload_to_build.filter(|_| {
         status
             .signal()
             .is_some_and(|signal| [Signal::INT, Signal::TERM].map(Signal::as_raw).contains(&signal))
@@ -98,8 +98,8 @@ async fn check_public_site(
 ) {
     let Ok(status) = server.run_json::<MeshStatus>("status", ssh::Input::Empty) else { return };
     let Ok(group) = group.clone().select_for(&status.groups, service) else { return };
-    let Some(page) = site_check::group_public_url(&status, &group) else { return };
-    match site_check::check(group.as_str(), &page).await {
+    let Some(url) = site_check::group_public_url(&status, &group) else { return };
+    match site_check::check(group.as_str(), &url).await {
         site_check::SiteCheckResult::Reachable => {}
         site_check::SiteCheckResult::Broken(problem) => {
             eprint_line(&format!("warning: {}", problem.lines(relay::shell_context()).join("\n")))
@@ -132,16 +132,16 @@ fn connect_to_builder(
     status: &MeshStatus,
     group: &GroupName,
 ) -> Option<SshSession> {
-    let (settings, here) = (&status.group(group)?.settings, status.node.as_ref()?);
+    let (settings, current_server) = (&status.group(group)?.settings, status.node.as_ref()?);
     if let Some(builder) = &settings.builder {
-        return (builder != here)
+        return (builder != current_server)
             .then(|| SshSession::open(laptop.login_for(builder)).ok())
             .flatten();
     }
-    if laptop.is_explicit || settings.servers.contains(here) {
+    if laptop.is_explicit || settings.servers.contains(current_server) {
         return None;
     }
-    let may_release = |server: &SshSession| {
+    let can_sign_releases = |server: &SshSession| {
         let key = server.run_json::<Option<(Value, Rights)>>(
             "setup-step",
             ssh::Input::Text(&json!(SetupStep::OwnKey).to_string()),
@@ -153,5 +153,5 @@ fn connect_to_builder(
     let logins = settings.servers.iter().map(|name| laptop.login_for(name));
     logins
         .filter(|login| laptop.project.hosts().contains(&login.host.as_str()))
-        .find_map(|login| SshSession::open(login).ok().filter(may_release))
+        .find_map(|login| SshSession::open(login).ok().filter(can_sign_releases))
 }

@@ -44,39 +44,39 @@ impl Laptop {
     /// Returns the servers that the options name, or else those saved for the current directory.
     /// Returns `None` if the command is meant for this machine.
     pub fn find(globals: &GlobalOptions) -> Result<Option<Self>, CommandError> {
-        let named = Vec::from_iter(globals.ssh_servers());
-        if named.is_empty() {
-            let found = if globals.targets_local_node() {
+        let ssh_servers = Vec::from_iter(globals.ssh_servers());
+        if ssh_servers.is_empty() {
+            let saved_project = if globals.targets_local_node() {
                 None
             } else {
                 projects::find(globals.mesh.as_ref())?
             };
             if let Some(name) =
-                globals.mesh.as_ref().filter(|_| found.is_none() && !relay::is_relayed())
+                globals.mesh.as_ref().filter(|_| saved_project.is_none() && !relay::is_relayed())
             {
                 return Err(CommandError::refused(format!(
                     "no servers of the mesh {name} are known for this directory. To name them: baton --mesh {name} connect USER@SERVER"
                 )));
             }
             if globals.remote.is_empty() && !globals.targets_local_node() {
-                announce_mesh(globals, found.as_ref().map(|(_, it)| it))?;
+                announce_mesh(globals, saved_project.as_ref().map(|(_, it)| it))?;
             }
-            return Ok(found.map(|(directory, project)| Self {
+            return Ok(saved_project.map(|(directory, project)| Self {
                 project,
                 directory: Some(directory),
                 is_explicit: false,
             }));
         }
-        let found = projects::find(globals.mesh.as_ref())?
-            .filter(|(_, project)| named.iter().all(|it| project.known_login(it).is_some()));
-        if let Some(name) = globals.mesh.as_ref().filter(|_| found.is_none()) {
+        let saved_project = projects::find(globals.mesh.as_ref())?
+            .filter(|(_, project)| ssh_servers.iter().all(|it| project.known_login(it).is_some()));
+        if let Some(name) = globals.mesh.as_ref().filter(|_| saved_project.is_none()) {
             return Err(CommandError::refused(format!(
                 "--ssh names a server that is not known to be in the mesh {name}. Leave out either --ssh or --mesh"
             )));
         }
-        let (directory, mut project) =
-            found.map_or_else(Default::default, |(directory, project)| (Some(directory), project));
-        project.entries = named
+        let (directory, mut project) = saved_project
+            .map_or_else(Default::default, |(directory, project)| (Some(directory), project));
+        project.entries = ssh_servers
             .iter()
             .map(|server| project.known_login(server).unwrap_or_else(|| server.as_str().into()))
             .collect();
@@ -95,7 +95,7 @@ impl Laptop {
     /// Connects to the first reachable server whose daemon is running. If no daemon runs, returns
     /// the first reachable server, where the command can explain why.
     pub fn connect(&self) -> Result<SshSession, CommandError> {
-        let (mut stopped, mut failures) = (None, Vec::new());
+        let (mut server_without_daemon, mut failures) = (None, Vec::new());
         for login in &self.project.entries {
             match SshSession::open(login.clone()) {
                 Ok(server) if server.is_daemon_stopped => {
@@ -103,21 +103,21 @@ impl Laptop {
                         "{}: baton does not run there",
                         server.host
                     )));
-                    stopped.get_or_insert(server);
+                    server_without_daemon.get_or_insert(server);
                 }
                 Ok(server) => {
                     failures.iter().for_each(|failure| {
                         eprint_line(&format!("warning: {}. Using {}", failure.message, server.host))
                     });
-                    if let Some(first) = self
+                    if let Some(first_login) = self
                         .project
                         .entries
                         .first()
-                        .filter(|_| !failures.is_empty() && stopped.is_none())
+                        .filter(|_| !failures.is_empty() && server_without_daemon.is_none())
                     {
                         eprint_line(&format!(
                             "If {0} is lost for good: baton --ssh {1} recover (if {0} has founded the mesh), and then: baton server replace {0} USER@NEW_HOST",
-                            self.project.name_of(first),
+                            self.project.name_of(first_login),
                             server.host
                         ));
                     }
@@ -126,21 +126,22 @@ impl Laptop {
                 Err(failed) => failures.push(failed),
             }
         }
-        let other = (!self.is_explicit)
+        let other_server_hint = (!self.is_explicit)
             .then_some("To work through another server of the mesh: baton connect USER@SERVER");
-        let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain(other));
+        let lines =
+            Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain(other_server_hint));
         let exit = failures.first().map_or(baton_api::exit::Exit::Error, |it| it.exit);
-        stopped.ok_or_else(|| CommandError { message: lines.join("\n"), exit })
+        server_without_daemon.ok_or_else(|| CommandError { message: lines.join("\n"), exit })
     }
 
     /// Connects to the one server that `--ssh` names. A command that affects one machine must not
     /// fall back to another server.
     pub fn connect_explicit(&self) -> Result<SshSession, CommandError> {
         match self.project.entries.as_slice() {
-            [only] if self.is_explicit => SshSession::open(only.clone()),
-            all => Err(CommandError::refused(format!(
+            [login] if self.is_explicit => SshSession::open(login.clone()),
+            logins => Err(CommandError::refused(format!(
                 "this command is about one server. Name it, such as: {}",
-                Vec::from_iter(all.iter().map(|it| format!("baton --ssh {} …", it.host)))
+                Vec::from_iter(logins.iter().map(|it| format!("baton --ssh {} …", it.host)))
                     .join(" or ")
             ))),
         }
@@ -192,7 +193,7 @@ impl Laptop {
             .first()
             .and_then(|it| it.destination.rsplit_once('@'))
             .filter(|_| !server.contains('@'));
-        let like_first = || {
+        let login_with_first_user = || {
             user.map_or_else(
                 || server.into(),
                 |(user, _)| {
@@ -200,17 +201,20 @@ impl Laptop {
                 },
             )
         };
-        self.project.known_login(server).unwrap_or_else(like_first)
+        self.project.known_login(server).unwrap_or_else(login_with_first_user)
     }
 }
 
 /// Prints which mesh a command works on, if its project has several. Fails if none is selected.
-fn announce_mesh(globals: &GlobalOptions, chosen: Option<&Project>) -> Result<(), CommandError> {
-    let Some(last) = projects::meshes()?.pop() else { return Ok(()) };
-    match (chosen.map(|it| &it.name), &globals.mesh) {
+fn announce_mesh(
+    globals: &GlobalOptions,
+    chosen_project: Option<&Project>,
+) -> Result<(), CommandError> {
+    let Some(example_mesh) = projects::meshes()?.pop() else { return Ok(()) };
+    match (chosen_project.map(|it| &it.name), &globals.mesh) {
         (None, _) => {
             return Err(CommandError::refused(format!(
-                "name a mesh of this project, such as: baton --mesh {last} …"
+                "name a mesh of this project, such as: baton --mesh {example_mesh} …"
             )));
         }
         // The server does not know about `--mesh`, so the commands that it suggests would go to the

@@ -47,8 +47,9 @@ impl Project {
     /// Looks up a login by the server's name in the mesh, or by the host that the user typed
     /// earlier.
     pub fn known_login(&self, server: &str) -> Option<Login> {
-        let typed = || self.entries.iter().chain(self.logins.values()).find(|it| it.host == server);
-        self.logins.get(server).or_else(typed).cloned()
+        let find_by_host =
+            || self.entries.iter().chain(self.logins.values()).find(|it| it.host == server);
+        self.logins.get(server).or_else(find_by_host).cloned()
     }
 
     /// Returns a project that reaches the mesh `name` through one server.
@@ -75,19 +76,20 @@ impl Project {
 
     /// Returns the name that a server has in the mesh, or else its host.
     pub fn name_of<'a>(&'a self, login: &'a Login) -> &'a str {
-        let known = self.logins.iter().find(|(_, it)| it.destination == login.destination);
-        known.map_or(without_user(&login.host), |(name, _)| name)
+        let saved_login = self.logins.iter().find(|(_, it)| it.destination == login.destination);
+        saved_login.map_or(without_user(&login.host), |(name, _)| name)
     }
 
     /// Removes a server that has left the mesh, by its name or by the host that the user typed. If
     /// no entry remains, the other known logins become the entries.
     pub fn forget(&mut self, server: &str) {
-        let gone = self.known_login(server).map(|it| it.destination);
-        let stays = |login: &Login| {
-            Some(&login.destination) != gone.as_ref() && without_user(&login.host) != server
+        let removed_destination = self.known_login(server).map(|it| it.destination);
+        let is_kept = |login: &Login| {
+            Some(&login.destination) != removed_destination.as_ref()
+                && without_user(&login.host) != server
         };
-        self.entries.retain(stays);
-        self.logins.retain(|_, it| stays(it));
+        self.entries.retain(is_kept);
+        self.logins.retain(|_, it| is_kept(it));
         if self.entries.is_empty() {
             self.entries.extend(self.logins.values().take(SERVERS_TRIED_MAX).cloned());
         }
@@ -120,10 +122,11 @@ impl Project {
 
 /// Returns the file with all projects of this user.
 pub fn path() -> Option<PathBuf> {
-    let named = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
+    let path_from_env =
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
     Some(
-        named("XDG_CONFIG_HOME")
-            .or_else(|| Some(named("HOME")?.join(".config")))?
+        path_from_env("XDG_CONFIG_HOME")
+            .or_else(|| Some(path_from_env("HOME")?.join(".config")))?
             .join("baton/projects.toml"),
     )
 }
@@ -153,7 +156,7 @@ pub fn current_directory() -> Result<PathBuf, CommandError> {
 /// Returns the servers of `mesh` for the current directory, or for its nearest ancestor that has
 /// any.
 pub fn find(mesh: Option<&MeshName>) -> Result<Option<(PathBuf, Project)>, CommandError> {
-    current_directory().map_or(Ok(None), |current| find_for(&current, mesh))
+    current_directory().map_or(Ok(None), |directory| find_for(&directory, mesh))
 }
 
 /// Returns all directories with their servers.
@@ -176,9 +179,9 @@ pub fn find_for(
 
 /// Returns the names of the current project's meshes, if it has several.
 pub fn meshes() -> Result<Vec<MeshName>, CommandError> {
-    let (Some(path), Ok(current)) = (path(), current_directory()) else { return Ok(Vec::new()) };
+    let (Some(path), Ok(directory)) = (path(), current_directory()) else { return Ok(Vec::new()) };
     let projects = read(&path)?;
-    let nearest = current.ancestors().find_map(|it| projects.get(it));
+    let nearest = directory.ancestors().find_map(|it| projects.get(it));
     Ok(nearest.into_iter().flat_map(Project::meshes).cloned().collect())
 }
 
@@ -190,31 +193,31 @@ pub fn update(
     let path = path().ok_or_else(|| {
         CommandError::refused("HOME is not set, so no server can be remembered: use --ssh")
     })?;
-    let failed =
+    let file_error =
         |error: std::io::Error| CommandError::error(format!("{}: {error}", path.display()));
-    let parent = path.parent().ok_or(ErrorKind::NotFound.into()).map_err(failed)?;
+    let parent = path.parent().ok_or(ErrorKind::NotFound.into()).map_err(file_error)?;
     let lock = FileAccess::Private
         .ensure_directory(parent)
         .and_then(|()| File::open(parent))
-        .map_err(failed)?;
-    lock.lock().map_err(failed)?;
+        .map_err(file_error)?;
+    lock.lock().map_err(file_error)?;
     let mut projects = read(&path)?;
     let mut project = projects
         .remove(directory)
         .unwrap_or_else(|| Project { name: mesh.cloned(), ..Project::default() });
-    let chosen = project.select_mesh(mesh);
-    let others = std::mem::take(&mut chosen.others);
-    edit(chosen);
-    chosen.others = others;
-    let changed = chosen.clone();
+    let selected_mesh = project.select_mesh(mesh);
+    let other_meshes = std::mem::take(&mut selected_mesh.others);
+    edit(selected_mesh);
+    selected_mesh.others = other_meshes;
+    let edited_project = selected_mesh.clone();
     project.others.retain(|_, it| !it.entries.is_empty());
     projects.extend(
         (!project.entries.is_empty() || !project.others.is_empty())
             .then(|| (directory.to_owned(), project)),
     );
     file::replace(&path, &toml::to_string(&projects).map_err(CommandError::error)?)
-        .map_err(failed)?;
-    Ok(changed)
+        .map_err(file_error)?;
+    Ok(edited_project)
 }
 
 #[cfg(test)]

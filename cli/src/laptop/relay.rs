@@ -118,10 +118,13 @@ impl RelayedCommand {
     /// is `None`.
     pub fn with_option(mut self, option: &str, value: Option<&str>) -> Self {
         let is_option = |arg: &OsString| arg.to_string_lossy().split('=').next() == Some(option);
-        if let Some((at, value)) = self.args.iter().position(is_option).zip(value) {
-            let taken = if self.args.get(at).is_some_and(|it| it == option) { 2 } else { 1 };
-            self.args
-                .splice(at..self.args.len().min(at + taken), [format!("{option}={value}").into()]);
+        if let Some((index, value)) = self.args.iter().position(is_option).zip(value) {
+            // The option is either `--name value` or `--name=value`.
+            let arg_count = if self.args.get(index).is_some_and(|it| it == option) { 2 } else { 1 };
+            self.args.splice(
+                index..self.args.len().min(index + arg_count),
+                [format!("{option}={value}").into()],
+            );
         }
         self
     }
@@ -155,6 +158,7 @@ impl RelayedCommand {
         let at_terminal =
             stdin_is_terminal && io::stdout().is_terminal() && io::stderr().is_terminal();
         let text;
+        // `None` runs the command on a remote terminal.
         let input = match self.input {
             RelayInput::Empty if at_terminal && !server.would_prompt_again() => None,
             RelayInput::Inherit if at_terminal => None,
@@ -164,8 +168,8 @@ impl RelayedCommand {
             )),
             RelayInput::Empty => Some(Input::Empty),
             RelayInput::File(file) => Some(Input::File(file)),
-            RelayInput::Text(given) => {
-                text = given;
+            RelayInput::Text(content) => {
+                text = content;
                 Some(Input::Text(&text))
             }
         };
@@ -188,11 +192,11 @@ const SIGNAL_DELAY_MAX: std::time::Duration = std::time::Duration::from_millis(1
 /// Forwards the output of a remote command, and waits for it to exit. A signal kills `ssh`, and the
 /// closed connection then stops the remote command.
 pub async fn wait(server: &SshSession, child: Child) -> Result<ExitStatus, CommandError> {
-    let (mut signals, ssh) = (Signals::catch()?, Pid::from_child(&child));
+    let (mut signals, ssh_pid) = (Signals::catch()?, Pid::from_child(&child));
     let status = tokio::select! {
         biased;
         signal = signals.next() => {
-            let _ = kill_process(ssh, Signal::TERM);
+            let _ = kill_process(ssh_pid, Signal::TERM);
             return Ok(ExitStatus::from_raw(signal.as_raw()));
         }
         result = tokio::task::spawn_blocking(move || forward_output(child, &mut io::stdout(), &mut io::stderr())) => result.map_err(CommandError::error)?.map_err(CommandError::error)?,
@@ -214,16 +218,16 @@ fn command_line_args() -> Result<Vec<String>, CommandError> {
 
 /// Removes `--ssh` and `--mesh`, which an older baton on the server would reject.
 fn strip_laptop_options(args: Vec<String>) -> Vec<String> {
-    let (mut args, mut kept) = (args.into_iter(), Vec::new());
+    let (mut args, mut kept_args) = (args.into_iter(), Vec::new());
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "--ssh" | "--mesh" => drop(args.next()),
-            "--" => kept.extend([arg].into_iter().chain(&mut args)),
+            "--" => kept_args.extend([arg].into_iter().chain(&mut args)),
             _ if arg.starts_with("--ssh=") || arg.starts_with("--mesh=") => {}
-            _ => kept.push(arg),
+            _ => kept_args.push(arg),
         }
     }
-    kept
+    kept_args
 }
 
 /// Returns the id of the upload that holds this command's files, if a laptop has sent any.

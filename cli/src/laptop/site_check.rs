@@ -54,8 +54,8 @@ pub fn public_url(views: &[SiteView]) -> Option<Url> {
     is_public.then_some(url)
 }
 
-/// Returns a group's public URL. Right after the first release, no periodic visit has reported an
-/// address yet, so the group's first domain is used.
+/// Returns a group's public URL. Right after the first release, baton's periodic test requests to
+/// the site have not reported an address yet, so the group's first domain is used.
 pub fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
     match status.sites.get(name.as_str()) {
         _ if status.group(name).is_some_and(|group| group.maintenance().is_some()) => None,
@@ -70,15 +70,15 @@ pub fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
 
 /// Requests a page, and follows its redirects within the site.
 pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
-    let broken = |what: &str, fix: &str| {
+    let broken_result = |symptom: &str, fix: &str| {
         SiteCheckResult::Broken(
             ProblemKind::Site
-                .for_group(group, format!("from this machine, {page} {what}"))
+                .for_group(group, format!("from this machine, {page} {symptom}"))
                 .with_topic("outside")
                 .with_fix(Fix::manual(fix)),
         )
     };
-    let unknown = |reason: String| {
+    let unknown_result = |reason: String| {
         SiteCheckResult::Unknown(format!("{group}: {page} was not checked from outside: {reason}"))
     };
     let client = http_client::builder().and_then(|builder| {
@@ -91,7 +91,7 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
     });
     let (client, mut url) = match client {
         Ok(client) => (client, page.clone()),
-        Err(reason) => return unknown(reason),
+        Err(reason) => return unknown_result(reason),
     };
     let site_of = |url: &Url| url.host_str().map(|host| host.trim_start_matches("www.").to_owned());
     for _ in 0..=REDIRECTS_MAX {
@@ -110,11 +110,12 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
                 let Ok(Ok(resolved)) =
                     timeout(CONNECT_TIMEOUT, lookup_host(format!("{host}:{port}"))).await
                 else {
-                    return unknown("its name does not resolve on this machine".to_owned());
+                    return unknown_result("its name does not resolve on this machine".to_owned());
                 };
                 let resolved = Vec::from_iter(resolved);
                 let addresses =
-                    Vec::from_iter(resolved.iter().map(|at| at.ip().to_string())).join(", ");
+                    Vec::from_iter(resolved.iter().map(|address| address.ip().to_string()))
+                        .join(", ");
                 return match timeout(CONNECT_TIMEOUT, TcpStream::connect(&*resolved)).await {
                     // TCP works, so TLS has failed. This machine may just not trust a private
                     // certificate authority.
@@ -125,27 +126,27 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
                                     .iter()
                                     .any(|text| reason.contains(text)) =>
                             {
-                                broken(
+                                broken_result(
                                     &format!("has a certificate that browsers refuse: {reason}"),
                                     "check that the name leads to the balancer, and the certificate of a CDN or proxy before it",
                                 )
                             }
                             reason => match request_unverified(&url).await {
                                 Some(VisitResponse::Loop) => {
-                                    broken(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
+                                    broken_result(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
                                 }
                                 Some(VisitResponse::Status(status @ 500..)) => {
-                                    broken(&format!("answers {status}"), SERVER_ERROR_FIX)
+                                    broken_result(&format!("answers {status}"), SERVER_ERROR_FIX)
                                 }
-                                _ => unknown(reason),
+                                _ => unknown_result(reason),
                             },
                         }
                     }
-                    Ok(Ok(_)) => broken(
+                    Ok(Ok(_)) => broken_result(
                         &format!("gives no answer at {addresses}"),
                         "check the CDN or proxy before the balancer",
                     ),
-                    _ => broken(
+                    _ => broken_result(
                         &format!("accepts no connection at {addresses}"),
                         &format!(
                             "open tcp/{port} in the firewalls of the balancer and of its provider, or correct the address in DNS"
@@ -156,9 +157,9 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
         };
         let (status, headers) = (response.status(), response.headers());
         if status.is_server_error() {
-            return broken(&format!("answers {}", status.as_u16()), SERVER_ERROR_FIX);
+            return broken_result(&format!("answers {}", status.as_u16()), SERVER_ERROR_FIX);
         }
-        let next = headers
+        let redirect_url = headers
             .get("location")
             .filter(|_| status.is_redirection())
             .and_then(|to| url.join(to.to_str().ok()?).ok());
@@ -167,12 +168,12 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
         // to any response.
         let may_need_cookie =
             headers.contains_key("set-cookie") && !matches!(status.as_u16(), 301 | 308);
-        match next.filter(|next| site_of(next) == site_of(page) && !may_need_cookie) {
+        match redirect_url.filter(|next| site_of(next) == site_of(page) && !may_need_cookie) {
             Some(next) => url = next,
             None => return SiteCheckResult::Reachable,
         }
     }
-    broken(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
+    broken_result(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
 }
 
 /// Requests a page without verifying its certificate. The request holds no secret, and the caller
@@ -180,13 +181,13 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
 async fn request_unverified(page: &Url) -> Option<VisitResponse> {
     let authority = format!("{}:{}", page.host_str()?, page.port_or_known_default()?);
     let headers = [("host".to_owned(), page.authority().to_owned())].into();
-    let request = HttpProbeOptions { headers, has_tls: true, ..HttpProbeOptions::default() };
+    let probe_options = HttpProbeOptions { headers, has_tls: true, ..HttpProbeOptions::default() };
     let visitor = VisitClient {
         authority,
-        options: request,
+        options: probe_options,
         site: None,
         user: None,
         timeout: RESPONSE_TIMEOUT,
     };
-    Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.answer)
+    Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.response)
 }

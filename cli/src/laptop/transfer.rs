@@ -30,42 +30,43 @@ pub fn upload(
     let upload = tokio::task::block_in_place(|| {
         context.run_step("reading the files", || Upload::from_source(&source))
     })?;
-    let (input, sending) = io::pipe().map_err(CommandError::error)?;
+    let (input, pipe_writer) = io::pipe().map_err(CommandError::error)?;
     let script = format!("exec {}", RelayedCommand::new(["receive"]).shell_command());
     let mut child = server.start(&script, Input::File(OwnedFd::from(input).into()))?;
     let responses = BufReader::new(
         child.stdout.take().ok_or_else(|| CommandError::error("ssh has no output"))?,
     );
-    let meter = context.console.progress_bar();
-    let has_bar = meter.is_some();
-    let progress =
-        move |done, all| meter.iter().for_each(|it| it.show(done, all, "bytes uploaded"));
-    let send = || upload.send(BufWriter::new(sending), responses, progress);
-    let sent = tokio::task::block_in_place(|| {
+    let progress_bar = context.console.progress_bar();
+    let has_bar = progress_bar.is_some();
+    let progress = move |done, total| {
+        progress_bar.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
+    };
+    let send = || upload.send(BufWriter::new(pipe_writer), responses, progress);
+    let send_result = tokio::task::block_in_place(|| {
         if has_bar { send() } else { context.run_step("uploading", send) }
     });
     let output = child.wait_with_output().map_err(CommandError::error)?;
     server.check_connection(output.status)?;
-    let finished = ScriptOutput::from_output(&output);
-    match sent {
-        Ok(sent) => globals.print_progress(|| {
+    let script_output = ScriptOutput::from_output(&output);
+    match send_result {
+        Ok(summary) => globals.print_progress(|| {
             format!(
                 "uploaded {} of {} to {}",
-                format_bytes(sent.sent_bytes),
-                format_bytes(sent.total_bytes),
+                format_bytes(summary.sent_bytes),
+                format_bytes(summary.total_bytes),
                 server.host
             )
         }),
         Err(error) if error.kind() == ErrorKind::InvalidData => {
             return Err(CommandError::error(format!("{error}; repeat this command")));
         }
-        Err(_) if finished.stderr.contains("unrecognized subcommand") => {
+        Err(_) if script_output.stderr.contains("unrecognized subcommand") => {
             return Err(CommandError::refused(format!(
                 "{} has an older baton, which takes no files over ssh: baton upgrade",
                 server.host
             )));
         }
-        Err(_) => return Err(finished.to_error(&server.host)),
+        Err(_) => return Err(script_output.to_error(&server.host)),
     }
     RelayedCommand::for_upload(upload.id())
 }
@@ -95,12 +96,12 @@ pub fn download(server: &SshSession, script: &str, mut file: File) -> Result<Val
         .map_err(|error| CommandError::error(format!("the download cannot be written: {error}")))?;
     let output = Output { status, stdout: Vec::new(), stderr };
     server.check_connection(output.status)?;
-    let finished = ScriptOutput::from_output(&output);
-    if !finished.succeeded {
-        return Err(finished.to_error(&server.host));
+    let script_output = ScriptOutput::from_output(&output);
+    if !script_output.succeeded {
+        return Err(script_output.to_error(&server.host));
     }
-    let result = serde_json::from_str::<Value>(last_line(&finished.stderr)).ok();
-    let lines = Vec::from_iter(finished.stderr.trim().lines());
+    let result = serde_json::from_str::<Value>(last_line(&script_output.stderr)).ok();
+    let lines = Vec::from_iter(script_output.stderr.trim().lines());
     lines
         .iter()
         .take(lines.len() - usize::from(result.is_some()))

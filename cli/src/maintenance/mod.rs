@@ -1,5 +1,6 @@
-//! Takes servers out of service for maintenance, under the same caps as rollouts. Shared by
-//! `baton guard`, `baton drain` and `baton upgrade`.
+//! Takes servers out of service for maintenance. As in a rollout, a server first needs a permit,
+//! which the mesh grants only while not too many servers are unavailable. Shared by `baton guard`,
+//! `baton drain` and `baton upgrade`.
 //!
 //! - [`permit`]: gets and returns the permit for work on this server
 //! - [`wait`]: polls a maintenance until it reaches a state

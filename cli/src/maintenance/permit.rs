@@ -1,5 +1,5 @@
-//! Gets the permit to take this server out of service, and returns the server to service after the
-//! work.
+//! Gets the permit (the mesh's permission) to take this server out of service, and returns the
+//! server to service after the work.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -37,8 +37,8 @@ pub async fn take_permit(
     } else {
         "the command was not run"
     };
-    let id = request(&globals.client(), None, work).await?;
-    await_permit(globals, signals, (server, id), consequence, timeout).await
+    let maintenance_id = request(&globals.client(), None, work).await?;
+    await_permit(globals, signals, (server, maintenance_id), consequence, timeout).await
 }
 
 /// Like [`take_permit`], but reuses the permit of an earlier attempt at the same work, if that
@@ -50,15 +50,16 @@ pub async fn resume_or_take_permit(
     work: MaintenanceWork,
     timeout: Duration,
 ) -> Result<MaintenanceId, CommandError> {
-    let is_same = |open: &MaintenanceView| {
-        open.node == server
-            && work.description() == open.work
-            && open.reboots == matches!(work, MaintenanceWork::Reboot)
+    let is_same_work = |maintenance: &MaintenanceView| {
+        maintenance.node == server
+            && work.description() == maintenance.work
+            && maintenance.reboots == matches!(work, MaintenanceWork::Reboot)
     };
-    match globals.client().maintenance().await?.into_iter().find(is_same) {
-        Some(open) if open.state != MaintenanceState::Returning => {
-            report_with_retry(globals, open.id, WorkState::Open, server).await?;
-            await_permit(globals, signals, (server, open.id), "nothing was done", timeout).await
+    match globals.client().maintenance().await?.into_iter().find(is_same_work) {
+        Some(maintenance) if maintenance.state != MaintenanceState::Returning => {
+            report_with_retry(globals, maintenance.id, WorkState::Open, server).await?;
+            await_permit(globals, signals, (server, maintenance.id), "nothing was done", timeout)
+                .await
         }
         _ => take_permit(globals, signals, server, work, timeout).await,
     }
@@ -69,18 +70,18 @@ pub async fn resume_or_take_permit(
 pub async fn await_permit(
     globals: &GlobalOptions,
     signals: &mut Signals,
-    (server, id): (&str, MaintenanceId),
+    (server, maintenance_id): (&str, MaintenanceId),
     consequence: &str,
     timeout: Duration,
 ) -> Result<MaintenanceId, CommandError> {
-    match wait(globals, signals, id, MaintenanceGoal::OutOfService, timeout).await {
-        Ok(WaitOutcome::Reached) => Ok(id),
+    match wait(globals, signals, maintenance_id, MaintenanceGoal::OutOfService, timeout).await {
+        Ok(WaitOutcome::Reached) => Ok(maintenance_id),
         Ok(WaitOutcome::Returned) => {
             let text = format!("somebody has returned {server}; {consequence}");
             Err(CommandError::error(text))
         }
         Ok(WaitOutcome::Interrupted(blocker)) => {
-            report_with_retry(globals, id, WorkState::Returned, server).await?;
+            report_with_retry(globals, maintenance_id, WorkState::Returned, server).await?;
             let blocker = blocker.map(|it| format!(" ({it})")).unwrap_or_default();
             let message = format!("{consequence}, and the request is withdrawn{blocker}");
             Err(CommandError { message, exit: Exit::TimedOut })
@@ -99,11 +100,11 @@ pub async fn await_permit(
 pub async fn finish(
     globals: &GlobalOptions,
     signals: &mut Signals,
-    id: MaintenanceId,
+    maintenance_id: MaintenanceId,
     server: &str,
 ) -> Result<ExitCode, CommandError> {
-    report_with_retry(globals, id, WorkState::Succeeded, server).await?;
-    match wait(globals, signals, id, MaintenanceGoal::Finished, READY_TIMEOUT).await? {
+    report_with_retry(globals, maintenance_id, WorkState::Succeeded, server).await?;
+    match wait(globals, signals, maintenance_id, MaintenanceGoal::Finished, READY_TIMEOUT).await? {
         WaitOutcome::Reached | WaitOutcome::Returned => {
             check_services(&globals.client(), server).await?;
             eprint_line(&format!("{server} is back in service"));
@@ -123,20 +124,22 @@ pub async fn finish(
 /// Reports the state of the work, and retries while the log is unreachable.
 pub async fn report_with_retry(
     globals: &GlobalOptions,
-    id: MaintenanceId,
+    maintenance_id: MaintenanceId,
     state: WorkState,
     server: &str,
 ) -> Result<(), CommandError> {
-    let since = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let Err(failed) = report(&globals.client(), None, Some(id), state.clone()).await else {
+        let Err(failed) =
+            report(&globals.client(), None, Some(maintenance_id), state.clone()).await
+        else {
             return Ok(());
         };
         // A rejection means that the maintenance has already finished.
         if failed.exit == Exit::Refused {
             return Ok(());
         }
-        if since.elapsed() > REPORT_TIMEOUT {
+        if started_at.elapsed() > REPORT_TIMEOUT {
             let message = format!(
                 "{}; {server} stays out of service; when the work is over: baton return {server}",
                 failed.message

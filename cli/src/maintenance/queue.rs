@@ -1,5 +1,6 @@
-//! Runs maintenance on all servers of a group, a few at a time. Each server requests its own
-//! permit, so the mesh enforces the cap. This module only decides when a server may request one.
+//! Runs maintenance on all servers of a group, a few at a time. Each server requests its own permit
+//! to go out of service, so the mesh enforces the cap (the limit on unavailable servers). This
+//! module only decides when a server may request one.
 
 use std::time::Instant;
 
@@ -55,7 +56,7 @@ impl MaintenanceQueue {
     where
         F: Future<Output = Result<String, CommandError>> + Send + 'static,
     {
-        let (mut done, mut remaining) =
+        let (mut done_count, mut remaining) =
             (self.total - self.remaining.len(), self.remaining.into_iter());
         let (mut running, mut failures, mut concurrency) = (JoinSet::new(), Vec::new(), 1_usize);
         loop {
@@ -70,15 +71,16 @@ impl MaintenanceQueue {
             let Some(result) = running.join_next().await else { break };
             match result.unwrap_or_else(|error| Err(CommandError::error(error))) {
                 Ok((summary, server, elapsed)) => {
-                    (done, concurrency) = (done + 1, self.concurrency);
-                    let rest = elapsed.as_secs() * (self.total - done).div_ceil(concurrency) as u64;
-                    let rest = (rest > 0 && failures.is_empty())
-                        .then(|| format!(", about {} left", format_duration(rest)));
+                    (done_count, concurrency) = (done_count + 1, self.concurrency);
+                    let seconds_left =
+                        elapsed.as_secs() * (self.total - done_count).div_ceil(concurrency) as u64;
+                    let time_left_text = (seconds_left > 0 && failures.is_empty())
+                        .then(|| format!(", about {} left", format_duration(seconds_left)));
                     globals.print_progress(|| {
                         format!(
-                            "{server} {summary}: {done} of {}{}",
+                            "{server} {summary}: {done_count} of {}{}",
                             self.total,
-                            rest.unwrap_or_default()
+                            time_left_text.unwrap_or_default()
                         )
                     });
                 }
@@ -86,14 +88,14 @@ impl MaintenanceQueue {
             }
         }
         let Some(exit) = failures.first().map(|failed| failed.exit) else { return Ok(()) };
-        let untouched = Some(Vec::from_iter(remaining))
+        let not_started_text = Some(Vec::from_iter(remaining))
             .filter(|remaining| !remaining.is_empty())
             .map(|remaining| format!(", before {}", list_names(&remaining)));
         let causes = Vec::from_iter(failures.into_iter().map(|failed| failed.message)).join("\n");
         let message = format!(
-            "stopped at {done} of {}{}. To go on from there, mend this and repeat the command:\n{causes}",
+            "stopped at {done_count} of {}{}. To go on from there, mend this and repeat the command:\n{causes}",
             self.total,
-            untouched.unwrap_or_default()
+            not_started_text.unwrap_or_default()
         );
         Err(CommandError { exit, message: printable(&message).into_owned() })
     }

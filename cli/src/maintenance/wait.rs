@@ -23,7 +23,7 @@ const RESPONSE_AGE_MAX: Duration = Duration::from_secs(5);
 pub enum MaintenanceGoal {
     /// Nobody uses the server.
     OutOfService,
-    /// The permit is closed.
+    /// The maintenance is over, and the server no longer counts as out of service.
     Finished,
 }
 
@@ -47,13 +47,13 @@ pub async fn wait(
     timeout: Duration,
 ) -> Result<WaitOutcome, CommandError> {
     let deadline = Instant::now() + timeout;
-    let (mut last_response_at, mut last) = (Instant::now(), None);
+    let (mut last_response_at, mut last_view) = (Instant::now(), None);
     loop {
         let requested_at = Instant::now();
         match globals.client().maintenance().await {
-            Ok(all) if requested_at.elapsed() <= RESPONSE_AGE_MAX => {
+            Ok(maintenances) if requested_at.elapsed() <= RESPONSE_AGE_MAX => {
                 last_response_at = requested_at;
-                let view = all.into_iter().find(|view| view.id == id);
+                let view = maintenances.into_iter().find(|view| view.id == id);
                 match (goal, view.as_ref().map(|view| view.state)) {
                     // The work must not start if a signal arrived during the request.
                     (MaintenanceGoal::OutOfService, Some(MaintenanceState::Out))
@@ -66,23 +66,23 @@ pub async fn wait(
                         view.iter().for_each(|view| print_open_connections(globals.output, view));
                         return Ok(WaitOutcome::Reached);
                     }
-                    // A draining server counts against the cap, and a balancer may never stop
-                    // sending to it.
+                    // A draining server counts against the limit on unavailable servers, and a
+                    // balancer may never stop sending to it.
                     (MaintenanceGoal::OutOfService, Some(MaintenanceState::Draining))
                         if view.as_ref().is_some_and(|view| view.overdue) =>
                     {
                         return Ok(WaitOutcome::Interrupted(view.and_then(|view| view.reason)));
                     }
                     // If no leader responds, the queried node may not know of the request yet.
-                    (MaintenanceGoal::OutOfService, None) if last.is_none() => {}
+                    (MaintenanceGoal::OutOfService, None) if last_view.is_none() => {}
                     (MaintenanceGoal::OutOfService, None | Some(MaintenanceState::Returning)) => {
                         return Ok(WaitOutcome::Returned);
                     }
                     _ => {}
                 }
-                if view.is_some() && view != last {
+                if view.is_some() && view != last_view {
                     view.iter().for_each(|view| print_state(globals.output, view));
-                    last = view;
+                    last_view = view;
                 }
             }
             Err(failed) if last_response_at.elapsed() > UNREACHABLE_TIMEOUT => return Err(failed),
@@ -93,7 +93,7 @@ pub async fn wait(
             _ = signals.next() => true,
         };
         if interrupted {
-            return Ok(WaitOutcome::Interrupted(last.and_then(|view| view.reason)));
+            return Ok(WaitOutcome::Interrupted(last_view.and_then(|view| view.reason)));
         }
     }
 }
@@ -109,8 +109,8 @@ fn print_state(format: OutputFormat, view: &MaintenanceView) {
 /// Reports the connections that a server still has when its work begins.
 fn print_open_connections(format: OutputFormat, view: &MaintenanceView) {
     match (format, &view.reason) {
-        (OutputFormat::Text, Some(left_open)) => {
-            eprint_line(&format!("{}: {left_open}", view.node))
+        (OutputFormat::Text, Some(open_connections)) => {
+            eprint_line(&format!("{}: {open_connections}", view.node))
         }
         (OutputFormat::Json, Some(_)) => print_state(format, view),
         (_, None) => {}

@@ -70,15 +70,15 @@ impl DomainOptions {
     /// is given.
     pub fn apply_to(
         &self,
-        before: &GroupDomains,
+        current: &GroupDomains,
         merge: DomainMerge,
     ) -> Result<Option<GroupDomains>, CommandError> {
         if !self.is_any_set() {
             return Ok(None);
         }
-        let keeps = self.domains.is_empty()
+        let keeps_current_domains = self.domains.is_empty()
             || merge == DomainMerge::Add && !self.domains.contains(&DomainArg(None));
-        let mut names = if keeps { before.names.clone() } else { Vec::new() };
+        let mut names = if keeps_current_domains { current.names.clone() } else { Vec::new() };
         for domain in self.domains.iter().filter_map(|it| it.0.as_ref()) {
             if !names.contains(domain) {
                 names.push(domain.clone());
@@ -88,7 +88,7 @@ impl DomainOptions {
             return Err(CommandError::refused("a certificate needs a domain: add --domain"));
         }
         let has_custom_certificate = if self.files.certificate.is_empty() {
-            before.has_own_certificate
+            current.has_own_certificate
         } else {
             self.has_certificate_files()
         };
@@ -111,12 +111,12 @@ impl DomainOptions {
         }
         let read = |path: &PathBuf| {
             // The shell does not expand a `~` that follows a comma.
-            let in_home = path
+            let expanded_path = path
                 .strip_prefix("~")
                 .ok()
                 .zip(std::env::home_dir())
                 .map(|(rest, home)| home.join(rest));
-            text_file::read(in_home.as_ref().unwrap_or(path), FILE_BYTES_MAX)
+            text_file::read(expanded_path.as_ref().unwrap_or(path), FILE_BYTES_MAX)
                 .map(|it| it + "\n")
                 .map_err(|error| format!("{}: {error}", path.display()))
         };

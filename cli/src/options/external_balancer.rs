@@ -54,9 +54,9 @@ impl ExternalBalancerOptions {
 }
 
 /// Returns what the admin has to configure in the external balancer.
-pub fn setup_instructions(behind: &ExternalBalancer) -> String {
+pub fn setup_instructions(balancer: &ExternalBalancer) -> String {
     format!(
         "let your balancer send to port {} of each server by HTTP, and check {HEALTH_PATH} there",
-        behind.port
+        balancer.port
     )
 }

@@ -32,8 +32,8 @@ impl GroupOption {
         let name = self.select_for(&groups, Some(&service))?;
         match other_service(&groups, &name, &service) {
             None => Ok(name),
-            Some(other) => Err(CommandError::refused(format!(
-                "{name} runs {other}, and this project is {service}. {NEW_GROUP_HINT}. If you mean {name}, add -g {name}"
+            Some(group_service) => Err(CommandError::refused(format!(
+                "{name} runs {group_service}, and this project is {service}. {NEW_GROUP_HINT}. If you mean {name}, add -g {name}"
             ))),
         }
     }
@@ -100,7 +100,7 @@ fn choose(
             .map(|(name, _)| *name),
     );
     match names.as_slice() {
-        [only] => only.parse().map_err(CommandError::error),
+        [name] => name.parse().map_err(CommandError::error),
         [] => Err(CommandError::refused(
             "the mesh has no group yet: baton group create NAME --servers SERVER,… --port PORT, or baton adopt",
         )),

@@ -14,8 +14,8 @@ pub fn load_config(
     file: Option<PathBuf>,
     flag: impl Fn(&str) -> Option<String>,
 ) -> Result<Config, CommandError> {
-    let default = Path::new(DEFAULT_CONFIG);
-    let file = file.or_else(|| default.exists().then(|| default.to_owned()));
+    let default_path = Path::new(DEFAULT_CONFIG);
+    let file = file.or_else(|| default_path.exists().then(|| default_path.to_owned()));
     // The default data directory must not override that of the config file.
     let has_data_dir_flag = std::env::args().any(|it| it.starts_with("--data-dir"));
     let flag = |key: &str| match key {

@@ -52,14 +52,15 @@ fn read_directory(
     directory: &Path,
     prefix: &str,
 ) -> Result<(), String> {
-    let unreadable = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
-    for entry in directory.read_dir().map_err(|error| unreadable(directory, error))? {
-        let file = entry.map_err(|error| unreadable(directory, error))?.path();
+    let read_error = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
+    for entry in directory.read_dir().map_err(|error| read_error(directory, error))? {
+        let file = entry.map_err(|error| read_error(directory, error))?.path();
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         let path = format!("{prefix}{name}");
         if matches!(path.as_str(), "domain" | "site") {
             read_directory(snippets, &file, &format!("{path}/"))?;
         } else if !is_ignored(&name) {
+            // Insert a placeholder, to check the name before the file is read.
             snippets.0.insert(path.clone(), Secret::default());
             snippets.check()?;
             if !file.is_file() {
@@ -69,7 +70,7 @@ fn read_directory(
                 ));
             }
             let text = text_file::read(&file, SNIPPETS_BYTES_MAX as u64)
-                .map_err(|error| unreadable(&file, error))?;
+                .map_err(|error| read_error(&file, error))?;
             if text.contains(text_file::is_escaped_byte) {
                 return Err(format!("{} is no text in UTF-8", file.display()));
             }

@@ -51,10 +51,10 @@ pub fn parse_percent(text: &str) -> Result<Option<Percent>, String> {
 /// decimal comma.
 pub fn percentages(list: &[Option<Percent>]) -> Result<Vec<u8>, String> {
     let list = Vec::from_iter(list.iter().flatten());
-    match list.windows(3).find(|it| !it[0].has_sign && it[1].has_sign) {
-        Some(it) => Err(format!(
+    match list.windows(3).find(|items| !items[0].has_sign && items[1].has_sign) {
+        Some(items) => Err(format!(
             "is {},{}% one stage or two? Write whole percentages, such as 5%,25%,100%",
-            it[0].value, it[1].value
+            items[0].value, items[1].value
         )),
         None => Ok(list.iter().map(|it| it.value).collect()),
     }

@@ -13,8 +13,8 @@ use super::contents::{DOC_DIR, PackageContents};
 use super::selection::BYTES_MAX;
 use super::{INSTALLED_PATH, NAME};
 
-pub fn file_name(version: &str, processor: Architecture) -> String {
-    format!("{NAME}-{version}-linux-{processor}.tar.gz")
+pub fn file_name(version: &str, architecture: Architecture) -> String {
+    format!("{NAME}-{version}-linux-{architecture}.tar.gz")
 }
 
 pub fn build(
@@ -32,21 +32,21 @@ pub fn build(
     Ok((name, contents.tar(&files, compression)?))
 }
 
-/// Extracts the binary from an archive to the file `to`, and returns its version.
-pub fn extract(archive: &Path, to: &Path) -> io::Result<String> {
+/// Extracts the binary from an archive to the file `destination`, and returns its version.
+pub fn extract(archive: &Path, destination: &Path) -> io::Result<String> {
     let mut archive =
         tar::Archive::new(GzDecoder::new(std::fs::File::open(archive)?).take(BYTES_MAX));
-    let mut found = None;
+    let mut found_version = None;
     for entry in archive.entries()? {
         let mut entry = entry?;
         if let Some(version) = version_in(&entry.path()?.to_string_lossy()) {
-            io::copy(&mut entry, &mut FileAccess::Private.create_file(to)?)?;
-            found = Some(version);
+            io::copy(&mut entry, &mut FileAccess::Private.create_file(destination)?)?;
+            found_version = Some(version);
         }
     }
     // Read to the end, because the gzip checksum is the last field.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
-    found.ok_or_else(|| {
+    found_version.ok_or_else(|| {
         io::Error::other("this archive has no file baton-VERSION-linux-PROCESSOR/baton")
     })
 }

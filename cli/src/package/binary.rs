@@ -92,22 +92,23 @@ impl BatonBinary {
 }
 
 fn read_requirements(bytes: &[u8]) -> Result<BinaryRequirements, String> {
-    let broken = |error: elf::ParseError| format!("this is not a whole program: {error}");
-    let file = ElfBytes::<AnyEndian>::minimal_parse(bytes).map_err(broken)?;
+    let parse_error = |error: elf::ParseError| format!("this is not a whole program: {error}");
+    let file = ElfBytes::<AnyEndian>::minimal_parse(bytes).map_err(parse_error)?;
     let architecture = match file.ehdr.e_machine {
         EM_X86_64 => Architecture::X86_64,
         EM_AARCH64 => Architecture::Arm64,
         other => return Err(format!("this binary is for an unknown CPU, number {other}")),
     };
     let mut glibc = None;
-    if let Some(versions) = file.symbol_version_table().map_err(broken)?
-        && let Some((symbols, _)) = file.dynamic_symbol_table().map_err(broken)?
+    if let Some(versions) = file.symbol_version_table().map_err(parse_error)?
+        && let Some((symbols, _)) = file.dynamic_symbol_table().map_err(parse_error)?
     {
         for index in 0..symbols.len() {
-            let needed = versions.get_requirement(index).map_err(broken)?;
-            let needed = needed.filter(|it| it.flags & VER_FLG_WEAK == 0);
+            let requirement = versions.get_requirement(index).map_err(parse_error)?;
+            // A weak requirement does not keep the binary from starting.
+            let required_version = requirement.filter(|it| it.flags & VER_FLG_WEAK == 0);
             glibc = glibc.max(
-                needed
+                required_version
                     .and_then(|version| GlibcVersion::parse(version.name.strip_prefix("GLIBC_")?)),
             );
         }

@@ -79,7 +79,7 @@ impl PackageContents {
             mode: 0o644,
             bytes: bytes.into(),
         };
-        let mut others =
+        let mut files =
             Vec::from_iter(EMBEDDED_FILES.map(|(directory, name, mode, text)| PackageFile {
                 path: format!("{directory}/{name}").into(),
                 mode,
@@ -88,23 +88,23 @@ impl PackageContents {
         for (shell, path) in COMPLETIONS {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut command.clone(), NAME, &mut text);
-            others.push(generated(path.to_owned(), text));
+            files.push(generated(path.to_owned(), text));
         }
-        let pages = access::temporary_directory(std::env::temp_dir(), "baton-")?;
-        clap_mangen::generate_to(command.clone(), &pages)?;
-        for page in std::fs::read_dir(&pages)? {
+        let man_pages_dir = access::temporary_directory(std::env::temp_dir(), "baton-")?;
+        clap_mangen::generate_to(command.clone(), &man_pages_dir)?;
+        for page in std::fs::read_dir(&man_pages_dir)? {
             let page = page?;
             let path = format!("/usr/share/man/man1/{}.gz", page.file_name().to_string_lossy());
-            others.push(generated(path, gzip(&std::fs::read(page.path())?, Compression::best())?));
+            files.push(generated(path, gzip(&std::fs::read(page.path())?, Compression::best())?));
         }
         for document in documents {
             let name = document.file_name().unwrap_or_default().to_string_lossy();
             let text =
                 std::fs::read(document).map_err(|error| error_with_path(document, &error))?;
-            others.push(generated(format!("{DOC_DIR}/{name}"), text));
+            files.push(generated(format!("{DOC_DIR}/{name}"), text));
         }
-        others.sort_by(|a, b| a.path.cmp(&b.path));
-        Ok(Self { binary, revision: 1, other_files: others })
+        files.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(Self { binary, revision: 1, other_files: files })
     }
 
     /// Returns all files, the binary first.
@@ -114,12 +114,12 @@ impl PackageContents {
             mode: 0o755,
             bytes: (&self.binary.bytes).into(),
         };
-        let others = self.other_files.iter().map(|file| PackageFile {
+        let other_files = self.other_files.iter().map(|file| PackageFile {
             path: file.path.as_ref().into(),
             mode: file.mode,
             bytes: file.bytes.as_ref().into(),
         });
-        [binary].into_iter().chain(others).collect()
+        [binary].into_iter().chain(other_files).collect()
     }
 
     /// Returns the directories that only baton uses.
@@ -173,11 +173,11 @@ impl PackageContents {
 fn write_atomically(path: &Path, file: &PackageFile<'_>) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     FileAccess::Public.ensure_directory(directory)?;
-    let mut new = access::temporary_file(directory, ".baton-")?;
-    new.write_all(&file.bytes)?;
-    new.as_file().set_permissions(Permissions::from_mode(file.mode))?;
-    new.as_file().sync_all()?;
-    new.persist(path)?;
+    let mut temp_file = access::temporary_file(directory, ".baton-")?;
+    temp_file.write_all(&file.bytes)?;
+    temp_file.as_file().set_permissions(Permissions::from_mode(file.mode))?;
+    temp_file.as_file().sync_all()?;
+    temp_file.persist(path)?;
     std::fs::File::open(directory)?.sync_all()
 }
 

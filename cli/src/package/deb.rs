@@ -26,9 +26,9 @@ pub fn build(
         file.path = format!(".{path}").into();
     }
     let requirements = contents.binary.requirements;
-    let processor = requirements.architecture.debian_name();
+    let architecture = requirements.architecture.debian_name();
     let control = format!(
-        "Package: {NAME}\nVersion: {VERSION}-{revision}\nArchitecture: {processor}\nSection: admin\nPriority: optional\n\
+        "Package: {NAME}\nVersion: {VERSION}-{revision}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
          Maintainer: The baton project\nInstalled-Size: {}\nDepends: default-dbus-system-bus | dbus-system-bus | dbus{}\n\
          Recommends: git, ca-certificates\nDescription: {SUMMARY}\n {}\n",
         files.iter().map(|it| it.bytes.len().div_ceil(1024)).sum::<usize>(),
@@ -54,5 +54,5 @@ pub fn build(
         header.set_mtime(contents.binary.modified);
         package.append(&header, bytes.as_slice())?;
     }
-    Ok((format!("{NAME}_{VERSION}-{revision}_{processor}.deb"), package.into_inner()?))
+    Ok((format!("{NAME}_{VERSION}-{revision}_{architecture}.deb"), package.into_inner()?))
 }

@@ -20,21 +20,23 @@ use crate::ssh::{Input, ScriptOutput, run_local};
 
 /// Installs the files, with the system's package manager if it has one. This starts or restarts the
 /// daemon.
-pub fn install(contents: &PackageContents, system: &ServerPlatform) -> Result<(), CommandError> {
+pub fn install(contents: &PackageContents, platform: &ServerPlatform) -> Result<(), CommandError> {
     let build_package = |format: PackageFormat, kind: PackageKind| {
         let file = access::temporary_file(std::env::temp_dir(), "baton-")?;
         FileAccess::Private.write(&file, format.build(contents, Compression::none())?.1)?;
         Ok((kind.install_script(), Input::File(file.reopen()?)))
     };
-    let prepared = match system.manager {
+    let script_and_input = match platform.manager {
         PackageManager::Dpkg => build_package(PackageFormat::Deb, PackageKind::Deb),
         PackageManager::Rpm => build_package(PackageFormat::Rpm, PackageKind::Rpm),
         PackageManager::None => contents.write().map(|()| {
-            let versions = 1 + usize::from(system.installed_version.is_some());
-            (format!("set -- {versions}\n{POST_INSTALL_SCRIPT}"), Input::Empty)
+            // As with RPM, the script's argument is 1 for a first installation, and 2 for an
+            // upgrade.
+            let installed_count = 1 + usize::from(platform.installed_version.is_some());
+            (format!("set -- {installed_count}\n{POST_INSTALL_SCRIPT}"), Input::Empty)
         }),
     };
-    let (script, input) = prepared
+    let (script, input) = script_and_input
         .map_err(|error| CommandError::error(format!("baton cannot be installed: {error}")))?;
     check_installed(&run_local(&script, input)?).map_err(CommandError::error)
 }

@@ -8,12 +8,12 @@ mod binary;
 mod contents;
 mod deb;
 mod installation;
+mod platform;
 mod published;
 mod repack;
 mod rpm;
 mod scripts;
 mod selection;
-mod system;
 mod tools;
 
 use std::io;
@@ -21,10 +21,10 @@ use std::io;
 pub use binary::BatonBinary;
 pub use contents::PackageContents;
 pub use installation::{install, install_if_missing};
+pub use platform::{PackageManager, ServerPlatform};
 pub use repack::repack;
 pub use scripts::check_installed;
 pub use selection::{Package, PackageKind, PackageSet};
-pub use system::{PackageManager, ServerPlatform};
 
 const NAME: &str = "baton";
 

@@ -29,25 +29,26 @@ pub struct PublishedArchives {
 
 impl PublishedArchives {
     /// Returns the archive that lies next to this binary, or else downloads it from
-    /// `BATON_RELEASES`. Blocks.
-    pub fn package(&self, processor: Architecture) -> &Result<Package, String> {
-        let found = match processor {
+    /// `BATON_RELEASES`. Does blocking I/O.
+    pub fn package(&self, architecture: Architecture) -> &Result<Package, String> {
+        let cached_archive = match architecture {
             Architecture::X86_64 => &self.x86_64,
             Architecture::Arm64 => &self.arm64,
         };
         tokio::task::block_in_place(|| {
-            found.get_or_init(|| find(&archive::file_name(VERSION, processor)))
+            cached_archive.get_or_init(|| find(&archive::file_name(VERSION, architecture)))
         })
     }
 }
 
 fn find(name: &str) -> Result<Package, String> {
-    let beside = executable_path().map(|it| it.with_file_name(name)).filter(|it| it.exists());
+    let local_archive =
+        executable_path().map(|it| it.with_file_name(name)).filter(|it| it.exists());
     // The release workflow compiles the default URL into the binary.
-    let address = std::env::var("BATON_RELEASES").ok().filter(|it| !it.is_empty());
-    let package = match (beside, address.as_deref().or(option_env!("BATON_RELEASES"))) {
+    let base_url = std::env::var("BATON_RELEASES").ok().filter(|it| !it.is_empty());
+    let package = match (local_archive, base_url.as_deref().or(option_env!("BATON_RELEASES"))) {
         (Some(path), _) => Package::read(&path).map_err(|it| it.message)?,
-        (None, Some(address)) => download(address.trim().trim_end_matches('/'), name)?,
+        (None, Some(base_url)) => download(base_url.trim().trim_end_matches('/'), name)?,
         (None, None) => {
             return Err("no baton for this server lies beside this binary, and BATON_RELEASES names no address to download it from".to_owned());
         }
@@ -61,19 +62,19 @@ fn find(name: &str) -> Result<Package, String> {
 /// Returns the path of this binary. Falls back to `argv[0]`, because `current_exe` needs `/proc` on
 /// Linux.
 fn executable_path() -> Option<PathBuf> {
-    let as_called = || {
-        let called = PathBuf::from(std::env::args_os().next()?);
-        if called.components().count() > 1 {
-            return Some(called);
+    let path_from_argv = || {
+        let argv0 = PathBuf::from(std::env::args_os().next()?);
+        if argv0.components().count() > 1 {
+            return Some(argv0);
         }
         std::env::split_paths(&std::env::var_os("PATH")?)
-            .map(|it| it.join(&called))
+            .map(|it| it.join(&argv0))
             .find(|it| it.is_file())
     };
-    std::env::current_exe().ok().or_else(as_called)?.canonicalize().ok()
+    std::env::current_exe().ok().or_else(path_from_argv)?.canonicalize().ok()
 }
 
-fn download(address: &str, name: &str) -> Result<Package, String> {
+fn download(base_url: &str, name: &str) -> Result<Package, String> {
     eprint_line(&format!("downloading {name}"));
     let directory =
         access::temporary_directory(std::env::temp_dir(), "baton-").map_err(|it| it.to_string())?;
@@ -81,7 +82,7 @@ fn download(address: &str, name: &str) -> Result<Package, String> {
         let file = FileAccess::Private
             .create_file(directory.path().join(name))
             .map_err(|it| it.to_string())?;
-        let url = format!("{address}/download/v{VERSION}/{name}");
+        let url = format!("{base_url}/download/v{VERSION}/{name}");
         tokio::runtime::Handle::current()
             .block_on(http_client::download(&url, file, bytes_max))
             .map_err(|reason| {
@@ -111,14 +112,14 @@ fn listed_checksum(path: &Path) -> io::Result<Option<Checksum>> {
     if !list.exists() {
         return Ok(None);
     }
-    let unreadable = |reason: String| io::Error::other(format!("{CHECKSUMS}: {reason}"));
+    let read_error = |reason: String| io::Error::other(format!("{CHECKSUMS}: {reason}"));
     let text =
-        text_file::read(&list, CHECKSUMS_BYTES_MAX).map_err(|it| unreadable(it.to_string()))?;
+        text_file::read(&list, CHECKSUMS_BYTES_MAX).map_err(|it| read_error(it.to_string()))?;
     let is_this_file = |name: &str| {
         Path::new(name.trim().trim_start_matches('*').trim_start_matches("./")).as_os_str()
             == path.file_name().unwrap_or_default()
     };
     let line =
         text.lines().filter_map(|it| it.split_once(' ')).find(|(_, name)| is_this_file(name));
-    line.map(|(checksum, _)| checksum.parse().map_err(unreadable)).transpose()
+    line.map(|(checksum, _)| checksum.parse().map_err(read_error)).transpose()
 }

@@ -36,8 +36,8 @@ pub fn repack(to: &Path) -> Result<(), String> {
 fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
     FileAccess::Public.ensure_directory(to)?;
     for path in list.lines() {
-        let inside = path.trim_start_matches('/');
-        let (source, copy) = (from.join(inside), to.join(inside));
+        let relative_path = path.trim_start_matches('/');
+        let (source, copy) = (from.join(relative_path), to.join(relative_path));
         // Older packages list the configuration, which belongs to this server and may hold secrets.
         if path.starts_with("/etc/baton") {
             continue;
@@ -60,16 +60,16 @@ fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 
 /// Writes the package's control file and its maintainer scripts.
 fn copy_control(to: &Path) -> Result<(), String> {
-    let failed = |error: io::Error| error.to_string();
-    FileAccess::Public.create_new_directory(to).map_err(failed)?;
+    let error_text = |error: io::Error| error.to_string();
+    FileAccess::Public.create_new_directory(to).map_err(error_text)?;
     let status = run_for_stdout(Command::new("dpkg-query").args(["--status", NAME]))?;
-    write(&to.join("control"), control_file(&status).as_bytes(), 0o644).map_err(failed)?;
+    write(&to.join("control"), control_file(&status).as_bytes(), 0o644).map_err(error_text)?;
     let members = run_for_stdout(Command::new("dpkg-query").args(["--control-list", NAME]))?;
     for member in members.lines().filter(|member| *member != CHECKSUMS) {
         let text =
             run_for_stdout(Command::new("dpkg-query").args(["--control-show", NAME, member]))?;
         let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
-        write(&to.join(member), text.as_bytes(), mode).map_err(failed)?;
+        write(&to.join(member), text.as_bytes(), mode).map_err(error_text)?;
     }
     Ok(())
 }

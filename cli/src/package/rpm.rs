@@ -32,9 +32,9 @@ fn build_bytes(contents: &PackageContents, compression: Compression) -> Result<V
     let config = BuildConfig::v4()
         .compression(CompressionWithLevel::Gzip(compression.level()))
         .source_date(u32::try_from(contents.binary.modified).unwrap_or(u32::MAX));
-    let processor = requirements.architecture.to_string();
+    let architecture = requirements.architecture.to_string();
     let mut builder =
-        PackageBuilder::new(NAME, VERSION, env!("CARGO_PKG_LICENSE"), &processor, SUMMARY);
+        PackageBuilder::new(NAME, VERSION, env!("CARGO_PKG_LICENSE"), &architecture, SUMMARY);
     builder
         .using_config(config)
         .release(contents.revision.to_string())

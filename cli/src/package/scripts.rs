@@ -11,7 +11,7 @@ impl PackageKind {
     /// Returns a script that stores the package as `$file`, in a `$directory` below `parent` that
     /// is removed when the shell exits.
     fn receive_script(self, parent: &str) -> String {
-        let (name, read) = match self {
+        let (name, read_command) = match self {
             Self::Deb => ("baton.deb", "cat"),
             Self::Rpm => ("baton.rpm", "cat"),
             Self::Binary => ("baton", "gzip -d"),
@@ -21,16 +21,16 @@ impl PackageKind {
 directory=$(mktemp -d {parent}/baton-package.XXXXXX)
 trap 'rm -rf "$directory"' EXIT
 file=$directory/{name}
-{read} >"$file"
+{read_command} >"$file"
 chmod 755 "$directory" "$file"
 exec </dev/null
 "#
         )
     }
 
-    /// Returns a script that unpacks the package below `parent` and then runs `rest`, in which
+    /// Returns a script that unpacks the package below `parent` and then runs `commands`, in which
     /// `$program` is the new binary.
-    pub fn unpack_script(self, parent: &str, rest: &str) -> String {
+    pub fn unpack_script(self, parent: &str, commands: &str) -> String {
         let unpack = match self {
             Self::Deb => r#"dpkg-deb --extract "$file" "$directory/files""#,
             // Not every system has cpio.
@@ -42,7 +42,7 @@ exec </dev/null
             }
         };
         format!(
-            "{}{unpack}\nprogram=$directory/files/usr/bin/baton\n{rest}",
+            "{}{unpack}\nprogram=$directory/files/usr/bin/baton\n{commands}",
             self.receive_script(parent)
         )
     }
@@ -68,7 +68,7 @@ exec </dev/null
     }
 }
 
-/// Checks the result of [`PackageKind::install`].
+/// Checks the result of [`PackageKind::install_script`].
 pub fn check_installed(output: &ScriptOutput) -> Result<(), String> {
     let lines: Vec<_> = output.stderr.trim().lines().collect();
     let reason =

@@ -15,8 +15,8 @@ use tempfile::NamedTempFile;
 
 use super::binary::{Architecture, BatonBinary, BinaryRequirements};
 use super::contents::gzip;
+use super::platform::{PackageManager, ServerPlatform};
 use super::published::{self, PublishedArchives};
-use super::system::{PackageManager, ServerPlatform};
 use super::tools::run_for_stdout;
 use super::{NAME, archive, rpm};
 
@@ -42,8 +42,8 @@ pub struct Package {
     /// The bytes that are sent to a server. They are a copy, because an upgrade replaces the file
     /// that the server keeps for a rollback.
     payload: NamedTempFile,
-    /// The binary, until it has been compressed into `sent`. That is done on first use, because it
-    /// takes seconds and the servers may already have this version.
+    /// The binary, until it has been compressed into `payload`. That is done on first use, because
+    /// it takes seconds and the servers may already have this version.
     uncompressed: Mutex<Option<Vec<u8>>>,
 }
 
@@ -69,6 +69,7 @@ impl Package {
             return Err(io::Error::other("this file is too large for a package of baton"));
         }
         published::verify_checksum(path)?;
+        // The magic numbers of `ar` (which a `.deb` is), RPM, gzip and ELF.
         match magic.as_slice() {
             b"!<arch>\n" => Self::from_native_package(PackageKind::Deb, path, describe_deb(path)?),
             [0xed, 0xab, 0xee, 0xdb, ..] => Self::from_native_package(
@@ -93,18 +94,18 @@ impl Package {
     fn from_native_package(
         kind: PackageKind,
         path: &Path,
-        [name, version, processor]: [String; 3],
+        [name, version, architecture_name]: [String; 3],
     ) -> io::Result<Self> {
         if name != NAME {
             return Err(io::Error::other(format!("this is a package of {name}, not of baton")));
         }
-        let processor = Architecture::parse(&processor).map_err(io::Error::other)?;
+        let architecture = Architecture::parse(&architecture_name).map_err(io::Error::other)?;
         let mut payload = access::temporary_file(std::env::temp_dir(), "baton-")?;
         io::copy(&mut File::open(path)?, &mut payload)?;
         Ok(Self {
             kind,
             version,
-            requirements: BinaryRequirements { architecture: processor, glibc: None },
+            requirements: BinaryRequirements { architecture, glibc: None },
             payload,
             uncompressed: Mutex::default(),
         })
@@ -134,30 +135,30 @@ impl Package {
         self.payload.reopen().map_err(CommandError::error)
     }
 
-    /// Returns whether this version is installed on `system`. Different builds can have the same
+    /// Returns whether this version is installed on `platform`. Different builds can have the same
     /// version.
-    pub fn is_installed_on(&self, system: &ServerPlatform) -> bool {
-        system.installed_version.as_deref().is_some_and(|installed| match self.kind {
+    pub fn is_installed_on(&self, platform: &ServerPlatform) -> bool {
+        platform.installed_version.as_deref().is_some_and(|installed| match self.kind {
             PackageKind::Deb | PackageKind::Rpm => installed == self.version,
             PackageKind::Binary => without_revision(installed) == self.version,
         })
     }
 
-    /// Returns the version installed on `system`, if it is newer than this package.
-    pub fn newer_version_on<'a>(&self, system: &'a ServerPlatform) -> Option<&'a str> {
-        system.installed_version.as_deref().filter(|installed| {
+    /// Returns the version installed on `platform`, if it is newer than this package.
+    pub fn newer_version_on<'a>(&self, platform: &'a ServerPlatform) -> Option<&'a str> {
+        platform.installed_version.as_deref().filter(|installed| {
             version_numbers(without_revision(installed))
                 > version_numbers(without_revision(&self.version))
         })
     }
 
-    /// Returns why the package cannot be installed on `system`, or `None` if it can.
-    fn incompatibility(&self, system: &ServerPlatform) -> Option<String> {
-        let BinaryRequirements { architecture: processor, glibc } = self.requirements;
-        match (self.kind, system.manager) {
-            _ if processor != system.architecture => Some(format!(
-                "the server's CPU is {}, and this baton is for {processor}",
-                system.architecture
+    /// Returns why the package cannot be installed on `platform`, or `None` if it can.
+    fn incompatibility(&self, platform: &ServerPlatform) -> Option<String> {
+        let BinaryRequirements { architecture: required_architecture, glibc } = self.requirements;
+        match (self.kind, platform.manager) {
+            _ if required_architecture != platform.architecture => Some(format!(
+                "the server's CPU is {}, and this baton is for {required_architecture}",
+                platform.architecture
             )),
             (PackageKind::Deb, PackageManager::Rpm | PackageManager::None) => {
                 Some("the server's system takes no .deb".to_owned())
@@ -165,9 +166,9 @@ impl Package {
             (PackageKind::Rpm, PackageManager::Dpkg | PackageManager::None) => {
                 Some("the server's system takes no .rpm".to_owned())
             }
-            _ => glibc.filter(|it| Some(*it) > system.glibc).map(|needed| {
-                let found = system.glibc.map_or("none".to_owned(), |it| it.to_string());
-                format!("this baton needs glibc {needed}, and the server has {found}")
+            _ => glibc.filter(|it| Some(*it) > platform.glibc).map(|needed| {
+                let server_glibc = platform.glibc.map_or("none".to_owned(), |it| it.to_string());
+                format!("this baton needs glibc {needed}, and the server has {server_glibc}")
             }),
         }
     }
@@ -245,24 +246,28 @@ impl PackageSet {
     }
 
     /// Returns the package for a server.
-    pub fn choose(&self, host: &str, system: &ServerPlatform) -> Result<&Package, CommandError> {
-        if let Some(package) = self.packages.iter().find(|it| it.incompatibility(system).is_none())
+    pub fn choose(&self, host: &str, platform: &ServerPlatform) -> Result<&Package, CommandError> {
+        if let Some(package) =
+            self.packages.iter().find(|it| it.incompatibility(platform).is_none())
         {
             return Ok(package);
         }
-        let last = self.packages.last();
-        let mut reasons = Vec::from_iter(last.and_then(|it| it.incompatibility(system)));
-        match self.published.as_ref().map(|it| it.package(system.architecture)) {
-            Some(Ok(package)) if package.incompatibility(system).is_none() => return Ok(package),
-            Some(Ok(package)) => reasons = Vec::from_iter(package.incompatibility(system)),
+        let last_package = self.packages.last();
+        let mut reasons = Vec::from_iter(last_package.and_then(|it| it.incompatibility(platform)));
+        match self.published.as_ref().map(|it| it.package(platform.architecture)) {
+            Some(Ok(package)) if package.incompatibility(platform).is_none() => return Ok(package),
+            Some(Ok(package)) => reasons = Vec::from_iter(package.incompatibility(platform)),
             Some(Err(reason)) => reasons.push(reason.clone()),
             None => {}
         }
-        let processor = system.architecture;
+        let architecture = platform.architecture;
         Err(CommandError::refused(format!(
-            "{host}: {}. Get {}, or make it in baton's source with ./package {processor}. Then name it{} together with the files for the other servers",
+            "{host}: {}. Get {}, or make it in baton's source with ./package {architecture}. Then name it{} together with the files for the other servers",
             reasons.join("; "),
-            archive::file_name(last.map_or(VERSION, |it| without_revision(&it.version)), processor),
+            archive::file_name(
+                last_package.map_or(VERSION, |it| without_revision(&it.version)),
+                architecture
+            ),
             if self.published.is_some() { " with --package," } else { "" }
         )))
     }
@@ -271,13 +276,13 @@ impl PackageSet {
 /// Reads the packages in a directory. A machine without dpkg skips the `.deb`, because the archive
 /// works on Debian too.
 fn read_directory(directory: &Path) -> Result<Vec<Package>, CommandError> {
-    let refused = |reason: &dyn std::fmt::Display| {
+    let directory_error = |reason: &dyn std::fmt::Display| {
         CommandError::refused(format!("{}: {reason}", directory.display()))
     };
     let has_dpkg = run_for_stdout(Command::new("dpkg-deb").arg("--version")).is_ok();
     let mut packages = Vec::new();
-    for entry in std::fs::read_dir(directory).map_err(|error| refused(&error))? {
-        let entry = entry.map_err(|error| refused(&error))?;
+    for entry in std::fs::read_dir(directory).map_err(|error| directory_error(&error))? {
+        let entry = entry.map_err(|error| directory_error(&error))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_archive = name.contains("-linux-") && name.ends_with(".tar.gz");
         if name.starts_with(NAME)
@@ -287,7 +292,7 @@ fn read_directory(directory: &Path) -> Result<Vec<Package>, CommandError> {
         }
     }
     if packages.is_empty() {
-        Err(refused(&"this directory has no package of baton"))
+        Err(directory_error(&"this directory has no package of baton"))
     } else {
         Ok(packages)
     }

@@ -25,21 +25,22 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// minute.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Sets up the group's `new` balancers, and the nginx on each of its servers if it is behind an
-/// external balancer. Then waits for the first attempt to get each certificate. Returns the lines
-/// to print.
+/// Sets up the group's `new_balancers` balancers, and the nginx on each of its servers if it is
+/// behind an external balancer. Then waits for the first attempt to get each certificate. Returns
+/// the lines to print.
 pub async fn finish_setup(
     globals: &GlobalOptions,
     group: &GroupName,
-    new: &[NodeName],
+    new_balancers: &[NodeName],
 ) -> Result<Vec<String>, CommandError> {
     let mut lines = Vec::new();
-    for balancer in new {
+    for balancer in new_balancers {
         lines.push(format!("{balancer}: {}", set_up(globals, group, balancer).await?));
     }
     let view = fetch_group(globals, group).await?;
     if view.settings.behind.is_some() {
         let nodes = globals.client().nodes().await?;
+        // A watcher is a server that reports on a balancer of the group.
         let lacks_nginx = |node: &&NodeView| {
             node.groups.iter().any(|it| it == group.as_str()) && !view.watchers.contains(&node.name)
         };
@@ -55,15 +56,15 @@ pub async fn finish_setup(
     // A balancer that was just set up has restarted its daemon, so the leader may not have heard of
     // it yet.
     let is_awaited = |name: &&String| {
-        new.iter().any(|it| it.as_str() == *name)
+        new_balancers.iter().any(|it| it.as_str() == *name)
             || !view.front.off.contains(name) && !view.front.unread.contains_key(*name)
     };
-    let awaited = Vec::from_iter(view.settings.balancers.iter().filter(is_awaited));
+    let awaited_balancers = Vec::from_iter(view.settings.balancers.iter().filter(is_awaited));
     // An earlier command may have been interrupted after it added a balancer, and before it set the
     // balancer up.
-    for balancer in awaited.iter().filter(|balancer_name| {
+    for balancer in awaited_balancers.iter().filter(|balancer_name| {
         !view.watchers.contains(balancer_name)
-            && new.iter().all(|new| new.as_str() != **balancer_name)
+            && new_balancers.iter().all(|new| new.as_str() != **balancer_name)
     }) {
         lines.push(format!(
             "{balancer}: {}",
@@ -88,7 +89,7 @@ pub async fn finish_setup(
         if let Ok(view) = fetch_group(globals, group).await {
             certificates = view.front.certificates;
         }
-        certificates.retain(|it| awaited.contains(&&it.balancer));
+        certificates.retain(|it| awaited_balancers.contains(&&it.balancer));
         if certificates.iter().all(|it| it.is_current) || Instant::now() >= deadline {
             break;
         }
@@ -96,8 +97,9 @@ pub async fn finish_setup(
     }
     lines
         .extend(certificates.chunk_by(|a, b| a.domain == b.domain).flat_map(describe_certificates));
-    let unread = view.front.unread.keys().filter(|name| !awaited.contains(name));
-    lines.extend(unread.map(|name| {
+    let unreadable_balancers =
+        view.front.unread.keys().filter(|name| !awaited_balancers.contains(name));
+    lines.extend(unreadable_balancers.map(|name| {
         format!(
             "{name}: cannot be read, so its certificates are not known. For the cause: baton status"
         )
@@ -120,19 +122,22 @@ async fn await_readable(
     view
 }
 
-/// Returns the balancers in `named` that are not yet configured for the group.
-pub fn missing(view: &GroupView, named: &BTreeSet<NodeName>) -> BTreeSet<NodeName> {
-    named
+/// Returns the balancers in `balancers` that are not yet configured for the group.
+pub fn missing(view: &GroupView, balancers: &BTreeSet<NodeName>) -> BTreeSet<NodeName> {
+    balancers
         .iter()
         .filter(|name| {
-            view.watchers.iter().chain(&view.front.off).all(|known| known != name.as_str())
+            view.watchers
+                .iter()
+                .chain(&view.front.off)
+                .all(|configured_name| configured_name != name.as_str())
         })
         .cloned()
         .collect_set()
 }
 
 /// Describes the certificates of one domain, on all balancers.
-fn describe_certificates(all: &[CertificateView]) -> Vec<String> {
+fn describe_certificates(certificates: &[CertificateView]) -> Vec<String> {
     let describe_problem =
         |CertificateView { balancer, domain, problem, is_current, .. }: &CertificateView| {
             match is_current {
@@ -142,12 +147,13 @@ fn describe_certificates(all: &[CertificateView]) -> Vec<String> {
                 )),
             }
         };
-    match Vec::from_iter(all.iter().filter_map(describe_problem)) {
-        none if none.is_empty() => Vec::from_iter(
-            all.first()
+    match Vec::from_iter(certificates.iter().filter_map(describe_problem)) {
+        problems if problems.is_empty() => Vec::from_iter(
+            certificates
+                .first()
                 .map(|certificate| format!("https://{} has its certificate", certificate.domain)),
         ),
-        lines => lines,
+        problems => problems,
     }
 }
 
@@ -159,7 +165,7 @@ async fn set_up(
     server: &NodeName,
 ) -> Result<String, CommandError> {
     let (started, mut last_response) = (Instant::now(), Instant::now());
-    let failed = |reason| {
+    let setup_error = |reason| {
         CommandError::error(format!(
             "{group} is defined, and its balancer does not have it yet. {server}: {reason}"
         ))
@@ -170,14 +176,14 @@ async fn set_up(
             Ok(BalancerSetup::Failed { why })
                 if legacy_text::is_missing_command(&why)
                     && started.elapsed() < UNREACHABLE_TIMEOUT => {}
-            Ok(BalancerSetup::Failed { why }) => return Err(failed(why)),
+            Ok(BalancerSetup::Failed { why }) => return Err(setup_error(why)),
             Ok(BalancerSetup::Working) => last_response = Instant::now(),
             Err(error) if last_response.elapsed() >= UNREACHABLE_TIMEOUT => {
-                return Err(failed(error.message));
+                return Err(setup_error(error.message));
             }
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(failed("the setup is still under way; repeat this command".to_owned()))
+    Err(setup_error("the setup is still under way; repeat this command".to_owned()))
 }

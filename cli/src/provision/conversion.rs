@@ -1,6 +1,6 @@
 //! Converts a group's service on this server between adopted systemd units and units that baton
-//! writes, under a maintenance permit. If the service does not become ready, it returns to its
-//! previous units.
+//! writes, while the server is out of service under a maintenance permit. If the service does not
+//! become ready, it returns to its previous units.
 
 use std::time::Duration;
 
@@ -35,26 +35,27 @@ pub async fn convert_local(
     target: ConversionTarget,
     confirmed: &ConversionProposal,
 ) -> Result<(), CommandError> {
-    let subject = ServiceConverter::inspect(group, target).await.map_err(CommandError::refused)?;
-    if subject.proposal(target) != *confirmed {
+    let converter =
+        ServiceConverter::inspect(group, target).await.map_err(CommandError::refused)?;
+    if converter.proposal(target) != *confirmed {
         return Err(CommandError::refused("the units have changed since the question"));
     }
     let (server, mut signals) =
         (daemon::await_admission(&globals.client_context()).await?, Signals::catch()?);
     let policy = super::settings::fetch_group(globals, group).await?.policy;
-    let deadline =
+    let ready_deadline =
         current_spec(&globals.data_dir, group).map(|spec| spec.ready.deadline).unwrap_or_default();
     let timeout = READY_TIMEOUT_MARGIN
-        + deadline
+        + ready_deadline
         + Duration::from_millis(policy.map_or(0, |policy| policy.min_healthy_ms));
-    let mut open = globals.client().maintenance().await?.into_iter();
-    let id = match open.find(|open| {
-        open.node == server
-            && open.work == work_description(group)
-            && open.state == MaintenanceState::Returning
+    let mut maintenances = globals.client().maintenance().await?.into_iter();
+    let permit_id = match maintenances.find(|maintenance| {
+        maintenance.node == server
+            && maintenance.work == work_description(group)
+            && maintenance.state == MaintenanceState::Returning
     }) {
         // An interrupted conversion has left a service that gets no traffic. Reuse its permit.
-        Some(open) if !is_ready(globals, group, &server).await => open.id,
+        Some(maintenance) if !is_ready(globals, group, &server).await => maintenance.id,
         _ => {
             resume_or_take_permit(
                 globals,
@@ -67,6 +68,7 @@ pub async fn convert_local(
         }
     };
     let mut failure = None;
+    // The second iteration switches back, if the service did not become ready.
     for target in [
         target,
         if target == ConversionTarget::Written {
@@ -75,15 +77,20 @@ pub async fn convert_local(
             ConversionTarget::Written
         },
     ] {
-        if let Err(reason) = subject.switch(target).await {
-            report_with_retry(globals, id, WorkState::Failed { reason: reason.clone() }, &server)
-                .await?;
+        if let Err(reason) = converter.switch(target).await {
+            report_with_retry(
+                globals,
+                permit_id,
+                WorkState::Failed { reason: reason.clone() },
+                &server,
+            )
+            .await?;
             return Err(CommandError::error(format!("{reason}; {server} stays out of service")));
         }
         tokio::task::block_in_place(|| daemon::restart(&globals.client_context()))?;
-        report_with_retry(globals, id, WorkState::Succeeded, &server).await?;
+        report_with_retry(globals, permit_id, WorkState::Succeeded, &server).await?;
         match (
-            wait(globals, &mut signals, id, MaintenanceGoal::Finished, timeout).await?,
+            wait(globals, &mut signals, permit_id, MaintenanceGoal::Finished, timeout).await?,
             failure.take(),
         ) {
             (WaitOutcome::Reached | WaitOutcome::Returned, None) => {
@@ -102,8 +109,8 @@ pub async fn convert_local(
             (WaitOutcome::Interrupted(cause), None) if !is_ready(globals, group, &server).await => {
                 failure = Some(cause.unwrap_or_default())
             }
-            (WaitOutcome::Interrupted(cause), earlier) => {
-                failure = earlier.or(cause);
+            (WaitOutcome::Interrupted(cause), first_failure) => {
+                failure = first_failure.or(cause);
                 break;
             }
         }

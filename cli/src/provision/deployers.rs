@@ -11,9 +11,9 @@ use crate::ssh::setup::server::replace_key;
 use crate::ssh::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{OutputFormat, confirm_offer};
 
-fn hint_text(only: &str, other: &str, login: &str) -> String {
+fn hint_text(sole_deployer: &str, candidate_name: &str, login: &str) -> String {
     format!(
-        "only {only} has a key to deploy. So that {other} can deploy while {only} is down: baton key new {other} --all-services --all-groups | \
+        "only {sole_deployer} has a key to deploy. So that {candidate_name} can deploy while {sole_deployer} is down: baton key new {candidate_name} --all-services --all-groups | \
          baton --ssh {login} key use"
     )
 }
@@ -22,10 +22,10 @@ fn hint_text(only: &str, other: &str, login: &str) -> String {
 /// request, and yields `None`.
 pub async fn status_hint(globals: &GlobalOptions) -> Option<StatusMessage> {
     let deployers = globals.client().deployers().await.ok()?;
-    let other = deployers.without_key.first()?;
+    let candidate_name = deployers.without_key.first()?;
     Some(StatusMessage {
         level: MessageLevel::Advice,
-        text: hint_text(deployers.sole_deployer()?, other, other),
+        text: hint_text(deployers.sole_deployer()?, candidate_name, candidate_name),
     })
 }
 
@@ -46,40 +46,41 @@ pub async fn confirm_new_key(
     let Ok(mut deployers) = mesh.run_step::<Deployers>(SetupStep::Deployers).await else {
         return false;
     };
-    if let Some(dead) = replaces {
-        deployers.with_key.remove(dead);
-        deployers.unknown.remove(dead);
+    if let Some(replaced_server) = replaces {
+        deployers.with_key.remove(replaced_server);
+        deployers.unknown.remove(replaced_server);
     }
     let name = crate::ssh::without_user(host);
-    deployers.sole_deployer().filter(|only| *only != name).is_some_and(|only| {
-        confirm_offer(&format!("Only {only} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."))
+    deployers.sole_deployer().filter(|sole_deployer| *sole_deployer != name).is_some_and(|sole_deployer| {
+        confirm_offer(&format!("Only {sole_deployer} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."))
     })
 }
 
-/// Gives a deploy key to the first of the `new` servers if the admin has agreed. Otherwise prints
-/// the hint.
+/// Gives a deploy key to the first of the `new_servers` servers if the admin has agreed. Otherwise
+/// prints the hint.
 pub async fn grant_key_or_hint(
     globals: &GlobalOptions,
     mesh: &MeshHandle,
-    new: &[ProvisionTarget],
+    new_servers: &[ProvisionTarget],
     is_agreed: bool,
 ) -> Result<(), CommandError> {
     let Ok(deployers) = mesh.run_step::<Deployers>(SetupStep::Deployers).await else {
         return Ok(());
     };
-    let candidate = new.iter().find(|it| deployers.without_key.contains(&it.name));
-    let Some((only, ProvisionTarget { name, access: MeshHandle::Ssh(server), .. })) =
+    let candidate = new_servers.iter().find(|it| deployers.without_key.contains(&it.name));
+    let Some((sole_deployer, ProvisionTarget { name, access: MeshHandle::Ssh(server), .. })) =
         deployers.sole_deployer().zip(candidate)
     else {
         return Ok(());
     };
-    if !is_agreed || new.first().is_some_and(|first| first.name != *name) {
-        globals.print_progress(|| hint_text(only, name, &server.host));
+    if !is_agreed || new_servers.first().is_some_and(|first| first.name != *name) {
+        globals.print_progress(|| hint_text(sole_deployer, name, &server.host));
         return Ok(());
     }
     replace_key(mesh, server, Rights::all()).await?;
     globals.print_progress(|| format!("{name} can deploy, too"));
     globals.laptop.as_ref().map_or(Ok(()), |laptop| {
+        // Position 1: commands try this server right after the first one.
         laptop.update_project(|project| project.insert_entry(1, server.login.clone()))
     })
 }

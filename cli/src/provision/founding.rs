@@ -28,16 +28,17 @@ impl FounderKeys {
     pub fn create(dir: &Path) -> Result<Self, CommandError> {
         let node =
             NodeId(keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?.public());
-        let root = keys::load_or_create(dir, KeyFile::Root).map_err(CommandError::error)?;
-        let signer =
-            match keys::load_signer(dir, MeshId(root.public())).map_err(CommandError::error)? {
-                Some(signer) => signer,
-                None => {
-                    keys::create_signer(dir, &root, "founder".parse().map_err(CommandError::error)?)
-                        .map_err(CommandError::error)?
-                }
-            };
-        Ok(Self { node, root, signer })
+        let root_key = keys::load_or_create(dir, KeyFile::Root).map_err(CommandError::error)?;
+        let signer = match keys::load_signer(dir, MeshId(root_key.public()))
+            .map_err(CommandError::error)?
+        {
+            Some(signer) => signer,
+            None => {
+                keys::create_signer(dir, &root_key, "founder".parse().map_err(CommandError::error)?)
+                    .map_err(CommandError::error)?
+            }
+        };
+        Ok(Self { node, root: root_key, signer })
     }
 
     /// Writes the mesh file, prints the recovery key, and starts the daemon. Returns whether the
@@ -54,16 +55,16 @@ impl FounderKeys {
             name,
             certificate: trust::founder_certificate(&root, secret, node),
             contacts: MeshContacts::default(),
-            admitted: true,
+            is_admitted: true,
         };
         mesh.store(&globals.data_dir).map_err(CommandError::error)?;
-        let founded = NewMesh {
+        let new_mesh_summary = NewMesh {
             mesh: mesh.name.to_string(),
             id: mesh.mesh.to_string(),
             recovery_key: recovery::to_text(&root),
         };
         // Print the recovery key before anything else can fail: it is never shown again.
-        founded.show(globals.output, "this machine");
+        new_mesh_summary.show(globals.output, "this machine");
         start_daemon(globals).await
     }
 }
@@ -90,10 +91,10 @@ impl NewMesh {
 
 /// Starts the daemon if its unit is installed, and returns whether it runs.
 pub async fn start_daemon(globals: &GlobalOptions) -> Result<bool, CommandError> {
-    let started = daemon::restart(&globals.client_context())?;
-    if started {
+    let is_running = daemon::restart(&globals.client_context())?;
+    if is_running {
         // The next command, such as `baton token`, needs a daemon that responds.
         daemon::await_admission(&globals.client_context()).await?;
     }
-    Ok(started)
+    Ok(is_running)
 }

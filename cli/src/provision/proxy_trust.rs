@@ -46,12 +46,12 @@ pub async fn restart_if_needed(
             Some("its only server would be down meanwhile".to_owned())
         }
     };
-    let until_then = format!(
+    let interim_warning = format!(
         "Until {group} has restarted, gunicorn and uvicorn take the requests of a new balancer for http"
     );
     if let Some(blocker) = blocker {
         return Ok(Some(format!(
-            "warning: {group} is not restarted now: {blocker}\n{until_then}: baton restart -g {group}"
+            "warning: {group} is not restarted now: {blocker}\n{interim_warning}: baton restart -g {group}"
         )));
     }
     eprint_line(&format!(
@@ -59,15 +59,15 @@ pub async fn restart_if_needed(
     ));
     let request = RestartRequest { node: None, person: user_name() };
     let rollout = globals.client().restart(&group, &request).await?.rollout;
-    // A server reports its new settings only after its permit has closed.
-    let trusts = |view: &GroupView| view.front.proxy_restart.is_none();
+    // A server reports its new settings only after its turn in the restart is over.
+    let trusts_balancers = |view: &GroupView| view.front.proxy_restart.is_none();
     if wait_silently(&globals.client_context(), group, rollout, WAIT_TIMEOUT).await? == Exit::Done
-        && trusts(&await_view(globals, group, trusts).await?)
+        && trusts_balancers(&await_view(globals, group, trusts_balancers).await?)
     {
         return Ok(Some(format!("{group} has restarted, and trusts each balancer")));
     }
     let message = format!(
-        "the balancer is set up, and the restart is not done: baton rollout show -g {group}\n{until_then}"
+        "the balancer is set up, and the restart is not done: baton rollout show -g {group}\n{interim_warning}"
     );
     Err(CommandError { exit: Exit::Paused, message })
 }
@@ -96,13 +96,16 @@ async fn find_blocker(
     let started = Instant::now();
     loop {
         let plan = fetch(&globals.client(), group, None).await?;
-        let permanent = plan
+        let permanent_blocker = plan
             .preflight_failure()
             .or(plan.conflict)
             .or(plan.frozen)
             .or(plan.lost_data.into_iter().next());
-        if permanent.is_some() || plan.blocked.is_none() || started.elapsed() > BLOCKER_TIMEOUT {
-            return Ok(permanent.or(plan.blocked));
+        if permanent_blocker.is_some()
+            || plan.blocked.is_none()
+            || started.elapsed() > BLOCKER_TIMEOUT
+        {
+            return Ok(permanent_blocker.or(plan.blocked));
         }
         sleep(POLL_INTERVAL).await;
     }

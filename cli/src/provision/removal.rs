@@ -23,26 +23,26 @@ use crate::terminal::output::{OutputFormat, eprint_line, printable};
 /// How long the daemon may take to learn of the removal and restart without the group.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Undoes the provisioning of this server. A role stays if it is in `keep`, or if the local daemon
-/// reports that the mesh still assigns it.
+/// Undoes the provisioning of this server. A role stays if it is in `roles_to_keep`, or if the
+/// local daemon reports that the mesh still assigns it.
 pub async fn undo_local(
     globals: &GlobalOptions,
     group: &GroupName,
-    keep: RemainingRoles,
+    roles_to_keep: RemainingRoles,
 ) -> Result<GroupLeftovers, CommandError> {
     if !is_system_node(globals) {
         return Err(CommandError::refused(format!(
             "only root undoes a preparation, and only for the node in {DATA_DIR}"
         )));
     }
-    let (started, mut remaining) = (Instant::now(), None);
+    let (started, mut remaining_roles) = (Instant::now(), None);
     while globals.data_dir.join("mesh").exists() {
         match local_roles(globals, group).await {
             Ok(roles) => {
-                remaining = roles.map(|roles| RemainingRoles {
-                    service: roles.service || keep.service,
-                    frontend: roles.frontend || keep.frontend,
-                    builds: roles.builds || keep.builds,
+                remaining_roles = roles.map(|roles| RemainingRoles {
+                    service: roles.service || roles_to_keep.service,
+                    frontend: roles.frontend || roles_to_keep.frontend,
+                    builds: roles.builds || roles_to_keep.builds,
                 });
                 break;
             }
@@ -50,12 +50,12 @@ pub async fn undo_local(
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
-    if remaining.is_some_and(|remaining| remaining.service && remaining.frontend) {
+    if remaining_roles.is_some_and(|remaining| remaining.service && remaining.frontend) {
         return Err(CommandError::refused(format!(
             "the mesh has {group}. Remove it first: baton group remove {group}"
         )));
     }
-    tokio::task::block_in_place(|| undo(group, remaining)).map_err(CommandError::error)
+    tokio::task::block_in_place(|| undo(group, remaining_roles)).map_err(CommandError::error)
 }
 
 /// Returns the roles that the mesh assigns to this server in `group`; `None` if the group is gone.
@@ -64,11 +64,14 @@ pub async fn local_roles(
     group: &GroupName,
 ) -> Result<Option<RemainingRoles>, CommandError> {
     let (status, nodes) = (globals.client().status().await?, globals.client().nodes().await?);
-    let is_settled = |local_name: &&String| {
+    let has_no_pending_stop = |local_name: &&String| {
         status.leader.is_some()
-            && status.uncleared.get(group.as_str()).is_none_or(|left| !left.contains(*local_name))
+            && status
+                .uncleared
+                .get(group.as_str())
+                .is_none_or(|still_stopping| !still_stopping.contains(*local_name))
     };
-    let local_name = status.node.as_ref().filter(is_settled);
+    let local_name = status.node.as_ref().filter(has_no_pending_stop);
     let local_name = local_name.ok_or_else(|| {
         CommandError::refused(format!(
             "the service of {group} is not known to have stopped here: baton status"
@@ -118,7 +121,7 @@ pub async fn undo_on_servers(
         if has_reloaded && status.groups.iter().any(|other| other.name != group.as_str()) {
             tokio::time::sleep(RELOAD_PAUSE).await;
         }
-        let undone = async {
+        let undo_task = async {
             if is_unreachable(status, server) {
                 return Err(CommandError::error(format!("{server} is silent")));
             }
@@ -127,13 +130,12 @@ pub async fn undo_on_servers(
                 .run_step::<GroupLeftovers>(SetupStep::Undo(group.clone()))
                 .await
         };
-        let undone = undone.await;
-        has_reloaded = undone.as_ref().is_ok_and(|kept| kept.has_reloaded);
-        match undone {
-            Ok(kept) if globals.output == OutputFormat::Text => {
-                globals.print_progress(|| printable(&describe_kept(server, &kept)).into_owned())
-            }
-            Ok(kept) => eprint_line(&printable(&describe_kept(server, &kept))),
+        let undo_result = undo_task.await;
+        has_reloaded = undo_result.as_ref().is_ok_and(|leftovers| leftovers.has_reloaded);
+        match undo_result {
+            Ok(leftovers) if globals.output == OutputFormat::Text => globals
+                .print_progress(|| printable(&describe_kept(server, &leftovers)).into_owned()),
+            Ok(leftovers) => eprint_line(&printable(&describe_kept(server, &leftovers))),
             Err(failed) => {
                 let fix = Fix::undo_preparation(group).on(server).hint("to finish");
                 eprint_line(&printable(&format!(
@@ -147,15 +149,19 @@ pub async fn undo_on_servers(
 }
 
 /// Describes what remains on a server.
-pub fn describe_kept(server: &str, kept: &GroupLeftovers) -> String {
-    let lists = [("data", &kept.data), ("your own", &kept.own), ("packages", &kept.packages)];
+pub fn describe_kept(server: &str, leftovers: &GroupLeftovers) -> String {
+    let lists = [
+        ("data", &leftovers.data),
+        ("your own", &leftovers.admin_files),
+        ("packages", &leftovers.packages),
+    ];
     let lines = Vec::from_iter(
         lists
             .iter()
-            .filter(|(_, all)| !all.is_empty())
-            .map(|(what, all)| format!("\n  {what}: {}", all.join(", "))),
+            .filter(|(_, items)| !items.is_empty())
+            .map(|(label, items)| format!("\n  {label}: {}", items.join(", "))),
     );
-    if lines.is_empty() && kept.has_role {
+    if lines.is_empty() && leftovers.has_role {
         return format!("{server} keeps only what its remaining role needs");
     }
     format!(

@@ -36,11 +36,11 @@ impl RoleAssignment {
 
     /// Assigns the roles, and waits until they take effect. Returns the lines to print.
     pub async fn apply(&self, globals: &GlobalOptions) -> Result<Vec<String>, CommandError> {
-        let (group, named) =
-            (&self.group, |is: bool| Vec::from_iter(is.then(|| self.server.clone())));
+        let (group, server_if) =
+            (&self.group, |has_role: bool| Vec::from_iter(has_role.then(|| self.server.clone())));
         let request = DefinitionRequest {
-            servers: named(self.serves),
-            balancers: named(self.balances),
+            servers: server_if(self.serves),
+            balancers: server_if(self.balances),
             builder: self.builds.then(|| BuildLocation::Server(self.server.clone())),
             person: user_name(),
             ..Default::default()
@@ -70,7 +70,8 @@ impl RoleAssignment {
     }
 }
 
-/// Removes a dead server, so that its name is free. Returns the id of a permit that it still holds.
+/// Removes a dead server, so that its name is free. Returns the id of a permit (its permission to
+/// be out of service) that it still holds.
 pub async fn remove_dead_server(
     globals: &GlobalOptions,
     name: &NodeName,

@@ -62,7 +62,7 @@ impl ConfirmOptions {
             always_prompts: false,
             already_shown: BTreeSet::new(),
             accepted_snippets: hashes.collect_set(),
-            basis: None,
+            pinned_generation: None,
         }
     }
 }
@@ -139,8 +139,8 @@ pub async fn connect_members(
             ),
             ..failed
         })?;
-        let reloads = node.groups.iter().any(|it| it == group.as_str());
-        servers.push(ProvisionTarget { name: name.to_owned(), access, needs_reload: reloads });
+        let is_in_group = node.groups.iter().any(|it| it == group.as_str());
+        servers.push(ProvisionTarget { name: name.to_owned(), access, needs_reload: is_in_group });
     }
     Ok(servers)
 }
@@ -166,18 +166,19 @@ pub struct ProvisionConfirmation {
     /// other snippets in the mesh, and nginx reads them as root.
     accepted_snippets: BTreeSet<String>,
     /// The group and the generation from which the changes were computed.
-    basis: Option<(MeshHandle, GroupName, u64)>,
+    pinned_generation: Option<(MeshHandle, GroupName, u64)>,
 }
 
 impl ProvisionConfirmation {
     /// Makes the confirmation valid only while the group has this generation. A prompt may stay
     /// open for hours.
     pub fn pin_generation(&mut self, mesh: &MeshHandle, group: &GroupName, generation: u64) {
-        self.basis = self.can_prompt().then(|| (mesh.clone(), group.clone(), generation));
+        self.pinned_generation =
+            self.can_prompt().then(|| (mesh.clone(), group.clone(), generation));
     }
 
     async fn check_generation(&self) -> Result<(), CommandError> {
-        let Some((mesh, group, generation)) = &self.basis else { return Ok(()) };
+        let Some((mesh, group, generation)) = &self.pinned_generation else { return Ok(()) };
         if mesh.run_step::<DocumentView>(SetupStep::Document(group.clone())).await?.generation
             == *generation
         {
@@ -204,44 +205,47 @@ impl ProvisionConfirmation {
         !self.is_confirmed && std::io::stdin().is_terminal()
     }
 
-    /// Shows the prompt of [`provision`] early: before baton is installed on the `new` machines,
-    /// and before a `dead` server is removed.
+    /// Shows the prompt of [`provision`] early: before baton is installed on the `new_machines`
+    /// machines, and before a `dead_server` server is removed.
     pub async fn confirm_in_advance(
         &mut self,
         members: Vec<(ProvisionTarget, ProvisionRequest)>,
-        (new, requests): (&ServerSetup, &[ProvisionRequest]),
-        dead: Option<&NodeName>,
+        (new_machines, requests): (&ServerSetup, &[ProvisionRequest]),
+        dead_server: Option<&NodeName>,
     ) -> Result<(), CommandError> {
-        let mut lines = requests.iter().filter_map(|request| request.lines.as_ref());
-        if self.is_confirmed && lines.all(|lines| self.accepted_snippets.contains(&lines.hash)) {
+        let mut snippets = requests.iter().filter_map(|request| request.snippets.as_ref());
+        if self.is_confirmed
+            && snippets.all(|snippet_set| self.accepted_snippets.contains(&snippet_set.hash))
+        {
             return Ok(());
         }
-        let (known, mut new) = (fetch_plans(members).await?, new.preview(requests).await?);
-        if known.iter().chain(&new).all(|(_, plan)| plan.changes.is_empty()) {
+        let (member_plans, mut new_plans) =
+            (fetch_plans(members).await?, new_machines.preview(requests).await?);
+        if member_plans.iter().chain(&new_plans).all(|(_, plan)| plan.changes.is_empty()) {
             return Ok(());
         }
-        let joining = match dead {
+        let join_step = match dead_server {
             Some(dead) => format!(
                 "install baton, and join the mesh in place of the old {dead}, which is removed for good"
             ),
             None => "install baton, and join the mesh".to_owned(),
         };
-        new.iter_mut().for_each(|(_, plan)| plan.changes.insert(0, joining.clone()));
-        self.confirm(&[known, new].concat())
+        new_plans.iter_mut().for_each(|(_, plan)| plan.changes.insert(0, join_step.clone()));
+        self.confirm(&[member_plans, new_plans].concat())
     }
 
     /// Prints the parts of these plans that are not shown yet, and prompts unless the admin has
     /// already confirmed.
     pub fn confirm(&mut self, plans: &[(String, PlanSummary)]) -> Result<(), CommandError> {
-        let mut by_plan: Vec<(&PlanSummary, Vec<&str>)> = Vec::new();
+        let mut servers_by_plan: Vec<(&PlanSummary, Vec<&str>)> = Vec::new();
         for (server, plan) in plans {
-            match by_plan.iter_mut().find(|(it, _)| *it == plan) {
+            match servers_by_plan.iter_mut().find(|(it, _)| *it == plan) {
                 Some((_, names)) => names.push(server),
-                None => by_plan.push((plan, vec![server])),
+                None => servers_by_plan.push((plan, vec![server])),
             }
         }
         let is_new = |text: &&String| !self.already_shown.contains(*text);
-        for (PlanSummary { changes, notes, .. }, names) in by_plan {
+        for (PlanSummary { changes, notes, .. }, names) in servers_by_plan {
             let names = names.join(", ");
             let changes = changes
                 .iter()
@@ -258,10 +262,10 @@ impl ProvisionConfirmation {
         self.already_shown.extend(
             plans.iter().flat_map(|(_, plan)| plan.changes.iter().chain(&plan.notes)).cloned(),
         );
-        let hashes = plans.iter().flat_map(|(_, plan)| plan.lines.clone()).collect_set();
-        let accept = (!hashes.is_subset(&self.accepted_snippets))
+        let hashes = plans.iter().flat_map(|(_, plan)| plan.snippet_hashes.clone()).collect_set();
+        let accept_option = (!hashes.is_subset(&self.accepted_snippets))
             .then(|| format!(" --accept-lines {}", Vec::from_iter(hashes.clone()).join(",")));
-        if let Some(accept) = accept.as_ref().filter(|_| self.is_confirmed) {
+        if let Some(accept) = accept_option.as_ref().filter(|_| self.is_confirmed) {
             return Err(CommandError::refused(format!(
                 "no server was prepared, because --yes alone writes no lines from the mesh. If those above are yours, add{accept}"
             )));
@@ -277,7 +281,7 @@ impl ProvisionConfirmation {
                     } else {
                         "no server was prepared"
                     },
-                    accept.unwrap_or_default()
+                    accept_option.unwrap_or_default()
                 )));
             }
             self.is_confirmed = true;
@@ -356,9 +360,9 @@ pub async fn run_on_all<T: DeserializeOwned + Send + 'static>(
     };
     let results: Vec<_> = stream::iter(steps).map(run_step).buffered(CONCURRENCY).collect().await;
     let failures = Vec::from_iter(results.iter().filter_map(|it| it.as_ref().err()));
-    if let Some(first) = failures.first() {
+    if let Some(first_failure) = failures.first() {
         let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain([hint]));
-        return Err(CommandError { message: lines.join("\n"), exit: first.exit });
+        return Err(CommandError { message: lines.join("\n"), exit: first_failure.exit });
     }
     results.into_iter().collect()
 }

@@ -86,16 +86,16 @@ impl SettingsRolloutOptions {
             matches!(request.vars.get(*name), Some(None))
                 || matches!(request.variables.get(*name), Some(None))
         };
-        let (unset, set): (Vec<_>, Vec<_>) = changed.iter().partition(is_removed);
-        let part = |(verb, names): (&str, Vec<&String>)| {
+        let (unset_names, set_names): (Vec<_>, Vec<_>) = changed.iter().partition(is_removed);
+        let describe_names = |(verb, names): (&str, Vec<&String>)| {
             (!names.is_empty()).then(|| {
                 format!("{verb} {}", Vec::from_iter(names.into_iter().cloned()).join(", "))
             })
         };
         let mut message = match Vec::from_iter(
-            [(if request.undo { "restore" } else { "set" }, set), ("unset", unset)]
+            [(if request.undo { "restore" } else { "set" }, set_names), ("unset", unset_names)]
                 .into_iter()
-                .filter_map(part),
+                .filter_map(describe_names),
         ) {
             parts if parts.is_empty() => format!("{group} has these settings already"),
             parts => format!(
@@ -159,8 +159,8 @@ impl SettingsRolloutOptions {
 
 /// Returns the command that retries the group's last rollout, if a failure has stopped it.
 pub fn retry_command(view: &GroupView) -> Option<String> {
-    let failed = view.last_rollout.as_ref().filter(|rollout| rollout.awaits_correction)?;
-    Some(format!("baton deploy {} -g {}", failed.version, view.name))
+    let failed_rollout = view.last_rollout.as_ref().filter(|rollout| rollout.awaits_correction)?;
+    Some(format!("baton deploy {} -g {}", failed_rollout.version, view.name))
 }
 
 /// Rejects a change whose restart would discard a database inside a container, as for a deployment.
@@ -220,8 +220,8 @@ pub async fn fetch_group(
 }
 
 pub fn find_group(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView, CommandError> {
-    let found = groups.into_iter().find(|it| it.name == group.as_str());
-    found.ok_or_else(|| {
+    let view = groups.into_iter().find(|it| it.name == group.as_str());
+    view.ok_or_else(|| {
         CommandError::refused(format!("there is no group {group}; to list them: baton group list"))
     })
 }
@@ -241,12 +241,13 @@ pub async fn await_joined(
                 missing.remove(&node.name);
             }
         }
+        // Only a status from the leader lists the unreachable servers.
         if missing.is_empty() && client.status().await.is_ok_and(|it| it.silent.is_some()) {
             return Ok(());
         }
         if Instant::now() >= deadline {
             let message = match Vec::from_iter(missing).join(", ") {
-                none if none.is_empty() => "the mesh has no leader: baton doctor".to_owned(),
+                names if names.is_empty() => "the mesh has no leader: baton doctor".to_owned(),
                 missing => format!(
                     "{group} is defined, and has not been taken up yet on {missing}. A server that is off follows when it is back. On any \
                      other, see: journalctl -u baton. Then repeat this command"
@@ -270,8 +271,8 @@ pub async fn await_serving(
     let (mut causes, mut failing_since, mut held_since) = (DelayCauses::default(), None, None);
     loop {
         let status = globals.client().status().await.ok().filter(|it| it.silent.is_some());
-        let view = status.and_then(|current| {
-            current.groups.into_iter().find(|candidate| candidate.name == group.as_str())
+        let view = status.and_then(|leader_status| {
+            leader_status.groups.into_iter().find(|candidate| candidate.name == group.as_str())
         });
         let is_down = |name: &&String| {
             view.as_ref().is_none_or(|group_view| {
@@ -281,25 +282,31 @@ pub async fn await_serving(
                 )
             })
         };
-        let down = Vec::from_iter(names.iter().filter(is_down).cloned());
-        down_since = down_since.or(Some(Instant::now())).filter(|_| !down.is_empty());
+        let down_servers = Vec::from_iter(names.iter().filter(is_down).cloned());
+        down_since = down_since.or(Some(Instant::now())).filter(|_| !down_servers.is_empty());
         if let Some(view) = view {
-            let held = view.held.iter().filter(|(name, _)| names.contains(name));
-            let held = Vec::from_iter(held.filter_map(|(name, missing)| {
-                rules::held_back_problem(group.as_str(), name, missing)
-            }));
-            held_since = held_since.or(Some(Instant::now())).filter(|_| !held.is_empty());
+            let held_back_servers = view.held.iter().filter(|(name, _)| names.contains(name));
+            let held_back_problems =
+                Vec::from_iter(held_back_servers.filter_map(|(name, missing)| {
+                    rules::held_back_problem(group.as_str(), name, missing)
+                }));
+            held_since =
+                held_since.or(Some(Instant::now())).filter(|_| !held_back_problems.is_empty());
             if held_since.is_some_and(|since| since.elapsed() >= HELD_BACK_TIMEOUT) {
                 let lines = Vec::from_iter(
-                    held.iter().flat_map(|problem| problem.lines(relay::shell_context())),
+                    held_back_problems
+                        .iter()
+                        .flat_map(|problem| problem.lines(relay::shell_context())),
                 );
                 return Err(CommandError { exit: Exit::Paused, message: lines.join("\n") });
             }
             let mut blockers = view.obstacles.iter().filter(|(name, _)| names.contains(name));
             for name in &names {
                 // A service that is ready may still wait for a balancer.
-                let out = view.unavailable.get(name).filter(|_| down.contains(name));
-                let cause = view.obstacles.get(name).map(|blocker| &blocker.cause).or(out);
+                let unavailable_reason =
+                    view.unavailable.get(name).filter(|_| down_servers.contains(name));
+                let cause =
+                    view.obstacles.get(name).map(|blocker| &blocker.cause).or(unavailable_reason);
                 causes
                     .update(name, cause.map(String::as_str))
                     .into_iter()
@@ -316,32 +323,34 @@ pub async fn await_serving(
                 );
                 return Err(CommandError { exit: Exit::Paused, message });
             }
-            let (servers, is_one) = (names.join(", "), names.len() == 1);
+            let (servers, is_single_server) = (names.join(", "), names.len() == 1);
             let Some(version) = view.version else {
                 return Ok(format!("{group} has {servers}, and no release yet"));
             };
+            // `states` lists only the members that are not yet proven to serve.
             if !names.iter().any(|it| view.states.contains_key(it)) {
-                let (runs, them) = if is_one { ("runs", "it") } else { ("run", "them") };
+                let (runs, them) = if is_single_server { ("runs", "it") } else { ("run", "them") };
                 let balancers = match view.watchers.as_slice() {
                     _ if view.settings.behind.is_some() => {
                         Some(format!(". Your own balancer must list {them}"))
                     }
                     [] => None,
-                    [only] => Some(format!(", and {only} sends to {them}")),
-                    all => {
-                        Some(format!(", and the balancers on {} send to {them}", list_names(all)))
-                    }
+                    [balancer] => Some(format!(", and {balancer} sends to {them}")),
+                    balancer_names => Some(format!(
+                        ", and the balancers on {} send to {them}",
+                        list_names(balancer_names)
+                    )),
                 };
                 return Ok(format!("{servers} {runs} {version}{}", balancers.unwrap_or_default()));
             }
         }
         if down_since.is_some_and(|it| it.elapsed() >= DOWN_TIMEOUT) || Instant::now() >= deadline {
-            let late = if down.is_empty() { names } else { down };
+            let late_servers = if down_servers.is_empty() { names } else { down_servers };
             return Err(CommandError {
                 exit: Exit::Paused,
                 message: format!(
                     "{group} is not in service yet on {}: baton doctor",
-                    late.join(", ")
+                    late_servers.join(", ")
                 ),
             });
         }

@@ -24,7 +24,7 @@ const FALLBACK_SERVERS_MAX: usize = 3;
 /// Access to the config snippets of one group.
 #[derive(Clone, Copy)]
 pub struct GroupSnippets<'a> {
-    pub shared: &'a GlobalOptions,
+    pub globals: &'a GlobalOptions,
     pub mesh: &'a MeshHandle,
     pub status: &'a MeshStatus,
     pub group: &'a GroupName,
@@ -43,13 +43,13 @@ impl GroupSnippets<'_> {
                 "--lines needs level 6. Once all servers have this version of baton: baton level raise",
             ));
         }
-        let read =
+        let used_targets =
             blueprint.snippet_targets(GroupRole { serves: true, has_domains: true, builds: false });
-        if let Some(part) = snippets.targets().difference(&read).next() {
+        if let Some(target) = snippets.targets().difference(&used_targets).next() {
             return Err(CommandError::refused(format!(
                 "--lines: no server of {} would read {}",
                 self.group,
-                match part {
+                match target {
                     SnippetTarget::Domain =>
                         "domain/, which is for a group with --domain or --behind",
                     SnippetTarget::Site => "site/, which is for --kind static or php",
@@ -57,12 +57,13 @@ impl GroupSnippets<'_> {
                 }
             )));
         }
-        for (part, directory) in [(SnippetTarget::Domain, "domain"), (SnippetTarget::Site, "site")]
+        for (target, directory) in
+            [(SnippetTarget::Domain, "domain"), (SnippetTarget::Site, "site")]
         {
-            let files = snippets.for_targets(&[part].into()).0;
+            let files = snippets.for_targets(&[target].into()).0;
             let is_read = |path: &String| {
                 path.ends_with(".conf")
-                    || (part == SnippetTarget::Domain && path.ends_with(".location"))
+                    || (target == SnippetTarget::Domain && path.ends_with(".location"))
             };
             let is_referenced = |path: &String| {
                 files.values().any(|text| {
@@ -92,11 +93,11 @@ impl GroupSnippets<'_> {
 
     /// Returns the snippets that are stored in the mesh, if any.
     pub async fn stored(self) -> Result<Option<ConfigSnippets>, CommandError> {
-        let Self { shared, mesh, status, group } = self;
+        let Self { globals: shared, mesh, status, group } = self;
         let Some(view) = status.group(group).filter(|view| !view.settings.lines.is_empty()) else {
             return Ok(None);
         };
-        let mut found: Option<ConfigSnippets> =
+        let mut stored_snippets: Option<ConfigSnippets> =
             mesh.run_step(SetupStep::StoredLines(group.clone())).await?;
         for name in view
             .settings
@@ -105,33 +106,33 @@ impl GroupSnippets<'_> {
             .filter(|name| !is_unreachable(status, name))
             .take(FALLBACK_SERVERS_MAX)
         {
-            if found.is_none()
+            if stored_snippets.is_none()
                 && let Ok(server) = servers::connect(shared, name).await
             {
-                found = server.run_step(SetupStep::StoredLines(group.clone())).await?;
+                stored_snippets = server.run_step(SetupStep::StoredLines(group.clone())).await?;
             }
         }
-        let snippets = found.ok_or_else(|| unreadable_error(group))?;
+        let snippets = stored_snippets.ok_or_else(|| unreadable_error(group))?;
         snippets.check().map(|()| Some(snippets)).map_err(CommandError::refused)
     }
 
-    /// Returns the snippets for new servers that read these `parts`. For snippets that exist only
+    /// Returns the snippets for new servers that read these `targets`. For snippets that exist only
     /// as files on another server, offers to store them in the mesh, or prints a warning.
     pub async fn for_new_servers(
         self,
-        parts: &BTreeSet<SnippetTarget>,
-        agreement: &ProvisionConfirmation,
+        targets: &BTreeSet<SnippetTarget>,
+        confirmation: &ProvisionConfirmation,
     ) -> Result<Option<ConfigSnippets>, CommandError> {
-        if parts.is_empty() {
+        if targets.is_empty() {
             return Ok(None);
         }
         let (group, mut snippets) = (self.group, self.stored().await?);
-        let mut named = BTreeSet::new();
-        for (server, mut setup) in local_setups(self.mesh, self.status).await {
+        let mut seen_paths = BTreeSet::new();
+        for (server, mut setup) in server_setups(self.mesh, self.status).await {
             let mut paths = setup.lines.remove(group).unwrap_or_default();
             paths.retain(|path| {
-                SnippetTarget::parse_path(path).is_some_and(|(part, _)| parts.contains(&part))
-                    && named.insert(path.clone())
+                SnippetTarget::parse_path(path).is_some_and(|(target, _)| targets.contains(&target))
+                    && seen_paths.insert(path.clone())
             });
             paths.retain(|path| {
                 snippets.as_ref().is_none_or(|snippets| !snippets.0.contains_key(path))
@@ -139,7 +140,7 @@ impl GroupSnippets<'_> {
             if paths.is_empty() {
                 continue;
             }
-            let may_offer = agreement.can_prompt() && !is_unreachable(self.status, &server);
+            let may_offer = confirmation.can_prompt() && !is_unreachable(self.status, &server);
             let imported = if may_offer {
                 self.offer_import(&server, &paths, snippets.clone().unwrap_or_default()).await
             } else {
@@ -148,7 +149,7 @@ impl GroupSnippets<'_> {
             match imported
                 .inspect_err(|failed| eprint_line(&format!("warning: {}", failed.message)))
             {
-                Ok(Some(all)) => snippets = Some(all),
+                Ok(Some(merged_snippets)) => snippets = Some(merged_snippets),
                 _ => {
                     let locations = paths
                         .iter()
@@ -170,7 +171,7 @@ impl GroupSnippets<'_> {
         paths: &[String],
         mut snippets: ConfigSnippets,
     ) -> Result<Option<ConfigSnippets>, CommandError> {
-        let mut server_snippets: ConfigSnippets = servers::connect(self.shared, server)
+        let mut server_snippets: ConfigSnippets = servers::connect(self.globals, server)
             .await?
             .run_step(SetupStep::LinesHere(self.group.clone()))
             .await?;
@@ -211,12 +212,13 @@ pub async fn store(
 }
 
 pub fn is_unreachable(status: &MeshStatus, server: &str) -> bool {
-    status.silent.iter().flatten().any(|silent| silent == server)
+    status.silent.iter().flatten().any(|name| name == server)
 }
 
 /// Returns the current setup of each reachable server, and the last known setup of the others.
-pub async fn local_setups(mesh: &MeshHandle, status: &MeshStatus) -> BTreeMap<String, LocalSetup> {
+pub async fn server_setups(mesh: &MeshHandle, status: &MeshStatus) -> BTreeMap<String, LocalSetup> {
     // An older baton does not support this step.
-    let fresh: BTreeMap<_, _> = mesh.run_step(SetupStep::LocalSetups).await.unwrap_or_default();
-    status.local_setups.clone().into_iter().chain(fresh).collect_map()
+    let current_setups: BTreeMap<_, _> =
+        mesh.run_step(SetupStep::LocalSetups).await.unwrap_or_default();
+    status.local_setups.clone().into_iter().chain(current_setups).collect_map()
 }

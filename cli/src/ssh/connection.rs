@@ -41,10 +41,10 @@ impl SshMaster {
     /// Logs in, and blocks until that is done. The user's ssh configuration decides about unknown
     /// host keys.
     pub fn open(login: &Login) -> Result<(Self, LoginProbe), CommandError> {
-        let failed = |error: io::Error| {
+        let spawn_error = |error: io::Error| {
             CommandError::error(format!("{}: ssh cannot be run: {error}", login.host))
         };
-        let mut connection = Self::start(login).map_err(failed)?;
+        let mut connection = Self::start(login).map_err(spawn_error)?;
         let master = connection.master.get_mut().unwrap_or_else(PoisonError::into_inner);
         let mut output = master
             .stdout
@@ -59,7 +59,7 @@ impl SshMaster {
         }
         drop(output);
         drop(master.stdout.take());
-        let code = master.wait().map_err(failed)?.code();
+        let code = master.wait().map_err(spawn_error)?.code();
         let errors =
             fs::read_to_string(connection.directory.path().join("errors")).unwrap_or_default();
         match code {

@@ -46,10 +46,10 @@ impl Login {
     /// Returns the command with which a user can log in by hand.
     pub fn command(&self) -> String {
         let is_plain = |c: char| c.is_alphanumeric() || "@%+=:,./~_-".contains(c);
-        let word =
+        let quote_if_needed =
             |word: String| if word.chars().all(is_plain) { word } else { shell_quote(&word) };
         let options = self.options().into_iter().chain([self.destination.clone()]);
-        format!("ssh {}", options.map(word).collect::<Vec<_>>().join(" "))
+        format!("ssh {}", options.map(quote_if_needed).collect::<Vec<_>>().join(" "))
     }
 
     fn known_hosts_name(&self) -> String {
@@ -71,18 +71,18 @@ impl Login {
             );
         }
         if stderr.contains("Host key verification failed") {
-            let storing = login_command.replacen("ssh", ACCEPT_HOST_KEY_COMMAND, 1);
+            let store_key_command = login_command.replacen("ssh", ACCEPT_HOST_KEY_COMMAND, 1);
             return format!(
                 "{host}: {UNKNOWN_HOST_KEY}. Compare it with the server's own, and accept it: {login_command}. \
-                 If ssh does not ask, or is set up to store no keys: {storing}"
+                 If ssh does not ask, or is set up to store no keys: {store_key_command}"
             );
         }
         let reason = last_line(stderr).trim_end_matches('.');
         if !stderr.contains("Permission denied") {
             return format!("{host}: there is no connection: {reason}. Try it: {login_command}");
         }
-        let missing = self.key_file.as_ref().filter(|_| stderr.contains(KEY_FILE_MISSING));
-        let advice = match missing {
+        let missing_key_file = self.key_file.as_ref().filter(|_| stderr.contains(KEY_FILE_MISSING));
+        let advice = match missing_key_file {
             Some(file) => format!(
                 "The key {file} is not on this server: log in here with ssh -A to use the keys of your own machine"
             ),

@@ -37,8 +37,8 @@ const COMMON_OPTIONS: [&str; 5] = [
 /// Exit code of `ssh` if the connection has failed. All other codes come from the remote command.
 pub const CONNECTION_FAILED_CODE: i32 = 255;
 
-/// `ROOT_PATH` for commands that run as root. That of an ssh login may lack the directories that
-/// `dpkg` needs.
+/// `PATH` for commands that run as root. That of an ssh login may lack the directories that `dpkg`
+/// needs.
 const ROOT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Rejects a destination that is empty, or that `ssh` would parse as an option.
@@ -228,8 +228,9 @@ impl SshSession {
                 "the connection to {host} was lost. A build or a rollout that has begun goes on. To continue, repeat this command"
             )));
         }
-        match output(self.ssh("true", "-T"), None, Input::Empty)
-            .is_ok_and(|it| it.status.code() == Some(CONNECTION_FAILED_CODE))
+        // The connection is alive, so find out whether a further session on it fails too.
+        match capture_output(self.ssh("true", "-T"), None, Input::Empty)
+            .is_ok_and(|probe| probe.status.code() == Some(CONNECTION_FAILED_CODE))
         {
             true => Err(CommandError::refused(format!(
                 "{host}: its sshd allows no second session on a connection. Set MaxSessions in its sshd_config to 3 or more"
@@ -243,27 +244,27 @@ impl SshSession {
     fn as_root(&self, script: &str, has_terminal: bool) -> Command {
         // On a terminal, the user must see the prompt of `sudo`, so the marker is printed before
         // it.
-        let (first, script, terminal) = match has_terminal {
+        let (preamble, script, tty_flag) = match has_terminal {
             true => (shell::PRINT_MARKER, script.to_owned(), "-t"),
             false => ("", shell::with_markers(script), "-T"),
         };
-        let root = self.root.prefix(has_terminal);
+        let root_prefix = self.root.prefix(has_terminal);
         self.ssh(
             &format!(
-                "{first}\nexec {root}env {ROOT_PATH} LC_ALL=C.UTF-8 BATON_SSH= sh -c {}",
+                "{preamble}\nexec {root_prefix}env {ROOT_PATH} LC_ALL=C.UTF-8 BATON_SSH= sh -c {}",
                 shell_quote(&script)
             ),
-            terminal,
+            tty_flag,
         )
     }
 
-    fn ssh(&self, script: &str, terminal: &str) -> Command {
+    fn ssh(&self, script: &str, tty_flag: &str) -> Command {
         let mut ssh = ssh();
         ssh.args(self.connection.iter().flat_map(SshMaster::options))
             .args(BATCH_OPTIONS)
             .args(COMMON_OPTIONS);
         ssh.args(self.login.options()).args([
-            terminal,
+            tty_flag,
             "--",
             &self.login.destination,
             &shell::for_any_shell(script),
@@ -278,7 +279,7 @@ impl SshSession {
         input: Input<'_>,
     ) -> Result<ScriptOutput, CommandError> {
         // Other tasks, such as the setup of other servers, keep running meanwhile.
-        let output = tokio::task::block_in_place(|| output(ssh, password, input))
+        let output = tokio::task::block_in_place(|| capture_output(ssh, password, input))
             .map_err(|error| self.spawn_error(&error))?;
         let result = ScriptOutput::from_output(&output);
         self.check_connection(output.status)?;
@@ -307,13 +308,17 @@ pub fn run_local_streaming(script: &str, input: File) -> Result<ExitStatus, Comm
 
 /// Runs a shell script on this server, like [`SshSession::run`] on another one.
 pub fn run_local(script: &str, input: Input<'_>) -> Result<ScriptOutput, CommandError> {
-    let output = output(shell(script), None, input);
+    let output = capture_output(shell(script), None, input);
     output
         .map(|output| ScriptOutput::from_output(&output))
         .map_err(|error| CommandError::error(format!("sh: {error}")))
 }
 
-fn output(mut command: Command, password: Option<&str>, input: Input<'_>) -> io::Result<Output> {
+fn capture_output(
+    mut command: Command,
+    password: Option<&str>,
+    input: Input<'_>,
+) -> io::Result<Output> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     start(command, password, input)?.wait_with_output()
 }
@@ -321,19 +326,20 @@ fn output(mut command: Command, password: Option<&str>, input: Input<'_>) -> io:
 /// Starts a command. A password is sent as the first line of its input, and `sudo` reads only that
 /// line.
 fn start(mut command: Command, password: Option<&str>, input: Input<'_>) -> io::Result<Child> {
-    let rest: Box<dyn Read + Send> = match (password, input) {
+    let payload: Box<dyn Read + Send> = match (password, input) {
         (None, Input::Empty) => return command.stdin(Stdio::null()).spawn(),
         (None, Input::File(file)) => return command.stdin(file).spawn(),
         (_, Input::Empty) => Box::new(io::empty()),
         (_, Input::File(file)) => Box::new(file),
         (_, Input::Text(text)) => Box::new(Cursor::new(text.to_owned())),
     };
-    let mut all = Cursor::new(password.map(|it| format!("{it}\n")).unwrap_or_default()).chain(rest);
+    let mut full_input =
+        Cursor::new(password.map(|it| format!("{it}\n")).unwrap_or_default()).chain(payload);
     let mut child = command.stdin(Stdio::piped()).spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         // Write errors are ignored. If the command exits early, its own message says more than a
         // broken pipe.
-        std::thread::spawn(move || io::copy(&mut all, &mut stdin));
+        std::thread::spawn(move || io::copy(&mut full_input, &mut stdin));
     }
     Ok(child)
 }

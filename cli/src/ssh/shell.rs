@@ -60,8 +60,8 @@ fn after_marker(bytes: &[u8]) -> Option<&[u8]> {
 
 /// A script's standard output or standard error, with its destination.
 struct OutputStream<'a> {
-    from: File,
-    to: &'a mut dyn Write,
+    source: File,
+    sink: &'a mut dyn Write,
     /// The last bytes before the marker; `None` once the marker has arrived.
     noise: Option<Vec<u8>>,
 }
@@ -69,21 +69,21 @@ struct OutputStream<'a> {
 impl OutputStream<'_> {
     /// Forwards what can be read now. Returns `false` at the end of the stream.
     fn forward_available(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
-        let length = self.from.read(buffer)?;
-        let new = buffer.get(..length).unwrap_or_default();
+        let length = self.source.read(buffer)?;
+        let chunk = buffer.get(..length).unwrap_or_default();
         match &mut self.noise {
-            None => self.to.write_all(new)?,
+            None => self.sink.write_all(chunk)?,
             Some(noise) => {
-                noise.extend(new);
+                noise.extend(chunk);
                 if let Some(output) = after_marker(noise) {
-                    self.to.write_all(output)?;
+                    self.sink.write_all(output)?;
                     self.noise = None;
                 } else {
                     noise.drain(..noise.len().saturating_sub(NOISE_BYTES_MAX));
                 }
             }
         }
-        self.to.flush().map(|()| length > 0)
+        self.sink.flush().map(|()| length > 0)
     }
 }
 
@@ -100,12 +100,13 @@ pub fn forward_output(
     let pipes = [child.stdout.take().map(OwnedFd::from), child.stderr.take().map(OwnedFd::from)];
     let sinks: [&mut dyn Write; 2] = [output, &mut *errors];
     let mut streams = Vec::from_iter(pipes.into_iter().zip(sinks).filter_map(|(from, to)| {
-        Some(OutputStream { from: from?.into(), to, noise: Some(Vec::new()) })
+        Some(OutputStream { source: from?.into(), sink: to, noise: Some(Vec::new()) })
     }));
-    let (mut buffer, mut unmarked, mut failure) = (vec![0; 64 * 1024], Vec::new(), None);
+    let (mut buffer, mut output_without_marker, mut failure) =
+        (vec![0; 64 * 1024], Vec::new(), None);
     while !streams.is_empty() {
         let mut poll_fds =
-            Vec::from_iter(streams.iter().map(|it| PollFd::new(&it.from, PollFlags::IN)));
+            Vec::from_iter(streams.iter().map(|it| PollFd::new(&it.source, PollFlags::IN)));
         rustix::io::retry_on_intr(|| poll(&mut poll_fds, None))?;
         let mut is_ready =
             Vec::from_iter(poll_fds.iter().map(|it| !it.revents().is_empty())).into_iter();
@@ -117,12 +118,12 @@ pub fn forward_output(
                         .or(failure.take());
                     false
                 });
-            unmarked.extend(stream.noise.take_if(|_| !is_open).unwrap_or_default());
+            output_without_marker.extend(stream.noise.take_if(|_| !is_open).unwrap_or_default());
             is_open
         });
     }
     drop(streams);
-    let _ = errors.write_all(&unmarked);
+    let _ = errors.write_all(&output_without_marker);
     let status = child.wait()?;
     failure.map_or(Ok(status), Err)
 }

@@ -270,8 +270,10 @@ async fn stored_snippets(
         return Ok(None);
     }
     let Some(file) = globals.client().lines_file(group).await? else { return Ok(None) };
-    let read = std::fs::read(&file).and_then(|bytes| std::fs::remove_file(&file).map(|()| bytes));
-    read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+    let bytes_result =
+        std::fs::read(&file).and_then(|bytes| std::fs::remove_file(&file).map(|()| bytes));
+    bytes_result
+        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
         .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))
 }
 
@@ -288,6 +290,7 @@ async fn wait_until_converged(
         problems.retain(|problem| {
             !problem.servers.iter().all(|server| unreachable_servers.contains(server))
         });
+        // With fewer than three members, no voter can be spared anyway.
         let has_enough_voters =
             observations.status.voters_to_spare > 0 || observations.status.members < 3;
         // A daemon that has restarted for its new key is connected slightly before the leader has

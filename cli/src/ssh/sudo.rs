@@ -109,7 +109,8 @@ impl RootAccess {
         accepts: impl Fn(&str) -> Result<bool, CommandError>,
     ) -> Result<Option<&str>, CommandError> {
         let Self::Password(cached) = self else { return Ok(None) };
-        let mut accepted = LAST_ACCEPTED_PASSWORD.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_accepted =
+            LAST_ACCEPTED_PASSWORD.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(password) = cached.get() {
             return Ok(Some(password));
         }
@@ -119,10 +120,12 @@ impl RootAccess {
                 .write_str(&format!("Password for sudo on {host}: "))
                 .and_then(|()| terminal.read_secure_line())
         };
-        for password in accepted.take().map(Ok).into_iter().chain((0..ATTEMPTS_MAX).map(prompt)) {
+        for password in
+            last_accepted.take().map(Ok).into_iter().chain((0..ATTEMPTS_MAX).map(prompt))
+        {
             let password = password.map_err(CommandError::error)?;
             if accepts(&password)? {
-                *accepted = Some(password.clone());
+                *last_accepted = Some(password.clone());
                 return Ok(Some(cached.get_or_init(|| password)));
             }
         }

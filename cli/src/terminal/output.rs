@@ -143,10 +143,10 @@ fn escape_chars(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str>
 }
 
 /// Formats a table. Each column is as wide as its widest cell.
-pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+pub fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<_>> =
         rows.iter().map(|row| row.iter().map(|cell| single_line(cell)).collect()).collect();
-    let mut widths: Vec<usize> = head.iter().map(|cell| cell.len()).collect();
+    let mut widths: Vec<usize> = headings.iter().map(|cell| cell.len()).collect();
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = (*width).max(cell.chars().count());
@@ -159,7 +159,7 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
             .map(|(cell, width)| format!("{cell:0$}", width.min(&COLUMN_WIDTH_MAX)));
         padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
-    let mut lines = vec![line(head.to_vec())];
+    let mut lines = vec![line(headings.to_vec())];
     lines.extend(rows.iter().map(|row| line(row.iter().map(AsRef::as_ref).collect())));
     lines.join("\n")
 }

@@ -8,8 +8,8 @@ use crate::terminal::output::OutputFormat;
 
 /// Returns a progress bar on standard error, or `None` for JSON output or without a terminal.
 pub fn bar(format: OutputFormat) -> Option<ProgressBar> {
-    let live = format == OutputFormat::Text && std::io::stderr().is_terminal();
-    live.then(|| {
+    let is_interactive = format == OutputFormat::Text && std::io::stderr().is_terminal();
+    is_interactive.then(|| {
         let style = ProgressStyle::with_template("{bar:32} {pos}/{len} {elapsed} {wide_msg}");
         ProgressBar::new(1).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
     })

@@ -88,9 +88,10 @@ impl SecretInput {
             self.bytes.drain(..BUFFER_BYTES_MAX / 2);
         }
         self.bytes.push(byte);
-        for (mark, state) in [(PASTE_START, InputState::Pasting), (PASTE_END, InputState::Typing)] {
-            if let Some(original_settings) = self.bytes.strip_suffix(mark) {
-                self.bytes.truncate(original_settings.len());
+        for (marker, state) in [(PASTE_START, InputState::Pasting), (PASTE_END, InputState::Typing)]
+        {
+            if let Some(without_marker) = self.bytes.strip_suffix(marker) {
+                self.bytes.truncate(without_marker.len());
                 self.state = state;
             }
         }
@@ -102,7 +103,7 @@ impl SecretInput {
         }
         let text = String::from_utf8(self.bytes);
         match text.as_deref().map(|it| it.trim_end_matches('\n')) {
-            read if self.is_too_long || read.is_ok_and(|it| it.len() > VARIABLE_BYTES_MAX) => {
+            decoded if self.is_too_long || decoded.is_ok_and(|it| it.len() > VARIABLE_BYTES_MAX) => {
                 Err(format!("the answer has more than {} KiB", VARIABLE_BYTES_MAX / 1024))
             }
             Err(_) => Err("the answer is not text in UTF-8".to_owned()),

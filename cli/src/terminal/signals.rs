@@ -76,12 +76,12 @@ pub async fn output_closed() {
     loop {
         sleep(POLL_INTERVAL).await;
         let (output, errors) = (std::io::stdout(), std::io::stderr());
-        let mut ends = [&output as &dyn std::os::fd::AsFd, &errors]
+        let mut poll_fds = [&output as &dyn std::os::fd::AsFd, &errors]
             .map(|end| PollFd::from_borrowed_fd(end.as_fd(), PollFlags::empty()));
-        let polled = poll(&mut ends, Some(&Timespec::default()));
+        let poll_result = poll(&mut poll_fds, Some(&Timespec::default()));
         let is_closed =
             |end: &PollFd<'_>| end.revents().intersects(PollFlags::ERR | PollFlags::HUP);
-        if polled.is_ok() && ends.iter().all(is_closed) {
+        if poll_result.is_ok() && poll_fds.iter().all(is_closed) {
             return;
         }
     }

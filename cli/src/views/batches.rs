@@ -20,13 +20,13 @@ pub struct BatchReporter {
 
 impl BatchReporter {
     /// Returns a line for the newly updated servers, once they make up a full batch.
-    pub fn line(&mut self, view: &RolloutView) -> Option<String> {
+    pub fn next_line(&mut self, view: &RolloutView) -> Option<String> {
         let target = if view.back { view.previous.as_ref()? } else { &view.version };
         let goal = format!(
             "{} {target}",
             if view.is_before_switch() { "ready with" } else { "in service on" }
         );
-        let has_arrived = |node: &&RolloutNode| match view.is_before_switch() {
+        let is_updated = |node: &&RolloutNode| match view.is_before_switch() {
             true => node.prepared,
             false => {
                 node.permit.is_none()
@@ -34,40 +34,50 @@ impl BatchReporter {
                     && view.switch != Some(SwitchStep::Overlapping)
             }
         };
-        let arrived = Vec::from_iter(view.nodes.iter().filter(has_arrived));
+        let updated_nodes = Vec::from_iter(view.nodes.iter().filter(is_updated));
         if std::mem::replace(&mut self.goal, goal.clone()) != goal {
             // In a rollback, servers that already run the old version never left it, and are not
             // reported.
-            self.printed =
-                arrived.iter().filter(|_| view.back).map(|node| node.name.clone()).collect_set();
+            self.printed = updated_nodes
+                .iter()
+                .filter(|_| view.back)
+                .map(|node| node.name.clone())
+                .collect_set();
         }
         // The log only records that a server was ready once. A missing condition means that the
         // leader has not responded.
         let is_ready = |node: &RolloutNode| {
             node.ready_in.is_some() || node.condition.is_none() || view.switch.is_some()
         };
-        let new = Vec::from_iter(
-            arrived
+        let newly_updated = Vec::from_iter(
+            updated_nodes
                 .iter()
                 .filter(|node| is_ready(node) && !self.printed.contains(&node.name))
                 .map(|node| node.name.clone()),
         );
         let total =
             if view.previous.is_none() && !view.restart { view.nodes.len() } else { view.total };
-        let count = (self.printed.len() + new.len()).min(total);
+        let count = (self.printed.len() + newly_updated.len()).min(total);
         let is_running = matches!(view.phase, RolloutState::Forward | RolloutState::RollingBack)
             && view.soak_left_seconds.is_none()
             && count < total;
         let batch_size = total.div_ceil(LINES_MAX).max(view.limit.unwrap_or(1) as usize);
-        if new.is_empty() || (is_running && !self.printed.is_empty() && new.len() < batch_size) {
+        // While the rollout runs, wait for a full batch, except for the first line.
+        if newly_updated.is_empty()
+            || (is_running && !self.printed.is_empty() && newly_updated.len() < batch_size)
+        {
             return None;
         }
-        let left = view
+        let time_left = view
             .seconds_left
             .filter(|_| is_running)
-            .map(|left| format!(", about {} left", format_duration(left)));
-        self.printed.extend(new.clone());
-        Some(format!("{} {goal}: {count} of {total}{}", list_names(&new), left.unwrap_or_default()))
+            .map(|seconds| format!(", about {} left", format_duration(seconds)));
+        self.printed.extend(newly_updated.clone());
+        Some(format!(
+            "{} {goal}: {count} of {total}{}",
+            list_names(&newly_updated),
+            time_left.unwrap_or_default()
+        ))
     }
 }
 
@@ -89,7 +99,7 @@ mod tests {
     #[test]
     fn twenty_servers_get_one_line_per_batch() {
         let mut batches = BatchReporter::default();
-        let lines = Vec::from_iter((0..=20).filter_map(|new| batches.line(&view(new, false))));
+        let lines = Vec::from_iter((0..=20).filter_map(|new| batches.next_line(&view(new, false))));
         assert_eq!(lines.len(), 11);
         assert!(
             lines[3].starts_with("web6, web7 in service on v2: 7 of 20, about 40"),
@@ -101,8 +111,9 @@ mod tests {
     #[test]
     fn rollback_does_not_list_untouched_servers() {
         let mut batches = BatchReporter::default();
-        let lines =
-            Vec::from_iter([2, 1, 0].into_iter().filter_map(|new| batches.line(&view(new, true))));
+        let lines = Vec::from_iter(
+            [2, 1, 0].into_iter().filter_map(|new| batches.next_line(&view(new, true))),
+        );
         assert_eq!(lines, ["web1, web2 in service on v1: 20 of 20"]);
     }
 }

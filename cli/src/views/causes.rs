@@ -29,16 +29,18 @@ struct DelayedServer {
 impl DelayCauses {
     /// Records a server's current cause, and returns a line if it should be printed.
     pub fn update(&mut self, server: &str, cause: Option<&str>) -> Option<String> {
-        let DelayedServer { since, printed: told, has_service_output: has_lines } =
+        let DelayedServer { since, printed: printed_causes, has_service_output: has_seen_output } =
             self.0.entry(server.to_owned()).or_default();
         // After a crash with output, ignore one-line causes. Between two crashes, a service only
         // starts and refuses connections.
-        *has_lines |= cause?.contains('\n');
-        let cause = summarize(cause.filter(|it| it.contains('\n') || !*has_lines)?);
+        *has_seen_output |= cause?.contains('\n');
+        let cause = summarize(cause.filter(|it| it.contains('\n') || !*has_seen_output)?);
         let is_due = since.get_or_insert_with(Instant::now).elapsed() >= REPORT_DELAY;
-        (is_due && told.len() < PRINTED_MAX && !told.contains(&cause)).then(|| {
-            told.push(cause.clone());
-            format!("{server} does not serve yet: {cause}")
-        })
+        (is_due && printed_causes.len() < PRINTED_MAX && !printed_causes.contains(&cause)).then(
+            || {
+                printed_causes.push(cause.clone());
+                format!("{server} does not serve yet: {cause}")
+            },
+        )
     }
 }

@@ -24,7 +24,9 @@ pub fn groups_table(groups: &[GroupView]) -> String {
             versions(group),
             format!(
                 "{}/{}",
-                or_unknown(group.serving.map(|proven| group.members.min(proven + group.settling))),
+                or_unknown(
+                    group.serving.map(|serving| group.members.min(serving + group.settling))
+                ),
                 group.members
             ),
             group.max_unavailable.clone(),
@@ -36,7 +38,7 @@ pub fn groups_table(groups: &[GroupView]) -> String {
         ]
     };
     let rows: Vec<_> = groups.iter().map(row).collect();
-    let head = [
+    let headings = [
         "GROUP",
         "VERSION",
         "IN SERVICE",
@@ -47,15 +49,15 @@ pub fn groups_table(groups: &[GroupView]) -> String {
         "ROLLOUT",
         "BALANCERS",
     ];
-    table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
+    table(&headings, &rows) + &groups.iter().map(policy_lines).collect::<String>()
 }
 
 /// Lists the settings of a group that are not in its document.
 pub fn settings_lines(settings: &SettingsView) -> String {
     let vars = Vec::from_iter(settings.vars.iter().map(|(name, value)| format!("{name}={value}")));
-    let parts =
-        Vec::from_iter(settings.lines.iter().map(|part| format!("{part:?}").to_lowercase()));
-    let lines = [("own lines", parts.join(", ")), ("vars", vars.join(", "))];
+    let snippet_targets =
+        Vec::from_iter(settings.lines.iter().map(|target| format!("{target:?}").to_lowercase()));
+    let lines = [("own lines", snippet_targets.join(", ")), ("vars", vars.join(", "))];
     lines
         .iter()
         .filter(|(_, text)| !text.is_empty())
@@ -85,12 +87,13 @@ pub fn certificate_lines(certificates: &[CertificateView]) -> String {
 /// Describes the values that come from the servers' own `node.toml`, and the group's settings that
 /// have no effect.
 pub fn effects_lines(effects: &SettingsEffects) -> String {
-    let local =
+    let local_values =
         effects.own_values.iter().map(|value| format!("\nfrom node.toml {}", single_line(value)));
     let warnings = effects.without_effect.iter().chain(&effects.unshared);
-    let data = effects.other_data.iter().map(|line| format!("\nusers' data {}", single_line(line)));
-    local
-        .chain(data)
+    let data_lines =
+        effects.other_data.iter().map(|line| format!("\nusers' data {}", single_line(line)));
+    local_values
+        .chain(data_lines)
         .chain(warnings.map(|warning| format!("\nwarning: {}", single_line(warning))))
         .collect()
 }
@@ -123,14 +126,14 @@ fn policy_lines(group: &GroupView) -> String {
     if !policy.error_guard {
         lines += &format!("\n{name}: the error guard is off");
     }
-    let time = |ms: u64| match (ms / 60_000, ms % 60_000) {
+    let format_ms = |ms: u64| match (ms / 60_000, ms % 60_000) {
         (minutes, 0) => format!("{minutes} min"),
         _ => format!("{} s", Duration::from_millis(ms).as_secs_f64()),
     };
     if policy.watch_ms > 0 {
         lines += &format!(
             "\n{name}: a rollout is watched for {} after its last server",
-            time(policy.watch_ms)
+            format_ms(policy.watch_ms)
         );
     }
     match AbsentAfter::from_millis(policy.absent_after_ms) {
@@ -139,7 +142,7 @@ fn policy_lines(group: &GroupView) -> String {
         _ => {
             lines += &format!(
                 "\n{name}: a silent server is absent after {}",
-                time(policy.absent_after_ms)
+                format_ms(policy.absent_after_ms)
             )
         }
     }
@@ -168,8 +171,8 @@ fn versions(group: &GroupView) -> String {
     if let Some(commit) = commit.filter(|commit| !versions.starts_with(commit.as_str())) {
         versions.push_str(&format!(" ({commit})"));
     }
-    for (other, members) in &group.other_versions {
-        versions.push_str(&format!(", {members} on {other}"));
+    for (version, members) in &group.other_versions {
+        versions.push_str(&format!(", {members} on {version}"));
     }
     versions
 }

@@ -16,7 +16,7 @@ use baton_release::origin::{Origin, short_commit};
 use crate::terminal::output::{or_dash, table};
 
 /// Formats past rollouts as a table, with or without the group column.
-pub fn rollouts_table(past: &[PastRolloutView], with_groups: bool) -> String {
+pub fn rollouts_table(rollouts: &[PastRolloutView], with_groups: bool) -> String {
     let row = |rollout: &PastRolloutView| {
         let cells = [
             rollout.group.clone(),
@@ -29,21 +29,21 @@ pub fn rollouts_table(past: &[PastRolloutView], with_groups: bool) -> String {
         ];
         cells.into_iter().skip((!with_groups).into()).collect()
     };
-    let head = ["GROUP", "STARTED", "VERSION", "COMMIT", "STATE", "BY", "REASON"];
-    let head: Vec<_> = head.into_iter().skip((!with_groups).into()).collect();
-    table(&head, &past.iter().map(row).collect::<Vec<_>>())
+    let all_headings = ["GROUP", "STARTED", "VERSION", "COMMIT", "STATE", "BY", "REASON"];
+    let headings: Vec<_> = all_headings.into_iter().skip((!with_groups).into()).collect();
+    table(&headings, &rollouts.iter().map(row).collect::<Vec<_>>())
 }
 
 pub fn audit_table(entries: &[AuditView]) -> String {
     let row = |entry: &AuditView| {
-        let refused = entry.refused.as_ref().map(|reason| format!(" (refused: {reason})"));
+        let rejection = entry.refused.as_ref().map(|reason| format!(" (refused: {reason})"));
         vec![
             entry.index.to_string(),
             format_local_time(entry.at),
             entry.node.clone(),
             or_dash(entry.person.as_ref()),
             or_dash(entry.key.as_ref()),
-            format!("{}{}", entry.what, refused.unwrap_or_default()).replace('\n', " | "),
+            format!("{}{}", entry.what, rejection.unwrap_or_default()).replace('\n', " | "),
         ]
     };
     let rows: Vec<_> = entries.iter().map(row).collect();

@@ -1,4 +1,7 @@
 //! Prints the progress of a rollout while a command waits for it to finish.
+//!
+//! A server holds a permit while it is being updated. It is staged once it has the whole release on
+//! disk. Visits are baton's own test requests to the site.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -39,17 +42,17 @@ const IDLE_REPORT_DELAY: Duration = Duration::from_secs(30);
 pub struct RolloutPrinter {
     format: OutputFormat,
     bar: Option<ProgressBar>,
-    last: Option<RolloutView>,
+    last_view: Option<RolloutView>,
     /// Nodes already reported as staged. Comparing with the last view is not enough, because the
     /// leader sometimes lacks this information.
-    staged: BTreeSet<String>,
+    reported_staged: BTreeSet<String>,
     /// Last reported number of connections left open, by node.
-    left_open: BTreeMap<String, u32>,
+    reported_open_connections: BTreeMap<String, u32>,
     /// Last reported gate results, by gate and server.
     gates: BTreeMap<(String, String), GateState>,
     traffic_printed_at: Instant,
     /// Notes about user files and warnings from visits that are already printed.
-    notes: BTreeSet<String>,
+    printed_notes: BTreeSet<String>,
     causes: DelayCauses,
     batches: BatchReporter,
     has_printed_drain_wait: bool,
@@ -65,12 +68,12 @@ impl RolloutPrinter {
         Self {
             format,
             bar: bar(format),
-            last: None,
-            staged: BTreeSet::new(),
-            left_open: BTreeMap::new(),
+            last_view: None,
+            reported_staged: BTreeSet::new(),
+            reported_open_connections: BTreeMap::new(),
             gates: BTreeMap::new(),
             traffic_printed_at: Instant::now(),
-            notes: BTreeSet::new(),
+            printed_notes: BTreeSet::new(),
             causes: DelayCauses::default(),
             batches: BatchReporter::default(),
             has_printed_drain_wait: false,
@@ -81,10 +84,13 @@ impl RolloutPrinter {
     }
 
     fn newly_staged(&mut self, view: &RolloutView) -> Vec<String> {
-        let spreads = !view.back && !view.restart;
-        let staged = view.nodes.iter().filter(|node| node.staged == Some(true) && spreads);
-        let new = staged.filter(|node| self.staged.insert(node.name.clone()));
-        new.map(|node| format!("{} has the whole release {}", node.name, view.version)).collect()
+        let distributes_release = !view.back && !view.restart;
+        let staged =
+            view.nodes.iter().filter(|node| node.staged == Some(true) && distributes_release);
+        let unreported = staged.filter(|node| self.reported_staged.insert(node.name.clone()));
+        unreported
+            .map(|node| format!("{} has the whole release {}", node.name, view.version))
+            .collect()
     }
 
     fn due_traffic(&mut self, view: &RolloutView) -> Vec<String> {
@@ -115,8 +121,8 @@ impl RolloutPrinter {
             let is_due = self.format == OutputFormat::Json
                 || view.over
                 || view.phase == RolloutState::Paused
-                || self.notes.insert(note.to_owned());
-            if is_due && self.notes.insert(format!("{} {note}", node.name)) {
+                || self.printed_notes.insert(note.to_owned());
+            if is_due && self.printed_notes.insert(format!("{} {note}", node.name)) {
                 servers.entry(note).or_default().push(node.name.as_str());
             }
         }
@@ -131,18 +137,20 @@ impl RolloutPrinter {
     fn new_warnings(&mut self, view: &RolloutView) -> Vec<String> {
         let mut lines = Vec::new();
         for node in &view.nodes {
-            let new = node.warnings.iter().filter(|it| self.notes.insert((*it).clone()));
+            let new_warnings =
+                node.warnings.iter().filter(|it| self.printed_notes.insert((*it).clone()));
             lines.extend(
-                new.map(|warning| format!("warning: on {}, {}", node.name, first_line(warning))),
+                new_warnings
+                    .map(|warning| format!("warning: on {}, {}", node.name, first_line(warning))),
             );
             let cause =
                 node.cause.as_deref().filter(|_| node.failure.is_none() && view.reason.is_none());
             lines.extend(self.causes.update(&node.name, cause));
         }
-        let unread = view.passed_over.iter().map(|balancer| {
+        let balancer_warnings = view.passed_over.iter().map(|balancer| {
             format!("warning: the balancer on {balancer} cannot be read, and the rollback goes on without it. If it still gets requests, some may fail")
         });
-        lines.extend(unread.filter(|it| self.notes.insert(it.clone())));
+        lines.extend(balancer_warnings.filter(|it| self.printed_notes.insert(it.clone())));
         // While a server holds a permit, the rollout is not waiting for the error guard.
         let is_due = view.permits == 0
             && self.suspicion_printed_at.is_none_or(|it| it.elapsed() >= TRAFFIC_INTERVAL * 2);
@@ -162,12 +170,14 @@ impl RolloutPrinter {
 
     fn newly_left_open(&mut self, view: &RolloutView) -> Vec<String> {
         let counts = view.nodes.iter().filter_map(|node| Some((&node.name, node.left_open?)));
-        let new = counts
-            .filter(|(name, count)| self.left_open.insert((*name).clone(), *count) != Some(*count));
-        new.map(|(name, count)| {
-            format!("{name} stops its old process: {}", describe_left_open(count))
-        })
-        .collect()
+        let changed_counts = counts.filter(|(name, count)| {
+            self.reported_open_connections.insert((*name).clone(), *count) != Some(*count)
+        });
+        changed_counts
+            .map(|(name, count)| {
+                format!("{name} stops its old process: {}", describe_left_open(count))
+            })
+            .collect()
     }
 
     /// Returns a line for each gate whose result has changed. A gate without a result is explained
@@ -176,11 +186,11 @@ impl RolloutPrinter {
         let is_result = |gate_view: &&GateView| {
             matches!(gate_view.state, GateState::Passed | GateState::Failed)
         };
-        let new = view.gates.iter().filter(is_result).filter(|gate| {
+        let changed_gates = view.gates.iter().filter(is_result).filter(|gate| {
             let key = (gate.name.clone(), gate.node.clone());
             self.gates.insert(key, gate.state) != Some(gate.state)
         });
-        new.map(|gate| first_line(&format_gate(gate)).to_owned()).collect()
+        changed_gates.map(|gate| first_line(&format_gate(gate)).to_owned()).collect()
     }
 }
 
@@ -200,20 +210,23 @@ impl RolloutReporter for RolloutPrinter {
             bar.set_message(single_line(&headline(view)).into_owned());
         } else {
             let is_text = self.format == OutputFormat::Text;
-            let facts = |view: &RolloutView| {
+            let events_of = |view: &RolloutView| {
                 if is_text {
                     [rollout_events(view), failures(view)].concat()
                 } else {
                     json_events(view)
                 }
             };
-            let before = self.last.as_ref().map(facts).unwrap_or_default();
-            let mut new_lines =
-                Vec::from_iter(facts(view).into_iter().filter(|event| !before.contains(event)));
+            let previous_events = self.last_view.as_ref().map(events_of).unwrap_or_default();
+            let mut new_lines = Vec::from_iter(
+                events_of(view).into_iter().filter(|event| !previous_events.contains(event)),
+            );
             let staged = if is_text { Vec::new() } else { self.newly_staged(view) };
             if is_text {
-                let at = if self.last.is_some() { 0 } else { new_lines.len() };
-                new_lines.splice(at..at, self.batches.line(view));
+                // The batch line comes first, except in the first update, where it follows the line
+                // that announces the rollout.
+                let insert_index = if self.last_view.is_some() { 0 } else { new_lines.len() };
+                new_lines.splice(insert_index..insert_index, self.batches.next_line(view));
                 new_lines.extend(self.first_drain_wait(view));
             }
             match pending_work(view).filter(|_| new_lines.is_empty() && is_text) {
@@ -226,15 +239,15 @@ impl RolloutReporter for RolloutPrinter {
                         (ProgressTimer::new(Instant::now()), Instant::now())
                 }
             }
-            let found = [staged, warnings, self.new_gate_results(view)].concat();
-            for event in found.into_iter().chain(new_lines) {
+            let side_events = [staged, warnings, self.new_gate_results(view)].concat();
+            for event in side_events.into_iter().chain(new_lines) {
                 match self.format {
                     OutputFormat::Text => print_line(&event),
                     OutputFormat::Json => print_line(&json!({"event": event}).to_string()),
                 }
             }
         }
-        self.last = Some(view.clone());
+        self.last_view = Some(view.clone());
     }
 
     fn finish(&mut self, view: &RolloutView) {
@@ -249,7 +262,7 @@ impl RolloutReporter for RolloutPrinter {
 }
 
 fn headline(view: &RolloutView) -> String {
-    let moving: Vec<_> =
+    let updating_nodes: Vec<_> =
         view.nodes.iter().filter(|node| node.permit.is_some()).map(format_node).collect();
     let reason =
         view.reason.as_ref().map(|reason| format!(": {}", adapt_to_user(first_line(reason))));
@@ -261,7 +274,7 @@ fn headline(view: &RolloutView) -> String {
     let gates: String =
         view.gates.iter().map(|gate| format!(", gate {} {}", gate.name, gate.state)).collect();
     let spread = view.spread.map(|spread| format!(", {spread}")).unwrap_or_default();
-    let left = view
+    let time_left = view
         .seconds_left
         .map(|left| format!(", about {} left", format_duration(left)))
         .unwrap_or_default();
@@ -269,7 +282,11 @@ fn headline(view: &RolloutView) -> String {
         .watch_left_seconds
         .map(|left| format!(", watches for {}", format_duration(left)))
         .unwrap_or_default();
-    format!("{}{stage}{left}{watch}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
+    format!(
+        "{}{stage}{time_left}{watch}{reason}{spread}{task}{gates} {}",
+        view.phase,
+        updating_nodes.join(", ")
+    )
 }
 
 /// Describes the work that a rollout waits for. Returns `None` for a blocked or paused rollout,
@@ -278,10 +295,11 @@ fn pending_work(view: &RolloutView) -> Option<String> {
     let task = view.tasks.iter().find_map(|candidate| {
         Some(format!("task {} on {}", candidate.name, candidate.node.as_ref()?))
     });
-    let holders = Vec::from_iter(
+    let permit_holders = Vec::from_iter(
         view.nodes.iter().filter(|it| it.permit.is_some()).map(|it| it.name.as_str()),
     );
-    let batch = (!holders.is_empty()).then(|| format!("the turn of {}", holders.join(", ")));
+    let batch =
+        (!permit_holders.is_empty()).then(|| format!("the turn of {}", permit_holders.join(", ")));
     let soak = view
         .soak_left_seconds
         .map(|seconds| format!("the soak, with {} left", format_duration(seconds)));
@@ -297,12 +315,12 @@ fn pending_work(view: &RolloutView) -> Option<String> {
 /// Describes the traffic of each version in one line, if there were any requests or restarts.
 pub fn traffic(view: &RolloutView) -> Option<String> {
     let versions = &view.traffic.as_ref()?.versions;
-    let is_news = versions.iter().any(|version| {
+    let has_activity = versions.iter().any(|version| {
         version.restarts > 0
             || version.requests.is_some_and(|count| count.total() + count.details.unanswered > 0)
     });
     let versions = Vec::from_iter(versions.iter().map(ToString::to_string)).join("; ");
-    is_news.then(|| format!("{versions} (during the rollout)"))
+    has_activity.then(|| format!("{versions} (during the rollout)"))
 }
 
 /// Names the current stage, if there are several, or the step of a blue-green rollout.
@@ -395,9 +413,9 @@ fn json_events(view: &RolloutView) -> Vec<String> {
         Some(&view.version)
     };
     // Report a server that is back before the next permit. Otherwise both would seem to be down.
-    let (holders, others): (Vec<_>, Vec<_>) =
+    let (permit_holders, other_nodes): (Vec<_>, Vec<_>) =
         view.nodes.iter().partition(|node| node.permit.is_some());
-    for node in others.into_iter().chain(holders) {
+    for node in other_nodes.into_iter().chain(permit_holders) {
         if node.permit.is_some() {
             events.push(format!("{} has a permit", node.name));
             events.extend(awaited_connections(node));
@@ -428,29 +446,37 @@ fn json_events(view: &RolloutView) -> Vec<String> {
 }
 
 fn final_report(view: &RolloutView) -> String {
-    let errors = view
+    let error_guard_text = view
         .error_guard
         .as_ref()
         .filter(|_| view.phase == RolloutState::Done)
         .map(|guard| [std::slice::from_ref(&guard.text), &guard.remarks].concat().join("\n"));
-    let left = (!view.left_behind.is_empty()).then(|| {
+    let left_behind_text = (!view.left_behind.is_empty()).then(|| {
         format!("no answer from {}: each follows when it is back", view.left_behind.join(", "))
     });
     let correction = (view.awaits_correction && !view.awaits_dependency)
         .then(|| "The next deployment replaces this rollout.".to_owned());
-    let port = view.nodes.iter().filter(|_| view.phase == RolloutState::Done).find_map(|node| {
-        Some(format!("warning: on {}, {}", node.name, node.foreign_port.as_ref()?))
-    });
+    let port_warning =
+        view.nodes.iter().filter(|_| view.phase == RolloutState::Done).find_map(|node| {
+            Some(format!("warning: on {}, {}", node.name, node.foreign_port.as_ref()?))
+        });
     let sites = baton_api::view::SiteView::describe_all(&view.sites).join("\n");
     let sites = Some(sites).filter(|it| !it.is_empty());
-    [port, errors, left, sites, Some(result(view)), correction]
-        .into_iter()
-        .flatten()
-        .collect::<Vec<_>>()
-        .join("\n")
+    [
+        port_warning,
+        error_guard_text,
+        left_behind_text,
+        sites,
+        Some(describe_outcome(view)),
+        correction,
+    ]
+    .into_iter()
+    .flatten()
+    .collect::<Vec<_>>()
+    .join("\n")
 }
 
-fn result(view: &RolloutView) -> String {
+fn describe_outcome(view: &RolloutView) -> String {
     if let Some(correction) = &view.replaced_by {
         return format!("aborted: the rollout of {correction} has replaced this one");
     }
@@ -495,7 +521,7 @@ pub async fn follow(
     context: &ClientContext,
     format: OutputFormat,
     group: &GroupName,
-    started: Accepted,
+    started_rollout: Accepted,
     no_wait: bool,
     timeout: Duration,
 ) -> CommandResult {
@@ -503,17 +529,17 @@ pub async fn follow(
         warn_if_in_maintenance(context, group).await;
     }
     if !no_wait {
-        return wait(context, group, started.rollout, timeout).await;
+        return wait(context, group, started_rollout.rollout, timeout).await;
     }
     let message = format!(
         "the rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
     );
-    let selector = baton_api::request::RolloutQuery { id: started.rollout.clone() };
+    let selector = baton_api::request::RolloutQuery { id: started_rollout.rollout.clone() };
     let version =
         context.client.rollout(group, &selector).await.ok().map(|rollout| rollout.version);
     print_done(
         format,
-        json!({"rollout": started.rollout, "group": group, "version": version}),
+        json!({"rollout": started_rollout.rollout, "group": group, "version": version}),
         &message,
     );
     Ok(Exit::Done)

@@ -27,29 +27,29 @@ pub struct TransferDisplay {
     next_line_at: Option<Instant>,
     /// Samples from the last [`WINDOW`], oldest first.
     samples: VecDeque<(Instant, ReleaseTransferView)>,
-    idle: Duration,
+    idle_time: Duration,
 }
 
 impl TransferDisplay {
     pub fn new(format: OutputFormat) -> Self {
         let (bar, now) = (bar(format), Instant::now());
         let next_line_at = (bar.is_none() && format == OutputFormat::Text).then_some(now + WINDOW);
-        Self { bar, next_line_at, samples: VecDeque::new(), idle: Duration::ZERO }
+        Self { bar, next_line_at, samples: VecDeque::new(), idle_time: Duration::ZERO }
     }
 
     pub fn show(&mut self, transfer: &ReleaseTransferView) {
         let now = Instant::now();
         match self.samples.back() {
             Some((_, last)) if last.bytes_received < transfer.bytes_received => {
-                self.idle = Duration::ZERO
+                self.idle_time = Duration::ZERO
             }
-            Some((at, _)) if !transfer.waits_for_disk => self.idle += now - *at,
+            Some((at, _)) if !transfer.waits_for_disk => self.idle_time += now - *at,
             _ => {}
         }
         self.samples.retain(|(at, _)| now - *at <= WINDOW);
         self.samples.push_back((now, transfer.clone()));
-        let Some((since, before)) = self.samples.front() else { return };
-        let message = describe(before, transfer, now - *since);
+        let Some((since, oldest_sample)) = self.samples.front() else { return };
+        let message = describe(oldest_sample, transfer, now - *since);
         if let Some(bar) = &self.bar {
             bar.set_length(100);
             bar.set_position(transfer.bytes_have * 100 / transfer.bytes_total.max(1));
@@ -63,7 +63,7 @@ impl TransferDisplay {
     /// Returns how long the server has waited for peers since bytes last arrived. Time spent on the
     /// disk does not count.
     pub fn idle(&self) -> Duration {
-        self.idle
+        self.idle_time
     }
 }
 
@@ -74,25 +74,36 @@ impl Drop for TransferDisplay {
 }
 
 /// Describes a transfer from two samples that are `elapsed` apart.
-fn describe(before: &ReleaseTransferView, now: &ReleaseTransferView, elapsed: Duration) -> String {
-    let share = format!("{} of {}", format_bytes(now.bytes_have), format_bytes(now.bytes_total));
-    let new = now.bytes_received.saturating_sub(before.bytes_received);
-    let missing = now.bytes_total.saturating_sub(now.bytes_have);
-    if new == 0 || elapsed.is_zero() {
-        let waiting = if now.waits_for_disk {
+fn describe(
+    earlier_sample: &ReleaseTransferView,
+    latest_sample: &ReleaseTransferView,
+    elapsed: Duration,
+) -> String {
+    let progress_text = format!(
+        "{} of {}",
+        format_bytes(latest_sample.bytes_have),
+        format_bytes(latest_sample.bytes_total)
+    );
+    let new_bytes = latest_sample.bytes_received.saturating_sub(earlier_sample.bytes_received);
+    let missing_bytes = latest_sample.bytes_total.saturating_sub(latest_sample.bytes_have);
+    if new_bytes == 0 || elapsed.is_zero() {
+        let waiting = if latest_sample.waits_for_disk {
             "working on the disk"
         } else {
             "waiting for a server that has it"
         };
-        return format!("{share}, {}", now.trouble.as_deref().unwrap_or(waiting));
+        return format!("{progress_text}, {}", latest_sample.trouble.as_deref().unwrap_or(waiting));
     }
-    let peers =
-        now.senders.iter().filter(|(name, sent)| before.senders.get(*name) != Some(sent)).count();
-    let rate = new as f64 / elapsed.as_secs_f64();
-    let left =
-        HumanDuration(Duration::try_from_secs_f64(missing as f64 / rate).unwrap_or_default());
+    let peers = latest_sample
+        .senders
+        .iter()
+        .filter(|(name, sent)| earlier_sample.senders.get(*name) != Some(sent))
+        .count();
+    let rate = new_bytes as f64 / elapsed.as_secs_f64();
+    let time_left =
+        HumanDuration(Duration::try_from_secs_f64(missing_bytes as f64 / rate).unwrap_or_default());
     let peers = if peers == 1 { "1 peer".to_owned() } else { format!("{peers} peers") };
-    format!("{share}, {}/s from {peers}, {left} left", format_bytes(rate as u64))
+    format!("{progress_text}, {}/s from {peers}, {time_left} left", format_bytes(rate as u64))
 }
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -106,21 +117,21 @@ pub async fn keep_alive(globals: &GlobalOptions, request: &FetchRequest) -> Infa
     }
 }
 
-/// Waits until the release is staged on this server. Returns its transfer and its directory.
-/// `timeout` limits the time without progress.
+/// Waits until the release is staged (complete on disk) on this server. Returns its transfer and
+/// its directory. `timeout` limits the time without progress.
 pub async fn fetch(
     globals: &GlobalOptions,
     request: &FetchRequest,
     timeout: Duration,
 ) -> Result<(ReleaseTransferView, PathBuf), CommandError> {
-    let mut view = TransferDisplay::new(globals.output);
+    let mut display = TransferDisplay::new(globals.output);
     loop {
         let FetchProgress { transfer, directory } = globals.client().fetch(request).await?;
         if let Some(directory) = directory {
             return Ok((transfer, directory));
         }
-        view.show(&transfer);
-        if view.idle() > timeout {
+        display.show(&transfer);
+        if display.idle() > timeout {
             let cause = transfer
                 .trouble
                 .unwrap_or_else(|| "no neighbor of this server offers it".to_owned());

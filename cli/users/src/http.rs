@@ -52,25 +52,25 @@ pub fn exchange(
     }
     let status = line.split(' ').nth(1).and_then(|it| it.parse().ok());
     let status = status.ok_or_else(|| invalid_data("an answer without a status"))?;
-    let (mut length, mut chunked, mut closes) = (0, false, false);
+    let (mut length, mut chunked, mut has_close_header) = (0, false, false);
     loop {
         line.clear();
         if connection.read_line(&mut line)? == 0 {
             return Err(invalid_data("closed within the head"));
         }
-        let head = line.trim().to_ascii_lowercase();
-        match head.split_once(':').map(|(name, value)| (name, value.trim())) {
+        let header = line.trim().to_ascii_lowercase();
+        match header.split_once(':').map(|(name, value)| (name, value.trim())) {
             None => break,
             Some(("content-length", value)) => {
                 length = value.parse().map_err(|_| invalid_data("a length that is no number"))?;
             }
             Some(("transfer-encoding", value)) => chunked = value == "chunked",
-            Some(("connection", value)) => closes = value == "close",
+            Some(("connection", value)) => has_close_header = value == "close",
             Some(_) => {}
         }
     }
     let body = if chunked { read_chunks(connection)? } else { read_body(connection, length)? };
-    Ok(RawResponse { status, body, closes_connection: closes })
+    Ok(RawResponse { status, body, closes_connection: has_close_header })
 }
 
 fn read_body(connection: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {

@@ -108,7 +108,9 @@ impl LoadRequest {
             (ExpectedResponse::Echo, 200) if self.body.as_ref() != Some(&response.body) => {
                 Err("another body came back".to_owned())
             }
-            (ExpectedResponse::PageOr(known), status) if status == known => Ok(()),
+            (ExpectedResponse::PageOr(accepted_status), status) if status == accepted_status => {
+                Ok(())
+            }
             (ExpectedResponse::Page | ExpectedResponse::PageOr(_), ..400) | (_, 200) => Ok(()),
             (_, status) => Err(format!("status {status}")),
         }
@@ -128,6 +130,7 @@ struct Shared {
     requests: AtomicU64,
     retried: AtomicU64,
     max_start_delay: Mutex<Duration>,
+    /// The number of failures, and the messages of the first ones.
     failures: Mutex<(u64, Vec<String>)>,
     idle_connections: Mutex<Vec<Connection>>,
 }
@@ -174,13 +177,14 @@ impl LoadGenerator {
 
     pub fn stats(&self) -> LoadStats {
         let (failed, failures) = lock(&self.0.failures).clone();
-        let (repeated, latest) = (self.0.retried.load(Relaxed), *lock(&self.0.max_start_delay));
+        let (retry_count, max_delay) =
+            (self.0.retried.load(Relaxed), *lock(&self.0.max_start_delay));
         LoadStats {
             requests: self.requests(),
-            retried: repeated,
+            retried: retry_count,
             failed,
             failures,
-            max_start_delay: latest,
+            max_start_delay: max_delay,
         }
     }
 
@@ -216,11 +220,12 @@ fn spawn_request(shared: &Arc<Shared>, number: u64) -> Result<(), String> {
         return Err("too many requests without an answer".to_owned());
     }
     let thread_shared = Arc::clone(shared);
-    let started = std::thread::Builder::new().stack_size(REQUEST_STACK_BYTES).spawn(move || {
-        thread_shared.send(number);
-        thread_shared.active_threads.fetch_sub(1, Release);
-    });
-    started.map(drop).map_err(|error| format!("no thread: {error}"))
+    let spawn_result =
+        std::thread::Builder::new().stack_size(REQUEST_STACK_BYTES).spawn(move || {
+            thread_shared.send(number);
+            thread_shared.active_threads.fetch_sub(1, Release);
+        });
+    spawn_result.map(drop).map_err(|error| format!("no thread: {error}"))
 }
 
 impl Shared {
@@ -251,18 +256,18 @@ impl Shared {
         let number = self.next_number.fetch_add(1, Relaxed);
         let due = self.started_at + Duration::from_secs(number) / per_second;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        let mut latest = lock(&self.max_start_delay);
-        *latest = due.elapsed().max(*latest);
+        let mut max_delay = lock(&self.max_start_delay);
+        *max_delay = due.elapsed().max(*max_delay);
         Some(number)
     }
 
     fn send(&self, number: u64) {
         self.record_result((self.make_request)(number).and_then(|request| {
-            let LoadRequest { address: to, path, keep_alive: keep, .. } = &request;
-            let connection = if *keep { "kept" } else { "new" };
+            let LoadRequest { address: target, path, keep_alive: is_keep_alive, .. } = &request;
+            let connection = if *is_keep_alive { "kept" } else { "new" };
             self.perform(&request).map_err(|reason| {
                 format!(
-                    "{reason}: {} {path} at {to}, on a {connection} connection",
+                    "{reason}: {} {path} at {target}, on a {connection} connection",
                     request.method()
                 )
             })
@@ -283,11 +288,11 @@ impl Shared {
     }
 
     fn perform(&self, request: &LoadRequest) -> Result<(), String> {
-        let begun = Instant::now();
-        let kept = if request.keep_alive { self.take_idle_connection() } else { None };
-        let is_kept = kept.is_some();
-        let mut connection = match kept {
-            Some(kept) => kept,
+        let started_at = Instant::now();
+        let idle_connection = if request.keep_alive { self.take_idle_connection() } else { None };
+        let is_reused = idle_connection.is_some();
+        let mut connection = match idle_connection {
+            Some(reused_connection) => reused_connection,
             None => self.connect(request.address)?,
         };
         let mut response = exchange(&mut connection, &request.to_bytes());
@@ -296,19 +301,19 @@ impl Shared {
         // then use a new connection.
         let is_browser =
             matches!(request.expected, ExpectedResponse::Page | ExpectedResponse::PageOr(_));
-        if is_kept && is_browser && response.as_ref().is_err_and(is_closed) {
+        if is_reused && is_browser && response.as_ref().is_err_and(is_closed) {
             self.retried.fetch_add(1, Relaxed);
             connection = self.connect(request.address)?;
             response = exchange(&mut connection, &request.to_bytes());
         }
         let response = response.map_err(|error| error.to_string())?;
         if request.keep_alive && !response.closes_connection {
-            let mut kept = lock(&self.idle_connections);
-            if kept.len() < IDLE_CONNECTIONS_MAX {
-                kept.push(connection);
+            let mut pool = lock(&self.idle_connections);
+            if pool.len() < IDLE_CONNECTIONS_MAX {
+                pool.push(connection);
             }
         }
-        if begun.elapsed() > REQUEST_TIMEOUT {
+        if started_at.elapsed() > REQUEST_TIMEOUT {
             return Err(format!("no whole answer within {REQUEST_TIMEOUT:?}"));
         }
         request.check(&response)
@@ -316,8 +321,8 @@ impl Shared {
 
     /// Takes an idle connection that is still open. Servers may close idle connections at any time.
     fn take_idle_connection(&self) -> Option<Connection> {
-        let mut kept = lock(&self.idle_connections);
-        std::iter::from_fn(|| kept.pop()).find(|connection| is_open(connection.get_ref()))
+        let mut pool = lock(&self.idle_connections);
+        std::iter::from_fn(|| pool.pop()).find(|connection| is_open(connection.get_ref()))
     }
 
     fn connect(&self, address: SocketAddr) -> Result<Connection, String> {

@@ -18,22 +18,22 @@ const READ_SLICE: Duration = Duration::from_millis(50);
 /// Requests `path` and returns the body of a 200 response. Any other status, or no complete
 /// response in time, is an error.
 pub fn fetch_body(address: SocketAddr, path: &str, timeout: Duration) -> Result<String, String> {
-    let failed = |error: std::io::Error| error.to_string();
-    let mut stream = TcpStream::connect_timeout(&address, timeout).map_err(failed)?;
-    stream.set_read_timeout(Some(READ_SLICE)).map_err(failed)?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).map_err(failed)?;
-    let (mut response, mut part, mut left) = (Vec::new(), [0; 4096], timeout);
+    let error_text = |error: std::io::Error| error.to_string();
+    let mut stream = TcpStream::connect_timeout(&address, timeout).map_err(error_text)?;
+    stream.set_read_timeout(Some(READ_SLICE)).map_err(error_text)?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).map_err(error_text)?;
+    let (mut response, mut buffer, mut time_left) = (Vec::new(), [0; 4096], timeout);
     loop {
         let read_started = Instant::now();
-        match stream.read(&mut part) {
+        match stream.read(&mut buffer) {
             Ok(0) => break,
-            Ok(read) => response.extend(part.iter().take(read)),
+            Ok(byte_count) => response.extend(buffer.iter().take(byte_count)),
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(error_text(error)),
         }
-        left = left.saturating_sub(read_started.elapsed().min(READ_SLICE));
-        if left.is_zero() {
+        time_left = time_left.saturating_sub(read_started.elapsed().min(READ_SLICE));
+        if time_left.is_zero() {
             return Err(format!("no answer within {timeout:?}"));
         }
     }
@@ -78,21 +78,21 @@ impl ReadinessProber {
         report: impl FnMut(ProbeSample) + Clone + Send + 'static,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let watch = |(index, address): (usize, SocketAddr)| {
+        let spawn_prober = |(index, address): (usize, SocketAddr)| {
             let (stop, mut report) = (Arc::clone(&stop), report.clone());
             std::thread::spawn(move || {
                 while !stop.load(Relaxed) {
-                    let began = Instant::now();
+                    let probe_start = Instant::now();
                     report(ProbeSample {
                         index,
-                        started_at: began,
+                        started_at: probe_start,
                         result: fetch_body(address, "/ready", timeout),
                     });
-                    std::thread::sleep(PROBE_INTERVAL.saturating_sub(began.elapsed()));
+                    std::thread::sleep(PROBE_INTERVAL.saturating_sub(probe_start.elapsed()));
                 }
             })
         };
-        let threads = addresses.iter().copied().enumerate().map(watch).collect();
+        let threads = addresses.iter().copied().enumerate().map(spawn_prober).collect();
         Self { stop, threads }
     }
 }

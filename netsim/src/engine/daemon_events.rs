@@ -35,7 +35,7 @@ pub(crate) enum DaemonEvent {
     /// The workers that `order` does not allow have stopped.
     WorkersLimited {
         daemon_run: u64,
-        order: WorkerLimits,
+        limits: WorkerLimits,
     },
     Wake {
         daemon_run: u64,
@@ -53,7 +53,7 @@ pub(crate) enum DaemonEvent {
     Synced {
         daemon_run: u64,
     },
-    /// A batch is reported as synced although it is not. Only mutants cause this.
+    /// A batch is reported as synced although it is not. Only mutants (deliberate bugs) cause this.
     FalselySynced {
         daemon_run: u64,
         token: WriteToken,
@@ -90,12 +90,12 @@ pub(crate) enum DaemonEvent {
         slot: Slot,
         event: ServiceEvent,
     },
-    /// The visit of the real site has ended.
+    /// A visit of the real site (baton's own test requests through the balancer) has ended.
     SiteVisited {
         daemon_run: u64,
         visit: Box<SiteVisitResult>,
     },
-    /// The runtime reports an event of the site.
+    /// The runtime reports an event of the static site, which is a second group on the same hosts.
     Site {
         daemon_run: u64,
         event: ServiceEvent,
@@ -105,8 +105,8 @@ pub(crate) enum DaemonEvent {
 impl World {
     /// Converts an event into an input for the daemon of `host`. Returns `None` if the daemon is
     /// dead or the event is outdated.
-    pub(crate) fn daemon_input(&mut self, host: Host, news: DaemonEvent) -> Option<Input> {
-        match news {
+    pub(crate) fn daemon_input(&mut self, host: Host, daemon_event: DaemonEvent) -> Option<Input> {
+        match daemon_event {
             DaemonEvent::Wake { daemon_run } => {
                 self.take_wake_up(host, daemon_run).then_some(Input::Timeout)
             }
@@ -132,8 +132,8 @@ impl World {
             DaemonEvent::SiteVisited { daemon_run, visit } => {
                 self.is_current_run(host, daemon_run).then(|| Input::SiteVisited(group(), *visit))
             }
-            // The service stays as it is, like an adopted unit. Without the group, the daemon
-            // starts anew.
+            // The service keeps running, like a unit that baton has only adopted. The daemon then
+            // restarts without the group.
             DaemonEvent::Cleared { daemon_run } => {
                 self.is_current_run(host, daemon_run).then(|| {
                     Input::Cleared(
@@ -142,7 +142,7 @@ impl World {
                     )
                 })
             }
-            DaemonEvent::WorkersLimited { daemon_run, order } => self
+            DaemonEvent::WorkersLimited { daemon_run, limits: order } => self
                 .is_current_run(host, daemon_run)
                 .then(|| self.workers_limited(host, order))
                 .flatten(),
@@ -169,12 +169,12 @@ impl World {
     /// Returns whether the wake-up of the daemon of `host` is due now, and clears it if so.
     fn take_wake_up(&mut self, host: Host, daemon_run: u64) -> bool {
         let machine = &mut self.hosts[host];
-        let woken = machine.daemon_run == daemon_run && machine.wake_at == Some(self.now);
-        if woken {
+        let is_due = machine.daemon_run == daemon_run && machine.wake_at == Some(self.now);
+        if is_due {
             machine.wake_at = None;
-            self.trace.step(self.now, 1, &[host as u8]);
+            self.trace.record_step(self.now, 1, &[host as u8]);
         }
-        woken
+        is_due
     }
 
     fn tick_wall_clock(&mut self, host: Host, daemon_run: u64) -> Option<Input> {
@@ -182,6 +182,7 @@ impl World {
             return None;
         }
         self.renew_token_if_stranded(host);
+        // Renewing the token restarts the daemon.
         if !self.is_current_run(host, daemon_run) {
             return None;
         }

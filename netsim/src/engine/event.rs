@@ -47,7 +47,7 @@ pub(crate) enum Event {
         version: u64,
     },
     /// A corrupt chunk reaches its receiver.
-    Corrupt {
+    CorruptChunkArrives {
         conn: ConnId,
         from: Host,
         to: Host,
@@ -78,8 +78,8 @@ pub(crate) enum Event {
     /// successful response.
     Follower {
         host: Host,
-        run: u64,
-        answer: Box<Result<OperationResponse, OperationError>>,
+        follower_run: u64,
+        response: Box<Result<OperationResponse, OperationError>>,
     },
     /// A task ends, unless its machine went down.
     TaskEnds {
@@ -134,29 +134,29 @@ pub(crate) enum Event {
     /// A flapping service crashes again, `left` times in all.
     Flap {
         host: Host,
-        left: u32,
+        crashes_left: u32,
     },
     /// A lying member sends its next burst of frames, unless the lie with this number has ended.
     Flood {
         host: Host,
-        lie: u64,
+        lie_number: u64,
     },
     /// A fault no longer blocks these directions. Other faults may still block them.
-    Heal {
-        ways: Vec<(Host, Host)>,
+    Unblock {
+        directions: Vec<(Host, Host)>,
     },
     /// One direction between two hosts becomes blocked.
-    Clog {
-        way: (Host, Host),
+    Block {
+        direction: (Host, Host),
     },
     /// An operator sends a request to a daemon, and retries until there is a response.
-    Operate {
+    OperatorRequest {
         host: Host,
         operation: Box<Operation>,
         tries: u32,
     },
     BalancerTick,
-    /// `DriverPoll` checks the progress of the run.
+    /// The driver of the run checks its progress.
     DriverPoll,
 }
 

@@ -56,7 +56,9 @@ impl World {
             Output::Task(action) => self.apply_task_action(host, action),
             Output::Job(action) => self.apply_job_action(host, action),
             Output::LimitWorkers(name, _) if name == site() || !self.mesh.has_once => {}
-            Output::LimitWorkers(_, order) => self.limit_workers(host, order),
+            Output::LimitWorkers(_, limits) => self.limit_workers(host, limits),
+            // The server has left its group. The daemon gets the confirmation at once, and restarts
+            // a little later.
             Output::Clear(_) => {
                 self.schedule_in(
                     Duration::ZERO,
@@ -68,11 +70,11 @@ impl World {
                 );
             }
             Output::Settings(name, _) if name == site() => {}
-            Output::Settings(_, offer) => {
-                self.checker.check_decrypted_settings(host, &self.hosts[host], &offer);
-                self.hosts[host].process_settings = offer;
+            Output::Settings(_, settings) => {
+                self.checker.check_decrypted_settings(host, &self.hosts[host], &settings);
+                self.hosts[host].process_settings = settings;
             }
-            Output::VisitSite(_, order) => self.visit_real_site(host, &order),
+            Output::VisitSite(_, request) => self.visit_real_site(host, &request),
             Output::Measure(measurement) => self.start_measurement(host, measurement),
             // The simulator never runs one key on two hosts.
             Output::SearchTwin(_) => {
@@ -89,8 +91,8 @@ impl World {
                     Event::Fault(Box::new(Fault::Crash { host, wait })),
                 );
             }
-            Output::Response(id, answer) => self.handle_response(host, id, answer),
-            Output::Diagnostic(note) => self.record_diagnostic(host, &note),
+            Output::Response(id, response) => self.handle_response(host, id, response),
+            Output::Diagnostic(diagnostic) => self.record_diagnostic(host, &diagnostic),
         }
     }
 
@@ -107,9 +109,10 @@ impl World {
             StoreCommand::Prepare { release } | StoreCommand::Seal { release } => *release,
             StoreCommand::Portion(_) => {
                 let event = machine.store.execute(&self.catalog, command);
-                let held = machine.store.received_portions(machine.config.node);
-                self.checker
-                    .check(portions::check(host, held, |id| self.portions.contains_key(&id)));
+                let stored_portions = machine.store.received_portions(machine.config.node);
+                self.checker.check(portions::check(host, stored_portions, |id| {
+                    self.portions.contains_key(&id)
+                }));
                 return event;
             }
             StoreCommand::Retain { .. } | StoreCommand::Check { .. } => {
@@ -118,40 +121,41 @@ impl World {
         };
         if machine.is_disk_full {
             let reason = "no space left on device".to_owned();
-            return Some(StoreEvent::NoRoom { release, missing: 1, reason });
+            return Some(StoreEvent::NoRoom { release, missing_bytes: 1, reason });
         }
         machine.store.execute(&self.catalog, command)
     }
 
-    fn record_diagnostic(&mut self, host: Host, note: &NodeDiagnostic) {
-        let text = format!("notes {note:?}");
+    fn record_diagnostic(&mut self, host: Host, diagnostic: &NodeDiagnostic) {
+        let text = format!("notes {diagnostic:?}");
         let is_new =
-            !matches!(note, NodeDiagnostic::Rollout { .. }) || self.last_diagnostic != text;
+            !matches!(diagnostic, NodeDiagnostic::Rollout { .. }) || self.last_diagnostic != text;
         if is_new {
             self.note(&format!("host {host} {text}"));
             self.last_diagnostic = text;
         }
-        if let NodeDiagnostic::VoterFailed { reason } = note {
+        if let NodeDiagnostic::VoterFailed { reason } = diagnostic {
             self.checker.fail(&format!("the voter of host {host} failed: {reason}"));
         }
     }
 
     fn persist(&mut self, host: Host, batch: WriteBatch) {
-        let skipped = mutant::active(Mutant::SkippedSync);
-        let slow = if skipped { 3000 } else { self.hosts[host].sync_millis };
-        let delay = Duration::from_micros(300) + self.random_up_to(Duration::from_millis(slow));
+        let skips_sync = mutant::active(Mutant::SkippedSync);
+        let sync_millis_max = if skips_sync { 3000 } else { self.hosts[host].sync_millis };
+        let delay =
+            Duration::from_micros(300) + self.random_up_to(Duration::from_millis(sync_millis_max));
         let (daemon_run, token) = (self.hosts[host].daemon_run, batch.token);
         self.checker.on_batch_written(self.now, &self.hosts, host, &batch);
         let machine = &mut self.hosts[host];
         if machine.is_disk_full {
             // The daemon tries again until there is room.
-            let has_room = machine.effects.extend(TimedEffect::FullDisk, self.now);
-            machine.synced_until = machine.synced_until.max(has_room);
+            let disk_full_until = machine.effects.extend(TimedEffect::FullDisk, self.now);
+            machine.synced_until = machine.synced_until.max(disk_full_until);
         }
         machine.disk.write(batch);
         machine.synced_until = machine.synced_until.max(self.now.after(delay));
-        let at = machine.synced_until;
-        self.schedule_at(at, Event::Daemon(host, DaemonEvent::Synced { daemon_run }));
+        let synced_at = machine.synced_until;
+        self.schedule_at(synced_at, Event::Daemon(host, DaemonEvent::Synced { daemon_run }));
         if confirms_early() {
             self.schedule_at(
                 self.now,

@@ -12,10 +12,12 @@ use crate::engine::event::Event;
 /// The heap holds only times and indexes, because events are large.
 #[derive(Default)]
 pub(crate) struct EventQueue {
+    /// Entries are (time, host, push number, index into `events`).
     heap: BinaryHeap<Reverse<(Instant, usize, u64, usize)>>,
     events: Vec<Option<Event>>,
-    free: Vec<usize>,
-    pushed: u64,
+    /// Unused positions in `events`.
+    free_indexes: Vec<usize>,
+    push_count: u64,
     /// If set, all times are rounded up to a multiple of this interval. Daemon events at the same
     /// time are then ordered by host, so that each host's data is loaded into the CPU caches only
     /// once.
@@ -34,18 +36,18 @@ impl EventQueue {
     }
 
     pub(crate) fn push(&mut self, at: Instant, event: Event) {
-        self.pushed += 1;
+        self.push_count += 1;
         let at = self.effective_time(at);
         let host = match &event {
             Event::Daemon(host, _) if self.tick.is_some() => *host,
             _ => 0,
         };
-        let index = self.free.pop().unwrap_or(self.events.len());
+        let index = self.free_indexes.pop().unwrap_or(self.events.len());
         if index == self.events.len() {
             self.events.push(None);
         }
         self.events[index] = Some(event);
-        self.heap.push(Reverse((at, host, self.pushed, index)));
+        self.heap.push(Reverse((at, host, self.push_count, index)));
     }
 
     /// Removes the next event, if it happens at `end` or before.
@@ -56,7 +58,7 @@ impl EventQueue {
 
     pub(crate) fn pop(&mut self) -> Option<(Instant, Event)> {
         let Reverse((at, _, _, index)) = self.heap.pop()?;
-        self.free.push(index);
+        self.free_indexes.push(index);
         self.last_popped_at = at;
         Some((at, self.events[index].take()?))
     }

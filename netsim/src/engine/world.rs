@@ -48,7 +48,7 @@ pub(crate) struct World {
     pub(crate) addresses: HashMap<NodeAddress, Host>,
     pub(crate) net: SimulatedNetwork,
     pub(crate) catalog: Catalog,
-    /// Chunks of each portion that a publisher has signed.
+    /// Chunks of each portion (a part of a release that is sent ahead) that a publisher has signed.
     pub(crate) portions: BTreeMap<ReleaseId, Arc<[ChunkRef]>>,
     pub(crate) trace: Trace,
     pub(crate) checker: InvariantChecker,
@@ -70,14 +70,14 @@ pub(crate) struct World {
     pub(crate) damaged_releases: BTreeSet<ReleaseId>,
     pub(crate) tally: SimulationTally,
     /// Initial state of the log, if all hosts share one.
-    pub(crate) state: Option<Arc<ReplicatedState>>,
+    pub(crate) shared_initial_state: Option<Arc<ReplicatedState>>,
     pub(crate) meter: TrafficMeter,
     pub(crate) timeline: Option<Timeline>,
     /// Last diagnostic of any host, so that a rollout change that several hosts report is traced
     /// only once.
     pub(crate) last_diagnostic: String,
     /// Number of times that a daemon asked to be woken in the past.
-    spins: u32,
+    past_wake_up_count: u32,
 }
 
 impl World {
@@ -92,22 +92,23 @@ impl World {
                         TokenVoters { as_of: LogIndex(1), hosts: [(config.node, host)].into() };
                 }
                 let mut machine = SimulatedHost::new(config, rng.below(1_000_000_000_000));
-                machine.founds = host == 0;
-                machine.service.has_stream = shape.streams.contains(&host);
+                machine.is_founder = host == 0;
+                machine.service.has_stream = shape.hosts_with_stream.contains(&host);
                 machine.spare.has_stream = machine.service.has_stream;
                 machine.drift_ppm = shape.drift_ppm.get(host).copied().unwrap_or_default();
-                machine.wall_ahead = shape.wall_ahead.get(host).copied().unwrap_or_default();
+                machine.wall_clock_offset =
+                    shape.wall_clock_offsets.get(host).copied().unwrap_or_default();
                 machine
             })
             .collect();
-        let names =
+        let host_by_node =
             (0..).zip(&machines).map(|(host, machine)| (machine.config.node, host)).collect();
         Self {
             now: Instant::ZERO,
             rng,
             mesh,
             hosts: machines,
-            host_by_node: names,
+            host_by_node,
             addresses: (0..shape.hosts).map(|host| (address(host), host)).collect(),
             net: SimulatedNetwork::new(shape.latency),
             catalog: Catalog::new(),
@@ -127,11 +128,11 @@ impl World {
             lost_nodes: BTreeMap::new(),
             damaged_releases: BTreeSet::new(),
             tally: SimulationTally::default(),
-            state: None,
+            shared_initial_state: None,
             meter: TrafficMeter::default(),
             timeline: None,
             last_diagnostic: String::new(),
-            spins: 0,
+            past_wake_up_count: 0,
         }
     }
 
@@ -176,10 +177,10 @@ impl World {
         Duration::from_micros(self.rng.below(micros.max(1)))
     }
 
-    /// Returns how long a step of a service takes: `least`, plus a part of `spread`.
-    pub(crate) fn step_duration(&mut self, least: Duration, spread: Duration) -> Duration {
+    /// Returns how long a step of a service takes: `minimum`, plus a part of `spread`.
+    pub(crate) fn step_duration(&mut self, minimum: Duration, spread: Duration) -> Duration {
         let spread = spread / self.shape.speedup;
-        least + if self.shape.has_uniform_timing { spread / 2 } else { self.random_up_to(spread) }
+        minimum + if self.shape.has_uniform_timing { spread / 2 } else { self.random_up_to(spread) }
     }
 
     pub(crate) fn alive(&self) -> Vec<Host> {
@@ -192,10 +193,10 @@ impl World {
         (0..self.hosts.len()).find(leads)
     }
 
-    /// Handles an event. The caller handles the polls of `DriverPoll` itself.
+    /// Handles an event. The caller handles `Event::DriverPoll` itself.
     pub(crate) fn handle_event(&mut self, event: Event) {
         let may_change_network =
-            matches!(event, Event::Fault(_) | Event::Heal { .. } | Event::Clog { .. });
+            matches!(event, Event::Fault(_) | Event::Unblock { .. } | Event::Block { .. });
         self.dispatch_event(event);
         if may_change_network {
             self.record_blocked_directions();
@@ -204,8 +205,8 @@ impl World {
 
     fn dispatch_event(&mut self, event: Event) {
         match event {
-            Event::Daemon(host, news) => {
-                if let Some(input) = self.daemon_input(host, news) {
+            Event::Daemon(host, daemon_event) => {
+                if let Some(input) = self.daemon_input(host, daemon_event) {
                     self.feed(host, input);
                 }
             }
@@ -218,7 +219,7 @@ impl World {
             Event::AdvanceTransfers { version } if self.bulk.is_current(version) => {
                 self.advance_transfers()
             }
-            Event::Corrupt { conn, from, to, object, index } => {
+            Event::CorruptChunkArrives { conn, from, to, object, index } => {
                 self.deliver_corrupt_chunk(conn, [from, to], object, index);
             }
             Event::HookEnded { host, slot, daemon_run, hook } => {
@@ -228,7 +229,9 @@ impl World {
             Event::ShutdownStep { host, slot, daemon_run, input } => {
                 self.end_shutdown_step(host, slot, daemon_run, input)
             }
-            Event::Follower { host, run, answer } => self.wake_follower(host, run, *answer),
+            Event::Follower { host, follower_run: run, response: answer } => {
+                self.wake_follower(host, run, *answer)
+            }
             Event::TaskEnds { host, permit } => self.finish_task(host, permit),
             Event::TaskFound { host, permit } => self.report_found_task(host, permit),
             Event::JobEnds { host, id } => self.finish_job(host, id),
@@ -239,15 +242,17 @@ impl World {
             Event::Restart { host } => self.start(host),
             Event::RejoinAsNewNode { host } => self.rejoin_as_new_node(host),
             Event::Restore { host, disk } => self.restore(host, *disk),
-            Event::CorrectClock { host, by_seconds } => self.hosts[host].wall_ahead -= by_seconds,
+            Event::CorrectClock { host, by_seconds } => {
+                self.hosts[host].wall_clock_offset -= by_seconds
+            }
             Event::EffectEnds { host, effect } => self.end_effect(host, effect),
-            Event::Flap { host, left } => {
+            Event::Flap { host, crashes_left: left } => {
                 self.flap(host, left);
             }
-            Event::Flood { host, lie } => self.flood(host, lie),
-            Event::Heal { ways } => self.heal(&ways),
-            Event::Clog { way } => self.partition(&[way]),
-            Event::Operate { host, operation, tries } => {
+            Event::Flood { host, lie_number: lie } => self.send_next_burst(host, lie),
+            Event::Unblock { directions: ways } => self.heal(&ways),
+            Event::Block { direction: way } => self.partition(&[way]),
+            Event::OperatorRequest { host, operation, tries } => {
                 self.send_operator_request(host, *operation, tries)
             }
             Event::BalancerTick => self.tick_balancer(),
@@ -269,18 +274,21 @@ impl World {
             return;
         }
         let machine = &mut self.hosts[host];
-        let local = machine.local_time(self.now);
+        let local_now = machine.local_time(self.now);
         let Some(daemon) = &mut machine.daemon else { return };
-        let lies = machine.liar.as_ref().is_some_and(|liar| liar.manner == LiarBehavior::Orders);
-        let lies = lies && !mutant::is_any_active();
-        if lies {
+        // A member that forges commands also accepts those of others. A mutant (a deliberate bug)
+        // simulates this, unless the run already tests another one.
+        let forges_commands =
+            machine.liar.as_ref().is_some_and(|liar| liar.behavior == LiarBehavior::Orders);
+        let skips_author_checks = forges_commands && !mutant::is_any_active();
+        if skips_author_checks {
             mutant::set(Some(Mutant::AuthorsUnchecked));
         }
-        let handled = catch_unwind(AssertUnwindSafe(|| daemon.handle(local, input)));
-        if lies {
+        let result = catch_unwind(AssertUnwindSafe(|| daemon.handle(local_now, input)));
+        if skips_author_checks {
             mutant::set(None);
         }
-        if let Err(panic) = handled {
+        if let Err(panic) = result {
             machine.daemon = None;
             let reason = panic_message(panic.as_ref());
             return self.checker.fail(&format!("host {host} panics: {reason}"));
@@ -289,16 +297,16 @@ impl World {
         while let Some(output) = self.hosts[host].daemon.as_mut().and_then(Node::poll_output) {
             self.apply_output(host, output);
         }
-        let wake = self.hosts[host].daemon.as_ref().and_then(Node::poll_timeout);
-        self.schedule_wake(host, wake);
-        let Self { checker: judge, hosts, now, trace, .. } = self;
-        judge.check_host(*now, hosts, host, trace);
-        let moments = self.checker.take_trigger_events();
-        let has_moments = !moments.is_empty();
-        for moment in moments {
-            self.fire_triggers(moment);
+        let wake_at = self.hosts[host].daemon.as_ref().and_then(Node::poll_timeout);
+        self.schedule_wake(host, wake_at);
+        let Self { checker, hosts, now, trace, .. } = self;
+        checker.check_host(*now, hosts, host, trace);
+        let trigger_events = self.checker.take_trigger_events();
+        let has_trigger_events = !trigger_events.is_empty();
+        for trigger_event in trigger_events {
+            self.fire_triggers(trigger_event);
         }
-        if has_moments {
+        if has_trigger_events {
             self.record_blocked_directions();
         }
     }
@@ -306,8 +314,9 @@ impl World {
     /// Reports the blocked directions to the checker. Call this after everything that may change
     /// them.
     fn record_blocked_directions(&mut self) {
-        let all = 0..self.hosts.len();
-        let directions = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));
+        let all_hosts = 0..self.hosts.len();
+        let directions =
+            all_hosts.clone().flat_map(|from| all_hosts.clone().map(move |to| (from, to)));
         let blocked = directions.filter(|(from, to)| self.net.is_blocked(*from, *to)).collect_set();
         self.checker.set_blocked_directions(blocked);
     }
@@ -319,13 +328,14 @@ impl World {
         let mut due = machine.virtual_time(due);
         if due <= self.now {
             // The daemon has just handled what is due, and would spin.
-            self.spins += 1;
+            self.past_wake_up_count += 1;
             due = self.now.after(Duration::from_millis(1));
-            if self.spins > 100_000 {
+            if self.past_wake_up_count > 100_000 {
                 self.checker.fail("a node wants to be woken in the past, for ever");
             }
         }
         let due = self.queue.effective_time(due);
+        // An earlier wake-up is already pending.
         if machine.wake_at.is_some_and(|at| at <= due && at > self.now) {
             return;
         }
@@ -335,8 +345,8 @@ impl World {
     }
 
     pub(crate) fn wall_clock(&self, host: Host) -> UnixTime {
-        let right = EPOCH + self.now.as_micros() / 1_000_000;
-        UnixTime(right.saturating_add_signed(self.hosts[host].wall_ahead))
+        let true_seconds = EPOCH + self.now.as_micros() / 1_000_000;
+        UnixTime(true_seconds.saturating_add_signed(self.hosts[host].wall_clock_offset))
     }
 }
 

@@ -57,11 +57,11 @@ impl World {
     fn count_fault(&mut self, kind: &'static str, text: &str, had_effect: bool) {
         if !had_effect {
             self.note("in vain");
-            return count(&mut self.tally.in_vain, kind);
+            return count(&mut self.tally.faults_without_effect, kind);
         }
         count(&mut self.tally.faults, kind);
         if let Some(timeline) = &mut self.timeline {
-            timeline.fault(self.now, text);
+            timeline.record_fault(self.now, text);
         }
     }
 
@@ -87,10 +87,10 @@ impl World {
                 ((0..self.hosts.len()).filter(|it| self.readdress(*it)).count() > 0).into()
             }
             Fault::Leave { host } => {
-                let (work, person, kind) = (LEAVE.to_owned(), admin_name(), MaintenanceKind::Work);
+                let (work, admin, kind) = (LEAVE.to_owned(), admin_name(), MaintenanceKind::Work);
                 self.send_operator_request(
                     host,
-                    Operation::Maintain { node: None, work, person, reboots: false, kind },
+                    Operation::Maintain { node: None, work, person: admin, reboots: false, kind },
                     0,
                 );
                 self.is_member(host).into()
@@ -101,8 +101,8 @@ impl World {
                 FaultOutcome::Deferred
             }
             Fault::RestoreNonVoter { age } => {
-                let fits = |host: &Host| self.may_restore(*host, &self.hosts[*host].disk);
-                let host = (0..self.hosts.len()).find(fits);
+                let can_restore = |host: &Host| self.may_restore(*host, &self.hosts[*host].disk);
+                let host = (0..self.hosts.len()).find(can_restore);
                 host.map_or(FaultOutcome::NoEffect, |host| {
                     self.apply_fault(Fault::Restore { host, age })
                 })
@@ -116,8 +116,8 @@ impl World {
             }
             Fault::Partition { ways, wait } => self.partition_for(&ways, wait).into(),
             Fault::CutOff { host, others, wait } => {
-                let ways = self.directions_to_isolate(host, others);
-                self.partition_for(&ways, wait).into()
+                let directions = self.directions_to_isolate(host, others);
+                self.partition_for(&directions, wait).into()
             }
             Fault::Clog { ways, wait } => self.clog(ways, wait).into(),
             Fault::Breaks { count } => self.cut_random_connections(count).into(),
@@ -151,7 +151,7 @@ impl World {
             Fault::PortTaken { host } => self
                 .hosts
                 .get_mut(host)
-                .map(|it| it.service.port = PortOwner::Coveted)
+                .map(|it| it.service.port = PortOwner::TakenAtNextStart)
                 .is_some()
                 .into(),
             Fault::DatabaseDown { wait } => {
@@ -178,9 +178,9 @@ impl World {
                 .submit_to_random_host(deployment(release, RolloutDirection::Forward, false))
                 .into(),
             Fault::GoBack => {
-                let group = self.checker.newest().groups().get(&group());
-                let earlier = group.and_then(|group| group.rollback_candidates().next());
-                earlier
+                let group = self.checker.newest_state().groups().get(&group());
+                let previous_release = group.and_then(|group| group.rollback_candidates().next());
+                previous_release
                     .is_some_and(|release| {
                         self.submit_to_random_host(deployment(
                             release,
@@ -191,8 +191,8 @@ impl World {
                     .into()
             }
             Fault::Repeat { allow_downtime } => {
-                let group = self.checker.newest().groups().get(&group());
-                let release = group.and_then(|group| Some(group.active()?.release));
+                let group = self.checker.newest_state().groups().get(&group());
+                let release = group.and_then(|group| Some(group.active_rollout()?.release));
                 release
                     .is_some_and(|release| {
                         self.submit_to_random_host(deployment(
@@ -204,40 +204,48 @@ impl World {
                     .into()
             }
             Fault::Restart => {
-                let (group, person) = (group(), admin_name());
-                self.submit_to_random_host(Operation::Restart { group, node: None, person }).into()
+                let (group, admin) = (group(), admin_name());
+                self.submit_to_random_host(Operation::Restart { group, node: None, person: admin })
+                    .into()
             }
             Fault::Steer { order } => {
-                let group_now = self.checker.newest().groups().get(&group());
-                let steered = group_now.is_some_and(|it| it.active().is_some());
-                let (group, person) = (group(), admin_name());
-                (self.submit_to_random_host(Operation::Steer { group, order, person }) && steered)
+                let group_state = self.checker.newest_state().groups().get(&group());
+                let has_active_rollout =
+                    group_state.is_some_and(|it| it.active_rollout().is_some());
+                let (group, admin) = (group(), admin_name());
+                (self.submit_to_random_host(Operation::Steer {
+                    group,
+                    operation: order,
+                    person: admin,
+                }) && has_active_rollout)
                     .into()
             }
             Fault::SteerOn { host, order } => {
                 self.send_operator_request(
                     host,
-                    Operation::Steer { group: group(), order, person: admin_name() },
+                    Operation::Steer { group: group(), operation: order, person: admin_name() },
                     0,
                 );
                 true.into()
             }
             Fault::Cap { count } => {
                 let change = policy_with_cap(Cap { count: Some(count), ..Cap::default() });
-                let (group, person) = (group(), admin_name());
-                self.submit_to_random_host(Operation::SetGroup { group, change, person }).into()
+                let (group, admin) = (group(), admin_name());
+                self.submit_to_random_host(Operation::SetGroup { group, change, person: admin })
+                    .into()
             }
             Fault::Remove { host } => {
-                let (node, member) = (self.node_name(host), self.is_member(host));
+                let (node, is_member) = (self.node_name(host), self.is_member(host));
                 (self.submit_to_random_host(Operation::Remove { node, person: admin_name() })
-                    && member)
+                    && is_member)
                     .into()
             }
             Fault::Quarantine { host } => {
-                let (node, member) = (self.node_name(host), self.is_member(host));
-                let (group, person) = (group(), admin_name());
-                let operation = Operation::Quarantine { group, node, on: true, person };
-                (self.submit_to_random_host(operation) && member).into()
+                let (node, is_member) = (self.node_name(host), self.is_member(host));
+                let (group, admin) = (group(), admin_name());
+                let operation =
+                    Operation::Quarantine { group, node, is_quarantined: true, person: admin };
+                (self.submit_to_random_host(operation) && is_member).into()
             }
             Fault::BalancerOff => {
                 let node = self.shape.balancer.as_ref().map(|it| self.node_name(it.host));
@@ -250,33 +258,33 @@ impl World {
                 .into()
             }
             Fault::Override { host } => self.override_permit(host).into(),
-            Fault::Upgrade { host } => self.install(host, Level::HIGHEST).into(),
-            Fault::Downgrade { host } => self.install(host, Level::LOWEST).into(),
+            Fault::Upgrade { host } => self.install_daemon(host, Level::HIGHEST).into(),
+            Fault::Downgrade { host } => self.install_daemon(host, Level::LOWEST).into(),
             Fault::RaiseLevel => {
-                let is_low = self.checker.newest().level() < Level::HIGHEST;
-                let upgraded = self
+                let can_rise = self.checker.newest_state().level() < Level::HIGHEST;
+                let upgraded_host = self
                     .alive()
                     .into_iter()
                     .find(|host| self.hosts[*host].config.level == Level::HIGHEST);
-                upgraded.inspect(|host| {
+                upgraded_host.inspect(|host| {
                     self.send_operator_request(
                         *host,
                         Operation::RaiseLevel { person: admin_name() },
                         0,
                     )
                 });
-                (is_low && upgraded.is_some()).into()
+                (can_rise && upgraded_host.is_some()).into()
             }
             Fault::Guard { host } => self.request_maintenance(host, MaintenanceKind::Work).into(),
             Fault::AskForUpgrade { host } => {
                 self.request_maintenance(host, MaintenanceKind::Upgrade).into()
             }
             Fault::Reboot { host } => {
-                let (work, person) = ("reboot".to_owned(), admin_name());
+                let (work, admin) = ("reboot".to_owned(), admin_name());
                 let operation = Operation::Maintain {
                     node: None,
                     work,
-                    person,
+                    person: admin,
                     reboots: true,
                     kind: MaintenanceKind::Work,
                 };
@@ -289,10 +297,15 @@ impl World {
     /// Requests maintenance of a member. The description is the same for each `kind`, so it does
     /// not reveal the kind.
     fn request_maintenance(&mut self, host: Host, kind: MaintenanceKind) -> bool {
-        let (node, member) = (Some(self.node_name(host)), self.is_member(host));
-        let (work, person) = ("patch".to_owned(), admin_name());
-        self.submit_to_random_host(Operation::Maintain { node, work, person, reboots: false, kind })
-            && member
+        let (node, is_member) = (Some(self.node_name(host)), self.is_member(host));
+        let (work, admin) = ("patch".to_owned(), admin_name());
+        self.submit_to_random_host(Operation::Maintain {
+            node,
+            work,
+            person: admin,
+            reboots: false,
+            kind,
+        }) && is_member
     }
 
     fn node_name(&self, host: Host) -> NodeName {
@@ -300,7 +313,7 @@ impl World {
     }
 
     fn is_member(&self, host: Host) -> bool {
-        self.checker.newest().members().contains_key(&self.hosts[host].config.node)
+        self.checker.newest_state().members().contains_key(&self.hosts[host].config.node)
     }
 
     /// Sends an operator command to a random daemon. Returns whether any daemon is running.
@@ -314,20 +327,27 @@ impl World {
     /// Returns the running hosts, except one whose key may only deploy.
     pub(crate) fn operator_hosts(&self) -> Vec<Host> {
         let key = |host: &Host| self.hosts[*host].config.operator.as_ref();
-        let may_order =
+        let may_send_commands =
             |host: &Host| key(host).is_none_or(|key| !key.credential().rights.groups.is_empty());
-        self.alive().into_iter().filter(may_order).collect()
+        self.alive().into_iter().filter(may_send_commands).collect()
     }
 
-    /// Overrides the permit of `host`. Few hosts hold a permit, so if `host` has none, this
-    /// overrides a random one.
+    /// Overrides the permit of `host`, which is the leader's permission to take its service down.
+    /// Few hosts hold a permit, so if `host` has none, this overrides a random one.
     fn override_permit(&mut self, host: Host) -> bool {
-        let cluster = self.checker.newest();
-        let own = cluster.permit_of(self.hosts[host].config.node).map(|permit| permit.id);
-        let all: Vec<_> = cluster.permits().keys().copied().collect();
-        let Some(permit) = own.or_else(|| self.rng.pick(&all).copied()) else { return false };
-        let (reason, person) = ("tries".to_owned(), admin_name());
-        self.submit_to_random_host(Operation::Override { permit, fenced: false, reason, person })
+        let cluster = self.checker.newest_state();
+        let host_permit = cluster.permit_of(self.hosts[host].config.node).map(|permit| permit.id);
+        let all_permits: Vec<_> = cluster.permits().keys().copied().collect();
+        let Some(permit) = host_permit.or_else(|| self.rng.pick(&all_permits).copied()) else {
+            return false;
+        };
+        let (reason, admin) = ("tries".to_owned(), admin_name());
+        self.submit_to_random_host(Operation::Override {
+            permit,
+            fenced: false,
+            reason,
+            person: admin,
+        })
     }
 
     /// Schedules the end of an effect. Returns whether the daemon of `host` runs before then.
@@ -340,19 +360,19 @@ impl World {
     /// now.
     fn is_up_within(&self, host: Host, wait: Duration) -> bool {
         let machine = &self.hosts[host];
-        !machine.lost && machine.effects.is_over(TimedEffect::Down, self.now.after(wait))
+        !machine.is_lost && machine.effects.is_over(TimedEffect::Down, self.now.after(wait))
     }
 
     /// Blocks directions for a while. Returns whether any of them connects two running hosts.
-    fn partition_for(&mut self, ways: &[(Host, Host)], wait: Duration) -> bool {
-        self.partition(ways);
-        self.schedule_in(wait, Event::Heal { ways: ways.to_vec() });
-        self.connects_running_hosts(ways, wait)
+    fn partition_for(&mut self, directions: &[(Host, Host)], wait: Duration) -> bool {
+        self.partition(directions);
+        self.schedule_in(wait, Event::Unblock { directions: directions.to_vec() });
+        self.connects_running_hosts(directions, wait)
     }
 
-    fn connects_running_hosts(&self, ways: &[(Host, Host)], wait: Duration) -> bool {
-        let there = |host| self.is_up_within(host, wait);
-        ways.iter().any(|(a, b)| there(*a) && there(*b))
+    fn connects_running_hosts(&self, directions: &[(Host, Host)], wait: Duration) -> bool {
+        let is_up = |host| self.is_up_within(host, wait);
+        directions.iter().any(|(a, b)| is_up(*a) && is_up(*b))
     }
 
     /// Starts or extends a timed effect on `host`.
@@ -391,7 +411,7 @@ impl World {
     }
 
     fn set_clock(&mut self, host: Host, by_seconds: i64, wait: Duration) -> bool {
-        self.hosts[host].wall_ahead += by_seconds;
+        self.hosts[host].wall_clock_offset += by_seconds;
         self.schedule_in(wait, Event::CorrectClock { host, by_seconds });
         self.is_up_within(host, wait)
     }
@@ -419,9 +439,9 @@ impl World {
 
     fn kill_instance(&mut self, host: Host, slot: Slot) -> bool {
         let service = self.hosts[host].instance(slot);
-        let (process, lives) = (service.process_number, service.release().is_some());
+        let (process, had_process) = (service.process_number, service.release().is_some());
         self.service_step(host, process, ProcessStep::Dies);
-        lives
+        had_process
     }
 
     /// Makes a ready service not ready for a while. Returns whether it was ready, or already
@@ -429,10 +449,10 @@ impl World {
     fn make_service_unready(&mut self, host: Host, wait: Duration) -> bool {
         // The effect ends for one process only, so no second process may become unready meanwhile.
         let machine = &self.hosts[host];
-        let ill = machine
+        let unready_slot = machine
             .slots()
             .find(|slot| machine.unready_process == Some(machine.instance(*slot).process_number));
-        let slot = ill.unwrap_or_else(|| self.pick_victim_slot(host));
+        let slot = unready_slot.unwrap_or_else(|| self.pick_victim_slot(host));
         let machine = &mut self.hosts[host];
         let (process, ready) =
             (machine.instance(slot).process_number, machine.instance(slot).is_ready());
@@ -450,28 +470,30 @@ impl World {
     /// Crashes a service now, and `times` times in all. Returns whether there was one.
     pub(crate) fn flap(&mut self, host: Host, times: u32) -> bool {
         if let Some(left) = times.checked_sub(1).filter(|left| *left > 0) {
-            self.schedule_in(FLAP_INTERVAL, Event::Flap { host, left });
+            self.schedule_in(FLAP_INTERVAL, Event::Flap { host, crashes_left: left });
         }
         self.kill_service(host)
     }
 
     fn corrupt_stored_chunks(&mut self, host: Host, count: usize) -> bool {
         let others =
-            (0..self.hosts.len()).filter(|other| *other != host && !self.hosts[*other].lost);
-        let elsewhere = others.flat_map(|other| self.hosts[other].store.sealed()).collect_set();
+            (0..self.hosts.len()).filter(|other| *other != host && !self.hosts[*other].is_lost);
+        let releases_on_other_hosts =
+            others.flat_map(|other| self.hosts[other].store.sealed()).collect_set();
         let machine = &mut self.hosts[host];
         self.damaged_releases.extend(machine.store.sealed());
-        machine.store.corrupt_chunks(&mut self.rng, count, &elsewhere) && !machine.lost
+        machine.store.corrupt_chunks(&mut self.rng, count, &releases_on_other_hosts)
+            && !machine.is_lost
     }
 
     /// Blocks and frees each direction at its own random time.
-    fn clog(&mut self, ways: Vec<(Host, Host)>, wait: Duration) -> bool {
-        let had_effect = self.connects_running_hosts(&ways, wait);
-        for way in ways {
+    fn clog(&mut self, directions: Vec<(Host, Host)>, wait: Duration) -> bool {
+        let had_effect = self.connects_running_hosts(&directions, wait);
+        for direction in directions {
             let begin = self.random_up_to(wait / 2);
             let end = wait / 2 + self.random_up_to(wait / 2);
-            self.schedule_in(begin, Event::Clog { way });
-            self.schedule_in(end, Event::Heal { ways: vec![way] });
+            self.schedule_in(begin, Event::Block { direction });
+            self.schedule_in(end, Event::Unblock { directions: vec![direction] });
         }
         had_effect
     }
@@ -486,16 +508,19 @@ impl World {
         self.crash(host);
         self.note(&format!("host {host} has an old disk"));
         self.hosts[host].disk = disk;
-        self.hosts[host].restored = true;
+        self.hosts[host].has_restored_disk = true;
         self.start(host);
     }
 
     /// Returns whether a restore is allowed. Voters are excluded: consensus does not tolerate one
     /// that forgets its votes.
     fn may_restore(&self, host: Host, disk: &Disk) -> bool {
-        let votes = |disk: &Disk| disk.contents().contains_key(&DiskKey::Voter);
+        let has_voter_state = |disk: &Disk| disk.contents().contains_key(&DiskKey::Voter);
         let machine = &self.hosts[host];
-        !machine.lost && !votes(disk) && !votes(&machine.disk) && !disk.contents().is_empty()
+        !machine.is_lost
+            && !has_voter_state(disk)
+            && !has_voter_state(&machine.disk)
+            && !disk.contents().is_empty()
     }
 }
 

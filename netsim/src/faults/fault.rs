@@ -12,7 +12,8 @@ use crate::faults::liar::LiarBehavior;
 
 /// A fault, or a command that an operator submits at an inconvenient time.
 ///
-/// `wait` is how long the fault lasts. `ways` are directions between hosts, as (from, to).
+/// `wait` is how long the fault lasts. `ways` are directions between hosts, as (from, to). A permit
+/// is the leader's permission for a server to take its service down.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Fault {
@@ -51,7 +52,7 @@ pub(crate) enum Fault {
         #[serde(with = "seconds")]
         wait: Duration,
     },
-    /// Ends the follower of a host, and starts it again after `wait`.
+    /// Kills the `baton follow` process of a host, and starts it again after `wait`.
     CrashFollower {
         host: Host,
         #[serde(with = "seconds")]
@@ -202,9 +203,9 @@ pub(crate) enum Fault {
     },
     /// Reloads the balancer, which resets its counters.
     Reload,
-    /// Installs the daemon of the highest level on a host.
+    /// Installs the newest daemon on a host: the one with the highest compatibility level.
     Upgrade { host: Host },
-    /// Installs the daemon of the lowest level on a host.
+    /// Installs the oldest daemon on a host: the one with the lowest compatibility level.
     Downgrade { host: Host },
 
     /// Makes a member dishonest for a while.
@@ -230,7 +231,7 @@ pub(crate) enum Fault {
     Repeat { allow_downtime: bool },
     /// Controls the active rollout with the key of this host.
     SteerOn { host: Host, order: RolloutOperation },
-    /// Operator command: set the cap.
+    /// Operator command: set the cap, which is the number of servers that may be down at once.
     Cap { count: u32 },
     /// Operator command: remove a node from the mesh.
     Remove { host: Host },
@@ -321,6 +322,7 @@ impl Fault {
         }
     }
 
+    /// Returns how long the fault lasts at most.
     pub(crate) fn max_duration(&self) -> Duration {
         match self {
             Self::Crash { wait, .. }
@@ -382,6 +384,7 @@ impl Fault {
         }
     }
 
+    /// Returns the hosts that the fault names.
     pub(crate) fn hosts(&self) -> Vec<Host> {
         match self {
             Self::Crash { host, .. }
@@ -458,7 +461,9 @@ pub(crate) mod seconds {
 
     use serde::de::{Deserialize as _, Deserializer, Error as _};
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        Duration::try_from_secs_f64(f64::deserialize(from)?).map_err(D::Error::custom)
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Duration, D::Error> {
+        Duration::try_from_secs_f64(f64::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }

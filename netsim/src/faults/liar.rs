@@ -68,17 +68,18 @@ impl LiarBehavior {
 
 #[derive(Debug)]
 pub(crate) struct Liar {
-    pub(crate) manner: LiarBehavior,
-    /// Number of this lie among those of its host.
-    number: u64,
+    pub(crate) behavior: LiarBehavior,
+    /// Counts the periods in which this host has lied, so that events of earlier periods are
+    /// ignored.
+    lie_number: u64,
     sampled_frames: Vec<Vec<u8>>,
     /// Number of frames from which the sample was drawn.
     frames_sent: u64,
 }
 
 impl Liar {
-    pub(crate) fn new(manner: LiarBehavior, number: u64) -> Self {
-        Self { manner, number, sampled_frames: Vec::new(), frames_sent: 0 }
+    pub(crate) fn new(behavior: LiarBehavior, number: u64) -> Self {
+        Self { behavior, lie_number: number, sampled_frames: Vec::new(), frames_sent: 0 }
     }
 
     /// Keeps each frame with the same probability (Vitter's algorithm R).
@@ -90,9 +91,9 @@ impl Liar {
         if self.sampled_frames.len() < REMEMBERED_FRAMES_MAX {
             return self.sampled_frames.push(frame.to_vec());
         }
-        let at = usize::try_from(rng.below(self.frames_sent)).unwrap_or(usize::MAX);
-        if let Some(old) = self.sampled_frames.get_mut(at) {
-            *old = frame.to_vec();
+        let index = usize::try_from(rng.below(self.frames_sent)).unwrap_or(usize::MAX);
+        if let Some(old_frame) = self.sampled_frames.get_mut(index) {
+            *old_frame = frame.to_vec();
         }
     }
 }
@@ -104,31 +105,45 @@ fn is_consensus_frame(frame: &[u8]) -> bool {
 
 /// Returns the same message, with every chunk marked as present.
 fn claim_all_chunks(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
-    let Ok(Message::Swarm(SwarmMessage::Interest { object, origin, answer, .. })) =
-        codec::decode(frame)
+    let Ok(Message::Swarm(SwarmMessage::Interest {
+        object,
+        is_origin: origin,
+        wants_response: answer,
+        ..
+    })) = codec::decode(frame)
     else {
         return None;
     };
-    let chunks = world.catalog.get(&object.release)?.chunks(object.part).len();
-    let have = Bitmap::full(u32::try_from(chunks).ok()?);
-    Some(codec::encode(&Message::Swarm(SwarmMessage::Interest { object, have, origin, answer })))
+    let chunk_count = world.catalog.get(&object.release)?.chunks(object.part).len();
+    let have = Bitmap::full(u32::try_from(chunk_count).ok()?);
+    Some(codec::encode(&Message::Swarm(SwarmMessage::Interest {
+        object,
+        have,
+        is_origin: origin,
+        wants_response: answer,
+    })))
 }
 
 impl World {
     /// Makes `host` misbehave for a while. Returns whether the host exists.
-    pub(crate) fn start_lying(&mut self, host: Host, manner: LiarBehavior, wait: Duration) -> bool {
+    pub(crate) fn start_lying(
+        &mut self,
+        host: Host,
+        behavior: LiarBehavior,
+        wait: Duration,
+    ) -> bool {
         let machine = &mut self.hosts[host];
         machine.lie_count += 1;
-        let lie = machine.lie_count;
-        machine.liar = Some(Liar::new(manner, lie));
+        let lie_number = machine.lie_count;
+        machine.liar = Some(Liar::new(behavior, lie_number));
         self.start_effect(host, TimedEffect::Lie, wait);
-        if matches!(manner, LiarBehavior::Floods | LiarBehavior::Orders) {
-            self.schedule_in(FLOOD_INTERVAL, Event::Flood { host, lie });
+        if matches!(behavior, LiarBehavior::Floods | LiarBehavior::Orders) {
+            self.schedule_in(FLOOD_INTERVAL, Event::Flood { host, lie_number });
         }
-        if manner == LiarBehavior::Orders && self.hosts[host].daemon.is_some() {
+        if behavior == LiarBehavior::Orders && self.hosts[host].daemon.is_some() {
             self.forge_release(host);
         }
-        !self.hosts[host].lost
+        !self.hosts[host].is_lost
     }
 
     /// Announces and registers a release that carries the signature of another release. A careless
@@ -138,17 +153,17 @@ impl World {
         forged.signed.signatures =
             self.mesh.plain_release(FORGED_SEQUENCE + 1, 1, 4096).signed.signatures;
         let (release, header) = (forged.signed.id(), forged.signed.clone());
-        self.checker.forged = Some(release);
+        self.checker.forged_release = Some(release);
         self.seed(liar, forged);
         submit(self, liar, Operation::Register { header });
         let operation = Box::new(deploy_forward(release));
         self.schedule_in(
             Duration::from_secs(3),
-            Event::Operate { host: liar, operation, tries: 0 },
+            Event::OperatorRequest { host: liar, operation, tries: 0 },
         );
         let config = &self.hosts[liar].config;
         self.tally.record(
-            match (config.groups.is_empty(), self.checker.newest().is_voter(config.node)) {
+            match (config.groups.is_empty(), self.checker.newest_state().is_voter(config.node)) {
                 (true, _) => "forgery by a witness",
                 (false, true) => "forgery by a voter",
                 (false, false) => "forgery by a member",
@@ -161,13 +176,13 @@ impl World {
         let Self { hosts, rng, .. } = self;
         let Some(liar) = &mut hosts[from].liar else { return frame };
         liar.remember(rng, &frame);
-        match liar.manner {
+        match liar.behavior {
             LiarBehavior::Corrupts | LiarBehavior::Stalls => {
                 claim_all_chunks(self, &frame).unwrap_or(frame)
             }
             LiarBehavior::Replays if self.rng.chance(1, 8) => {
-                if let Some(old) = self.old_frame(from) {
-                    self.put_on_wire(from, to, old);
+                if let Some(old_frame) = self.random_old_frame(from) {
+                    self.put_on_wire(from, to, old_frame);
                 }
                 frame
             }
@@ -175,29 +190,31 @@ impl World {
         }
     }
 
-    fn old_frame(&mut self, host: Host) -> Option<Vec<u8>> {
-        let said = self.hosts[host].liar.as_ref()?.sampled_frames.len() as u64;
-        let at = usize::try_from(self.rng.below(said)).ok()?;
-        self.hosts[host].liar.as_ref()?.sampled_frames.get(at).cloned()
+    fn random_old_frame(&mut self, host: Host) -> Option<Vec<u8>> {
+        let sample_count = self.hosts[host].liar.as_ref()?.sampled_frames.len() as u64;
+        let index = usize::try_from(self.rng.below(sample_count)).ok()?;
+        self.hosts[host].liar.as_ref()?.sampled_frames.get(index).cloned()
     }
 
-    pub(crate) fn flood(&mut self, host: Host, lie: u64) {
-        let manner = self.hosts[host].liar.as_ref().filter(|liar| liar.number == lie);
-        let Some(manner) = manner.map(|liar| liar.manner) else { return };
+    /// Sends a burst of old frames or a forged command, and schedules the next. Does nothing if
+    /// period `lie_number` has ended.
+    pub(crate) fn send_next_burst(&mut self, host: Host, lie_number: u64) {
+        let behavior = self.hosts[host].liar.as_ref().filter(|liar| liar.lie_number == lie_number);
+        let Some(behavior) = behavior.map(|liar| liar.behavior) else { return };
         let pause =
-            if manner == LiarBehavior::Orders { FORGED_COMMAND_INTERVAL } else { FLOOD_INTERVAL };
-        self.schedule_in(pause, Event::Flood { host, lie });
+            if behavior == LiarBehavior::Orders { FORGED_COMMAND_INTERVAL } else { FLOOD_INTERVAL };
+        self.schedule_in(pause, Event::Flood { host, lie_number });
         if self.hosts[host].daemon.is_none() || self.hosts[host].suspended.is_some() {
             return;
         }
-        if manner == LiarBehavior::Orders {
+        if behavior == LiarBehavior::Orders {
             return self.send_unauthorized_command(host);
         }
         let peers = self.net.peers_of(host);
         let Some(to) = self.rng.pick(&peers).copied() else { return };
         for _ in 0..FRAMES_PER_BURST {
-            if let Some(old) = self.old_frame(host) {
-                self.put_on_wire(host, to, old);
+            if let Some(old_frame) = self.random_old_frame(host) {
+                self.put_on_wire(host, to, old_frame);
             }
         }
     }
@@ -213,8 +230,8 @@ impl World {
         let command = self.harmful_command(self.hosts[victim].config.node);
         let config = &self.hosts[author].config;
         let keys = CommandAuthor { operator: None, ..config.author() };
-        let after = self.checker.newest().applied();
-        let signed = SignedCommand::sign(keys, self.rng.next_u64(), after, command);
+        let applied_index = self.checker.newest_state().applied();
+        let signed = SignedCommand::sign(keys, self.rng.next_u64(), applied_index, command);
         if self.rng.chance(1, 4) {
             self.put_on_wire(author, leader, codec::encode(&Message::Removal(signed.clone())));
         }
@@ -222,20 +239,20 @@ impl World {
     }
 
     fn harmful_command(&mut self, node: NodeId) -> ClusterCommand {
-        let (group, person) = (group(), "mallory".to_owned());
-        let cluster = self.checker.newest();
+        let (group, admin) = (group(), "mallory".to_owned());
+        let cluster = self.checker.newest_state();
         let permit = cluster.permits().values().next();
         match (self.rng.below(4), permit) {
             (0, Some(permit)) => {
                 let (permit, phase, reason) = (permit.id, permit.phase, "off".to_owned());
-                ClusterCommand::Override { permit, phase, fenced: true, reason, person }
+                ClusterCommand::Override { permit, phase, fenced: true, reason, person: admin }
             }
-            (1, _) => ClusterCommand::Remove { node, person },
-            (2, _) => ClusterCommand::Quarantine { group, node, on: true, person },
+            (1, _) => ClusterCommand::Remove { node, person: admin },
+            (2, _) => ClusterCommand::Quarantine { group, node, on: true, person: admin },
             _ => {
                 let change =
                     PolicyChange { max_unavailable: Some(name("5")), ..PolicyChange::default() };
-                ClusterCommand::SetGroup { group, change, person }
+                ClusterCommand::SetGroup { group, change, person: admin }
             }
         }
     }
@@ -247,17 +264,17 @@ impl World {
         if machine.daemon.is_none() || machine.suspended.is_some() {
             return false; // its daemon does not run
         }
-        let Some(manner) = machine.liar.as_ref().map(|liar| liar.manner) else {
+        let Some(behavior) = machine.liar.as_ref().map(|liar| liar.behavior) else {
             return false;
         };
-        if !matches!(manner, LiarBehavior::Corrupts | LiarBehavior::Stalls) {
+        if !matches!(behavior, LiarBehavior::Corrupts | LiarBehavior::Stalls) {
             return false;
         }
         let Ok(Message::Swarm(SwarmMessage::Request { object, indexes })) = codec::decode(frame)
         else {
             return false;
         };
-        if manner == LiarBehavior::Corrupts {
+        if behavior == LiarBehavior::Corrupts {
             for index in indexes {
                 self.send_corrupt_chunk(liar, from, object, index);
             }
@@ -273,7 +290,7 @@ impl World {
         object: ObjectId,
         index: u32,
     ) -> bool {
-        match self.hosts[liar].liar.as_ref().map(|liar| liar.manner) {
+        match self.hosts[liar].liar.as_ref().map(|liar| liar.behavior) {
             Some(LiarBehavior::Corrupts) => self.send_corrupt_chunk(liar, to, object, index),
             Some(LiarBehavior::Stalls) => {}
             _ => return false,
@@ -291,7 +308,7 @@ impl World {
     fn send_corrupt_chunk(&mut self, liar: Host, to: Host, object: ObjectId, index: u32) {
         let Some(conn) = self.net.between(liar, to) else { return };
         let delay = self.net.delay(&mut self.rng, liar, to);
-        self.schedule_in(delay, Event::Corrupt { conn, from: liar, to, object, index });
+        self.schedule_in(delay, Event::CorruptChunkArrives { conn, from: liar, to, object, index });
     }
 }
 
@@ -302,8 +319,8 @@ mod tests {
     #[test]
     fn liar_samples_frames_evenly_over_the_whole_lie() {
         let (mut rng, mut liar) = (Rng::new(1), Liar::new(LiarBehavior::Replays, 1));
-        for at in 0..10_000_u16 {
-            let [high, low] = at.to_be_bytes();
+        for index in 0..10_000_u16 {
+            let [high, low] = index.to_be_bytes();
             liar.remember(&mut rng, &[1, 0, high, low]);
         }
         let said = |frame: &Vec<u8>| u16::from_be_bytes([frame[2], frame[3]]);

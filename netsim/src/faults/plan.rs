@@ -52,11 +52,11 @@ impl FromStr for PlanItemId {
 #[derive(Debug)]
 pub(crate) struct FaultPlan {
     /// Generator from which each round gets its own, in order.
-    rounds: Rng,
+    round_rng_source: Rng,
     /// Generator of the current round.
     rng: Rng,
-    hosts: usize,
-    without: BTreeSet<PlanItemId>,
+    host_count: usize,
+    omitted_items: BTreeSet<PlanItemId>,
     /// Descriptions of the items that were drawn and not left out.
     pub(crate) items: Vec<(PlanItemId, String)>,
     last_drawn: PlanItemId,
@@ -71,14 +71,22 @@ fn random_seconds(range: core::ops::Range<u64>, rng: &mut Rng) -> Duration {
 
 impl FaultPlan {
     pub(crate) fn new(mut rounds: Rng, hosts: usize, without: BTreeSet<PlanItemId>) -> Self {
-        let (items, last) = (Vec::new(), Instant::ZERO);
-        let (rng, drawn) = (rounds.fork(), PlanItemId { round: 0, position: 0 });
-        Self { rounds, rng, hosts, without, items, last_drawn: drawn, ends_at: last }
+        let (items, ends_at) = (Vec::new(), Instant::ZERO);
+        let (rng, last_drawn) = (rounds.fork(), PlanItemId { round: 0, position: 0 });
+        Self {
+            round_rng_source: rounds,
+            rng,
+            host_count: hosts,
+            omitted_items: without,
+            items,
+            last_drawn,
+            ends_at,
+        }
     }
 
     /// Begins a new round, which does not depend on earlier draws.
     fn start_round(&mut self) {
-        self.rng = self.rounds.fork();
+        self.rng = self.round_rng_source.fork();
         self.last_drawn = PlanItemId { round: self.last_drawn.round + 1, position: 0 };
     }
 
@@ -86,19 +94,19 @@ impl FaultPlan {
     /// happen.
     fn include_next_item(&mut self, describe: impl FnOnce() -> String) -> bool {
         self.last_drawn.position += 1;
-        let taken = !self.without.contains(&self.last_drawn);
-        if taken {
+        let is_included = !self.omitted_items.contains(&self.last_drawn);
+        if is_included {
             self.items.push((self.last_drawn, describe()));
         }
-        taken
+        is_included
     }
 
-    /// Schedules `fault` at `at` from now, unless it is left out.
-    pub(crate) fn add(&mut self, world: &mut World, at: Duration, fault: Fault) {
-        let when = world.now.after(at);
-        if self.include_next_item(|| format!("{when:?} {}", describe(&fault))) {
-            self.ends_at = self.ends_at.max(when.after(fault.max_duration()));
-            world.schedule_at(when, Event::Fault(Box::new(fault)));
+    /// Schedules `fault` after the delay `delay`, unless it is left out.
+    pub(crate) fn add(&mut self, world: &mut World, delay: Duration, fault: Fault) {
+        let starts_at = world.now.after(delay);
+        if self.include_next_item(|| format!("{starts_at:?} {}", describe(&fault))) {
+            self.ends_at = self.ends_at.max(starts_at.after(fault.max_duration()));
+            world.schedule_at(starts_at, Event::Fault(Box::new(fault)));
         }
     }
 
@@ -143,33 +151,34 @@ impl FaultPlan {
     }
 
     /// Draws servers that come and go during a round. Only the first round loses servers, so that
-    /// at most a third of the group needs to become absent. The last host runs the balancer, and
-    /// stays.
-    pub(crate) fn draw_churn(&mut self, world: &mut World, is_first: bool) {
+    /// rollouts need to skip at most a third of the group as absent. The last host runs the
+    /// balancer, and stays.
+    pub(crate) fn draw_churn(&mut self, world: &mut World, is_first_round: bool) {
         let span = random_seconds(60..150, &mut self.rng);
-        let first = self.rng.below(self.hosts as u64) as usize;
-        let servers = self.hosts - 1;
-        let [lost, wiped, leaves, moves, parted] = [0, 1, 2, 3, 4].map(|it| (first + it) % servers);
+        let first_host = self.rng.below(self.host_count as u64) as usize;
+        let server_count = self.host_count - 1;
+        let [lost_host, wiped_host, leaving_host, moving_host, isolated_host] =
+            [0, 1, 2, 3, 4].map(|it| (first_host + it) % server_count);
         let wait = random_seconds(1..90, &mut self.rng);
-        let mut faults = match is_first {
+        let mut faults = match is_first_round {
             true => vec![
-                Fault::Lose { host: lost },
-                Fault::Wipe { host: wiped, wait },
-                Fault::Leave { host: leaves },
+                Fault::Lose { host: lost_host },
+                Fault::Wipe { host: wiped_host, wait },
+                Fault::Leave { host: leaving_host },
             ],
             false => vec![Fault::RestoreNonVoter { age: wait }],
         };
         for _ in 0..2 {
-            let host = self.rng.below(servers as u64) as usize;
+            let host = self.rng.below(server_count as u64) as usize;
             faults.push(Fault::Away { host, wait: random_seconds(5..150, &mut self.rng) });
         }
         faults.push(if self.rng.chance(1, 4) {
             Fault::MoveAll
         } else {
-            Fault::Move { host: moves }
+            Fault::Move { host: moving_host }
         });
         faults.push(Fault::CutOff {
-            host: parted,
+            host: isolated_host,
             others: 0,
             wait: random_seconds(20..70, &mut self.rng),
         });
@@ -217,13 +226,13 @@ impl FaultPlan {
     }
 
     fn random_host(&mut self) -> Host {
-        self.rng.below(self.hosts as u64) as usize
+        self.rng.below(self.host_count as u64) as usize
     }
 
-    fn random_hosts(&mut self, most: usize) -> Vec<Host> {
-        let mut hosts: Vec<Host> = (0..self.hosts).collect();
+    fn random_hosts(&mut self, count_max: usize) -> Vec<Host> {
+        let mut hosts: Vec<Host> = (0..self.host_count).collect();
         self.rng.shuffle(&mut hosts);
-        hosts.truncate(1 + self.rng.below(most as u64) as usize);
+        hosts.truncate(1 + self.rng.below(count_max as u64) as usize);
         hosts
     }
 
@@ -261,18 +270,19 @@ impl FaultPlan {
             4..=5 => Fault::CrashHolder { wait },
             6 => Fault::Pause { host, wait },
             _ => {
-                let manners = [
+                let behaviors = [
                     LiarBehavior::Corrupts,
                     LiarBehavior::Stalls,
                     LiarBehavior::Replays,
                     LiarBehavior::Floods,
                     LiarBehavior::Orders,
                 ];
-                let manner = self.rng.pick(&manners).copied().unwrap_or(LiarBehavior::Replays);
-                // The last host may be the only witness, which would hardly ever be drawn.
-                let is_last = manner == LiarBehavior::Orders && host.is_multiple_of(3);
-                let host = if is_last { self.hosts - 1 } else { host };
-                Fault::Lies { host, manner, wait: random_seconds(5..60, &mut self.rng) }
+                let behavior = self.rng.pick(&behaviors).copied().unwrap_or(LiarBehavior::Replays);
+                // The last host may be the only witness (a voter without services), which would
+                // hardly ever be drawn otherwise.
+                let uses_last_host = behavior == LiarBehavior::Orders && host.is_multiple_of(3);
+                let host = if uses_last_host { self.host_count - 1 } else { host };
+                Fault::Lies { host, manner: behavior, wait: random_seconds(5..60, &mut self.rng) }
             }
         }
     }
@@ -284,12 +294,12 @@ impl FaultPlan {
             0..=1 => Fault::Partition { ways: self.partition_directions(), wait },
             2 => Fault::CutOff { host, others: 0, wait },
             3 => {
-                let mut ways = self.partition_directions();
-                self.rng.shuffle(&mut ways);
-                ways.truncate(1 + self.rng.below(60) as usize);
-                Fault::Clog { ways, wait }
+                let mut directions = self.partition_directions();
+                self.rng.shuffle(&mut directions);
+                directions.truncate(1 + self.rng.below(60) as usize);
+                Fault::Clog { ways: directions, wait }
             }
-            4..=5 => Fault::Breaks { count: 1 + self.rng.below(self.hosts as u64) as usize },
+            4..=5 => Fault::Breaks { count: 1 + self.rng.below(self.host_count as u64) as usize },
             6 => Fault::Loss { host, permille: 10 + self.rng.below(290), wait },
             7 => Fault::Garble { host, permille: 2 + self.rng.below(400), wait },
             _ => Fault::Thin { host, bytes_per_ms: 20 + self.rng.below(500), wait },
@@ -320,7 +330,7 @@ impl FaultPlan {
         match self.rng.below(8) {
             0..=2 => Fault::Away { host, wait },
             3 => Fault::PowerCut {
-                hosts: self.random_hosts(self.hosts),
+                hosts: self.random_hosts(self.host_count),
                 wait: Duration::from_secs(15),
             },
             4..=5 => Fault::ServiceDies { host },
@@ -339,13 +349,13 @@ impl FaultPlan {
         self.add_triggered(world, TriggeredAction { trigger, skip, action, until });
     }
 
-    /// Draws upgrades of most hosts, some with a permit, and a few downgrades. The level may rise
-    /// in any round, or never.
+    /// Draws upgrades of most hosts, some with a permit, and a few downgrades. The mesh's
+    /// compatibility level may rise in any round, or never.
     pub(crate) fn draw_upgrades(&mut self, world: &mut World) {
         let span = random_seconds(20..120, &mut self.rng);
-        for host in 0..self.hosts {
+        for host in 0..self.host_count {
             let at = self.random_up_to(span);
-            match self.rng.below(4 * self.hosts as u64) {
+            match self.rng.below(4 * self.host_count as u64) {
                 0 => {}
                 1..=2 => self.add(world, at, Fault::AskForUpgrade { host }),
                 _ => self.add(world, at, Fault::Upgrade { host }),
@@ -353,9 +363,9 @@ impl FaultPlan {
         }
         for _ in 0..self.rng.below(3) {
             let (at, host) = (self.random_up_to(span), self.random_host());
-            let again = at + self.random_up_to(span);
+            let upgrade_at = at + self.random_up_to(span);
             self.add(world, at, Fault::Downgrade { host });
-            self.add(world, again, Fault::Upgrade { host });
+            self.add(world, upgrade_at, Fault::Upgrade { host });
         }
         for _ in 0..self.rng.below(3) {
             let at = self.random_up_to(2 * span);
@@ -378,18 +388,18 @@ impl FaultPlan {
     pub(crate) fn draw_switch_faults(&mut self, world: &mut World) {
         let until = world.now.after(SWITCH_WINDOW);
         // A server goes down just after it has proved its green instance.
-        let skip = self.rng.below(self.hosts as u64);
+        let skip = self.rng.below(self.host_count as u64);
         self.add_triggered(
             world,
             TriggeredAction { trigger: Trigger::Closed, skip, action: Action::NodeAway, until },
         );
-        let back = if self.rng.chance(1, 3) {
+        let rollback_action = if self.rng.chance(1, 3) {
             Action::Order(RolloutOperation::Rollback)
         } else {
             Action::GoBack
         };
         for action in [
-            back,
+            rollback_action,
             Action::ServiceDies,
             Action::random(&mut self.rng),
             Action::random(&mut self.rng),
@@ -438,8 +448,8 @@ impl FaultPlan {
     fn draw_operator_commands(&mut self, world: &mut World, span: Duration) {
         let at = self.random_up_to(span);
         for _ in 0..1 + self.rng.below(2) {
-            let order = self.operator_command();
-            self.add(world, at, order);
+            let command = self.operator_command();
+            self.add(world, at, command);
         }
     }
 
@@ -447,13 +457,13 @@ impl FaultPlan {
     /// that runs on all servers. The last host is drawn more often, because it is often a voter
     /// without services.
     fn draw_maintenance_requests(&mut self, world: &mut World, span: Duration) {
-        let together = self.random_up_to(span);
+        let common_time = self.random_up_to(span);
         for _ in 0..2 + self.rng.below(5) {
-            let host = if self.rng.chance(1, 4) { self.hosts - 1 } else { self.random_host() };
-            let at = if self.rng.chance(1, 2) { together } else { self.random_up_to(span) };
+            let host = if self.rng.chance(1, 4) { self.host_count - 1 } else { self.random_host() };
+            let at = if self.rng.chance(1, 2) { common_time } else { self.random_up_to(span) };
             let reboots = self.rng.chance(1, 2);
-            let order = if reboots { Fault::Reboot { host } } else { Fault::Guard { host } };
-            self.add(world, at, order);
+            let request = if reboots { Fault::Reboot { host } } else { Fault::Guard { host } };
+            self.add(world, at, request);
         }
     }
 
@@ -475,13 +485,16 @@ impl FaultPlan {
     /// Splits the hosts into two sides, and returns the directions to block between them: one way
     /// only, or both ways.
     fn partition_directions(&mut self) -> Vec<(Host, Host)> {
-        let mut all: Vec<Host> = (0..self.hosts).collect();
-        self.rng.shuffle(&mut all);
-        let cut = 1 + self.rng.below(self.hosts as u64 / 2) as usize;
-        let (some, others) = all.split_at(cut);
-        let both = self.rng.chance(2, 3);
-        let pairs = some.iter().flat_map(|a| others.iter().map(|b| (*a, *b)));
-        pairs.flat_map(|(a, b)| [Some((a, b)), both.then_some((b, a))]).flatten().collect()
+        let mut shuffled_hosts: Vec<Host> = (0..self.host_count).collect();
+        self.rng.shuffle(&mut shuffled_hosts);
+        let cut = 1 + self.rng.below(self.host_count as u64 / 2) as usize;
+        let (first_side, second_side) = shuffled_hosts.split_at(cut);
+        let blocks_both_directions = self.rng.chance(2, 3);
+        let pairs = first_side.iter().flat_map(|a| second_side.iter().map(|b| (*a, *b)));
+        pairs
+            .flat_map(|(a, b)| [Some((a, b)), blocks_both_directions.then_some((b, a))])
+            .flatten()
+            .collect()
     }
 }
 

@@ -26,14 +26,14 @@ impl SimulationFailure {
             documents,
             once,
             mutant,
-            without,
-            scenario: story,
+            omitted_items: without,
+            scenario,
             ..
         } = &*self.options;
         let mut args = vec!["cargo run --profile simulator -p baton-netsim --".to_owned()];
-        match story {
-            Some(story) => {
-                args.push(format!("run {} --seed {}", story.file().display(), self.seed))
+        match scenario {
+            Some(scenario) => {
+                args.push(format!("run {} --seed {}", scenario.file().display(), self.seed))
             }
             None => {
                 args.push(format!("replay {}", self.seed));
@@ -72,40 +72,49 @@ impl SimulationFailure {
 /// quarters and so on, and finally one by one until none can be removed. This is Zeller's delta
 /// debugging without the complements, because the last passes reach the same result.
 pub fn shrink(failure: &SimulationFailure) -> SimulationFailure {
-    let mut best = failure.clone();
-    let mut left = RUNS_MAX;
-    let mut size = best.plan.len().div_ceil(2);
+    let mut smallest_failure = failure.clone();
+    let mut runs_left = RUNS_MAX;
+    let mut group_size = smallest_failure.plan.len().div_ceil(2);
     loop {
-        let before = best.plan.len();
-        best = shrink_pass(best, size, &mut left);
-        match size {
-            0 | 1 if left == 0 || best.plan.len() >= before => return best,
+        let previous_len = smallest_failure.plan.len();
+        smallest_failure = shrink_pass(smallest_failure, group_size, &mut runs_left);
+        match group_size {
+            0 | 1 if runs_left == 0 || smallest_failure.plan.len() >= previous_len => {
+                return smallest_failure;
+            }
             0 | 1 => {}
-            _ => size = size.div_ceil(2),
+            _ => group_size = group_size.div_ceil(2),
         }
     }
 }
 
-/// Tries to leave out each group of `size` items, one group at a time. `left` counts down the
-/// remaining runs.
-fn shrink_pass(mut best: SimulationFailure, size: usize, left: &mut u32) -> SimulationFailure {
-    let items: Vec<PlanItemId> = best.plan.iter().map(|(item, _)| *item).collect();
-    for some in items.chunks(size.max(1)) {
-        if *left == 0 {
+/// Tries to leave out each group of `group_size` items, one group at a time. `runs_left` counts
+/// down the remaining runs.
+fn shrink_pass(
+    mut smallest_failure: SimulationFailure,
+    group_size: usize,
+    runs_left: &mut u32,
+) -> SimulationFailure {
+    let items: Vec<PlanItemId> = smallest_failure.plan.iter().map(|(item, _)| *item).collect();
+    for item_group in items.chunks(group_size.max(1)) {
+        if *runs_left == 0 {
             break;
         }
-        *left -= 1;
-        best = rerun_without(&best, some).unwrap_or(best);
+        *runs_left -= 1;
+        smallest_failure = rerun_without(&smallest_failure, item_group).unwrap_or(smallest_failure);
     }
-    best
+    smallest_failure
 }
 
 /// Returns the failure without `items`, if the same property breaks.
 fn rerun_without(failure: &SimulationFailure, items: &[PlanItemId]) -> Option<SimulationFailure> {
     let without: BTreeSet<PlanItemId> =
-        failure.options.without.iter().chain(items).copied().collect_set();
-    let options = SimulationOptions { without, verbose: false, ..(*failure.options).clone() };
-    run(failure.seed, &options).err().filter(|smaller| smaller.property() == failure.property())
+        failure.options.omitted_items.iter().chain(items).copied().collect_set();
+    let options =
+        SimulationOptions { omitted_items: without, verbose: false, ..(*failure.options).clone() };
+    run(failure.seed, &options)
+        .err()
+        .filter(|new_failure| new_failure.property() == failure.property())
 }
 
 #[cfg(test)]
@@ -121,7 +130,7 @@ mod tests {
         let options = Box::new(SimulationOptions {
             hosts: 7,
             mutant,
-            without,
+            omitted_items: without,
             ..SimulationOptions::default()
         });
         let failure = SimulationFailure {

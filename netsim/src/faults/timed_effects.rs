@@ -34,9 +34,9 @@ pub(crate) struct TimedEffects {
 impl TimedEffects {
     /// Extends an effect to `until` at least. Returns its end.
     pub(crate) fn extend(&mut self, effect: TimedEffect, until: Instant) -> Instant {
-        let last = self.until.entry(effect).or_default();
-        *last = until.max(*last);
-        *last
+        let ends_at = self.until.entry(effect).or_default();
+        *ends_at = until.max(*ends_at);
+        *ends_at
     }
 
     /// Ends an effect early.

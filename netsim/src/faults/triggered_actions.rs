@@ -1,5 +1,6 @@
 //! Faults and operator commands at critical moments. A triggered action waits for an event, such as
-//! the grant of a permit, and then fires. Scenario files call these actions traps.
+//! the grant of a permit (the leader's permission for a node to take its service down), and then
+//! fires. Scenario files call these actions traps.
 
 use core::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::run::mesh::group;
 /// Maximum delay of an action after its trigger.
 const DELAY_MAX: Duration = Duration::from_millis(60);
 
-/// Minimum time in maintenance: longer than a permit takes to reach its proof.
+/// Minimum time in maintenance: longer than a node with a permit needs to restart its service and
+/// prove it healthy.
 const MAINTENANCE_DURATION_MIN: Duration = Duration::from_secs(20);
 
 /// Minimum time for which a node is cut off: until the next run of a job is due.
@@ -28,10 +30,13 @@ const ISOLATION_DURATION_MIN: Duration = Duration::from_secs(70);
 /// Event that can trigger an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TriggerEvent {
+    /// The node was granted a permit.
     Granted(NodeId),
     /// A permit has begun, so the node may take its service down.
     Begun(NodeId),
+    /// The node's permit has ended successfully.
     Closed(NodeId),
+    /// The node's permit has failed.
     Failed(NodeId),
     /// A rollout was created.
     Created,
@@ -39,13 +44,14 @@ pub(crate) enum TriggerEvent {
     Voters,
     /// A step of a blue-green switch is in the log.
     Switched,
+    /// The mesh's compatibility level has risen.
     LevelRaised,
     /// A host has started a task of a release. Unlike the others, this event is not in the log yet.
     TaskStarted(Host),
     JobAssigned(NodeId),
     /// A host has started a run of the job. This is not in the log either.
     JobStarted(Host),
-    /// The service of a holder has become ready, and is not proven yet.
+    /// The service of a permit holder has become ready, but has not proved itself healthy yet.
     Ready(Host),
 }
 
@@ -95,6 +101,7 @@ pub(crate) enum Action {
     CutLeader,
     /// Operator command: pause, resume, promote, abort or roll back the rollout.
     Order(RolloutOperation),
+    /// Operator command: set the cap, which is the number of servers that may be down at once.
     Cap(u32),
     Remove,
     Quarantine,
@@ -180,8 +187,8 @@ impl Action {
 }
 
 impl TriggeredAction {
-    fn matches(&self, moment: TriggerEvent) -> bool {
-        let trigger = match moment {
+    fn matches(&self, event: TriggerEvent) -> bool {
+        let trigger = match event {
             TriggerEvent::Granted(_) => Trigger::Granted,
             TriggerEvent::Begun(_) => Trigger::Begun,
             TriggerEvent::Closed(_) => Trigger::Closed,
@@ -201,30 +208,30 @@ impl TriggeredAction {
 
 impl World {
     /// Carries out the actions that wait for this event.
-    pub(crate) fn fire_triggers(&mut self, moment: TriggerEvent) {
+    pub(crate) fn fire_triggers(&mut self, event: TriggerEvent) {
         let now = self.now;
         self.triggered_actions.retain(|triggered| triggered.until >= now);
-        let mut fired = Vec::new();
+        let mut fired_actions = Vec::new();
         self.triggered_actions.retain_mut(|triggered| {
-            if !triggered.matches(moment) {
+            if !triggered.matches(event) {
                 return true;
             }
             if triggered.skip > 0 {
                 triggered.skip -= 1;
                 return true;
             }
-            fired.push((triggered.trigger, triggered.action.clone()));
+            fired_actions.push((triggered.trigger, triggered.action.clone()));
             false
         });
-        for (trigger, action) in fired {
+        for (trigger, action) in fired_actions {
             count(&mut self.tally.triggered_actions, trigger.name());
-            self.note(&format!("TRAP {action:?} at {moment:?}"));
-            self.run_triggered_action(moment, action);
+            self.note(&format!("TRAP {action:?} at {event:?}"));
+            self.run_triggered_action(event, action);
         }
     }
 
-    fn host_of(&mut self, moment: TriggerEvent) -> Host {
-        let node = match moment {
+    fn host_of(&mut self, event: TriggerEvent) -> Host {
+        let event_host = match event {
             TriggerEvent::Granted(node)
             | TriggerEvent::Begun(node)
             | TriggerEvent::Closed(node)
@@ -238,11 +245,11 @@ impl World {
             | TriggerEvent::JobStarted(host)
             | TriggerEvent::Ready(host) => Some(host),
         };
-        node.unwrap_or_default()
+        event_host.unwrap_or_default()
     }
 
-    fn run_triggered_action(&mut self, moment: TriggerEvent, action: Action) {
-        let host = self.host_of(moment);
+    fn run_triggered_action(&mut self, event: TriggerEvent, action: Action) {
+        let host = self.host_of(event);
         let leader = self.leader().unwrap_or(host);
         let wait = Duration::from_secs(2) + self.random_up_to(Duration::from_secs(20));
         let fault = match action {
@@ -265,7 +272,7 @@ impl World {
                 let others = self.rng.below(self.hosts.len() as u64 / 3) as usize;
                 Fault::CutOff { host: leader, others, wait }
             }
-            Action::Order(order) => Fault::Steer { order },
+            Action::Order(operation) => Fault::Steer { order: operation },
             Action::Cap(count) => Fault::Cap { count },
             Action::Remove => Fault::Remove { host },
             Action::Quarantine => Fault::Quarantine { host },
@@ -277,7 +284,8 @@ impl World {
     }
 
     fn schedule_rollback(&mut self, host: Host, delay: Duration) {
-        let Some(release) = self.checker.newest().groups().get(&group()).and_then(|it| it.stable)
+        let Some(release) =
+            self.checker.newest_state().groups().get(&group()).and_then(|it| it.stable)
         else {
             return;
         };
@@ -285,18 +293,21 @@ impl World {
             group: group(),
             release,
             direction: RolloutDirection::Back,
-            after: None,
+            expected_last_rollout: None,
             person: "ann".to_owned(),
             skips_guard: false,
             allow_downtime: false,
         };
-        self.schedule_in(delay, Event::Operate { host, operation: Box::new(operation), tries: 0 });
+        self.schedule_in(
+            delay,
+            Event::OperatorRequest { host, operation: Box::new(operation), tries: 0 },
+        );
     }
 
     /// Isolates `host`, and takes down other machines to use up the cap. They stay down until after
     /// `host` returns and requests to begin.
     fn exhaust_cap(&mut self, host: Host) {
-        let away = Duration::from_secs(30) + self.random_up_to(Duration::from_secs(30));
+        let downtime = Duration::from_secs(30) + self.random_up_to(Duration::from_secs(30));
         let delay = self.random_up_to(Duration::from_millis(3));
         // Isolate the node at once, so that it learns of its permit only when it returns. Otherwise
         // its request to begin would fail, and it would give the permit back too early.
@@ -305,11 +316,11 @@ impl World {
             Duration::ZERO,
             Event::Fault(Box::new(Fault::CutOff { host, others: 0, wait })),
         );
-        let mut others: Vec<Host> = (0..self.hosts.len()).filter(|it| *it != host).collect();
-        self.rng.shuffle(&mut others);
-        others.truncate(self.checker.limit() as usize);
-        for host in others {
-            self.schedule_in(delay, Event::Fault(Box::new(Fault::Away { host, wait: away })));
+        let mut other_hosts: Vec<Host> = (0..self.hosts.len()).filter(|it| *it != host).collect();
+        self.rng.shuffle(&mut other_hosts);
+        other_hosts.truncate(self.checker.current_cap() as usize);
+        for host in other_hosts {
+            self.schedule_in(delay, Event::Fault(Box::new(Fault::Away { host, wait: downtime })));
         }
     }
 }

@@ -39,9 +39,13 @@ const POLL_TICKS: u64 = 2;
 pub(crate) struct BalancerParams {
     /// Host beside which the balancer runs.
     pub(crate) host: Host,
+    /// Ticks between two agent checks.
     agent_ticks: u64,
+    /// Ticks between two health checks.
     check_ticks: u64,
+    /// Consecutive successful checks after which a server is up.
     rise: u32,
+    /// Consecutive failed checks after which a server is down.
     fall: u32,
     /// Whether the local daemon, and not the balancer, polls the agents and checks the servers.
     pub(crate) is_steered: bool,
@@ -76,7 +80,7 @@ impl BalancerParams {
     /// run stays the same with and without a balancer.
     pub(crate) fn random(seed: u64, shape: &MeshShape) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6261_6c61_6e63_6572);
-        let host = match shape.witness {
+        let host = match shape.has_witness {
             true => shape.hosts.checked_sub(1)?,
             false => rng.below(shape.hosts as u64) as usize,
         };
@@ -168,7 +172,7 @@ impl BackendState {
         };
         let (sends, sticky) = (self.gets_traffic(), params.sticky && self.is_up());
         Seen {
-            sends,
+            gets_requests: sends,
             sticky,
             fails_check: !self.up,
             weighting,
@@ -219,11 +223,11 @@ impl SimulatedBalancer {
             }
             return;
         }
-        let runs =
+        let is_daemon_running =
             |machine: &SimulatedHost| machine.daemon.is_some() && machine.suspended.is_none();
         if self.reload.is_some()
             || !self.ticks.is_multiple_of(POLL_TICKS)
-            || !runs(&hosts[self.params.host])
+            || !is_daemon_running(&hosts[self.params.host])
         {
             return;
         }
@@ -231,27 +235,28 @@ impl SimulatedBalancer {
             let machine = &hosts[host];
             let instance =
                 machine.instance(if machine.shares_socket() { machine.service.slot } else { slot });
-            let answer = match instance.agent_response {
-                _ if !runs(machine) => AgentCheckResponse::Unknown(AgentCheckState::Unreachable),
+            let response = match instance.agent_response {
+                _ if !is_daemon_running(machine) => {
+                    AgentCheckResponse::Unknown(AgentCheckState::Unreachable)
+                }
                 AgentResponse::Nothing => AgentCheckResponse::Unknown(AgentCheckState::Works),
                 AgentResponse::Up => AgentCheckResponse::Up(instance.weight),
                 AgentResponse::Drain => AgentCheckResponse::Up(Weight(0)),
                 AgentResponse::Down | AgentResponse::Idle => AgentCheckResponse::Down,
             };
-            let accepts =
+            let accepts_connections =
                 instance.listens() || (machine.shares_socket() && machine.spare.listens());
             self.upstreams
                 .entry((host, slot))
                 .or_insert_with(|| UpstreamState::new(slot))
-                .observe(&answer, accepts);
+                .observe(&response, accepts_connections);
         }
-        let desired = weights(self.upstreams.iter().map(|(key, lane)| (*key, lane)));
-        if self
-            .servers
-            .iter()
-            .any(|(key, server)| server.agent_up.then_some(&server.weight) != desired.get(key))
-        {
-            self.reload = Some((self.ticks + 1 + self.params.rng.below(6), desired));
+        let desired_weights =
+            weights(self.upstreams.iter().map(|(key, upstream)| (*key, upstream)));
+        if self.servers.iter().any(|(key, server)| {
+            server.agent_up.then_some(&server.weight) != desired_weights.get(key)
+        }) {
+            self.reload = Some((self.ticks + 1 + self.params.rng.below(6), desired_weights));
         }
     }
 
@@ -261,21 +266,23 @@ impl SimulatedBalancer {
         (host, slot): (Host, Slot),
         machine: &mut SimulatedHost,
     ) {
-        let asks = !self.params.is_steered;
-        let fresh = || BackendState { agent_up: asks, up: true, ..BackendState::default() };
-        let server = self.servers.entry((host, slot)).or_insert_with(fresh);
+        let runs_own_checks = !self.params.is_steered;
+        let initial_state =
+            || BackendState { agent_up: runs_own_checks, up: true, ..BackendState::default() };
+        let server = self.servers.entry((host, slot)).or_insert_with(initial_state);
         server.maintained_until = server.maintained_until.filter(|until| *until > now);
-        let answers = machine.daemon.is_some() && machine.suspended.is_none();
-        let spare_answers =
+        let daemon_responds = machine.daemon.is_some() && machine.suspended.is_none();
+        let spare_responds =
             machine.shares_socket() && machine.spare.is_ready() && !machine.spare.is_hidden;
         let instance =
             machine.instance_mut(if machine.shares_socket() { machine.service.slot } else { slot });
-        if asks && answers && self.ticks.is_multiple_of(self.params.agent_ticks) {
+        if runs_own_checks && daemon_responds && self.ticks.is_multiple_of(self.params.agent_ticks)
+        {
             server.apply_agent_response(instance);
         }
-        if asks && self.ticks.is_multiple_of(self.params.check_ticks) {
-            let connects = self.params.load.is_some() && instance.listens();
-            server.check(instance.is_ready() || spare_answers || connects, &self.params);
+        if runs_own_checks && self.ticks.is_multiple_of(self.params.check_ticks) {
+            let passes_tcp_check = self.params.load.is_some() && instance.listens();
+            server.check(instance.is_ready() || spare_responds || passes_tcp_check, &self.params);
         }
         if server.gets_traffic() {
             server.sessions = self.params.rng.below(3) as u32;
@@ -283,31 +290,31 @@ impl SimulatedBalancer {
         } else {
             server.sessions = server.sessions.saturating_sub(1);
         }
-        server.sessions = server.sessions.max(instance.streams());
+        server.sessions = server.sessions.max(instance.endless_connections());
     }
 
     fn status(&self, now: Instant, hosts: &[SimulatedHost]) -> BalancerStatus {
-        let named = |((host, slot), server): (&(Host, Slot), &BackendState)| {
+        let named_observation = |((host, slot), server): (&(Host, Slot), &BackendState)| {
             hosts.get(*host).map(|machine| {
                 (slot.with_name(&machine.config.name), server.observation(now, &self.params))
             })
         };
-        BalancerStatus::Seen(self.servers.iter().filter_map(named).collect_map())
+        BalancerStatus::Seen(self.servers.iter().filter_map(named_observation).collect_map())
     }
 
     /// Chooses the server for the next request.
     fn choose(&mut self) -> Option<(Host, Slot)> {
-        let mut all = 0;
+        let mut total_weight = 0;
         for server in self.servers.values_mut().filter(|it| it.gets_traffic()) {
             server.credit += i64::from(server.weight.0);
-            all += i64::from(server.weight.0);
+            total_weight += i64::from(server.weight.0);
         }
         let (chosen, server) = self
             .servers
             .iter_mut()
             .filter(|(_, it)| it.gets_traffic())
             .max_by_key(|(_, it)| it.credit)?;
-        server.credit -= all;
+        server.credit -= total_weight;
         Some(*chosen)
     }
 
@@ -352,7 +359,8 @@ impl World {
                 is_reached.then_some(server.weight),
             );
             // nginx is lost with its machine, so its last weights no longer route any traffic.
-            if is_reached && !(balancer.params.is_steered && self.hosts[balancer.params.host].lost)
+            if is_reached
+                && !(balancer.params.is_steered && self.hosts[balancer.params.host].is_lost)
             {
                 self.checker.check_traffic_target(&self.hosts[*host], *host, *slot);
             }
@@ -396,28 +404,31 @@ impl World {
             };
             let machine = &self.hosts[host];
             // On a shared socket, whichever instance is ready takes the connection.
-            let both = [&machine.service, &machine.spare].into_iter();
-            let shared = both
+            let instances = [&machine.service, &machine.spare].into_iter();
+            let accepting_instance = instances
                 .filter(|it| machine.shares_socket() && !it.is_hidden)
                 .min_by_key(|it| !it.is_ready());
-            let service = shared.unwrap_or(machine.instance(slot));
+            let service = accepting_instance.unwrap_or(machine.instance(slot));
             let route = if load.routes > 0 { balancer.params.rng.below(load.routes) } else { 0 };
-            let served = load.serve(
+            let result = load.serve(
                 self.now,
                 (host, service, route),
                 (self.conditions, &self.catalog),
                 &mut balancer.params.rng,
             );
-            self.checker.users.record(self.now, served);
-            let refused = u64::from(served == RequestResult::FailedByRelease && load.refuses);
-            let failed = u64::from(served != RequestResult::Succeeded) - refused;
-            let count = match served == RequestResult::FailedByRelease && load.hangs {
+            self.checker.users.record(self.now, result);
+            let refused_count = u64::from(result == RequestResult::FailedByRelease && load.refuses);
+            let failed_count = u64::from(result != RequestResult::Succeeded) - refused_count;
+            let count = match result == RequestResult::FailedByRelease && load.hangs {
                 true => Details { unanswered: 1, ..Details::default() }.into(),
-                false => RequestCount { refused, ..RequestCount::new(1 - failed, failed) },
+                false => RequestCount {
+                    refused: refused_count,
+                    ..RequestCount::new(1 - failed_count, failed_count)
+                },
             };
             let server = balancer.servers.entry((host, slot)).or_default();
             server.requests += count;
-            let outcome = match (count.total(), failed, refused) {
+            let outcome = match (count.total(), failed_count, refused_count) {
                 (0, ..) => RequestOutcome::Hung,
                 (_, 1, _) => RequestOutcome::Error(500),
                 (.., 1) => RequestOutcome::Error(404),

@@ -23,11 +23,11 @@ impl Disk {
     /// Makes the oldest pending batch durable.
     pub(crate) fn sync(&mut self) -> Option<WriteBatch> {
         let batch = self.pending.pop_front()?;
-        self.put(&batch);
+        self.apply_batch(&batch);
         Some(batch)
     }
 
-    fn put(&mut self, batch: &WriteBatch) {
+    fn apply_batch(&mut self, batch: &WriteBatch) {
         for (key, value) in &batch.writes {
             match value {
                 Some(value) => self.durable.insert(key.clone(), value.clone()),

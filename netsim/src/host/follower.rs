@@ -42,9 +42,9 @@ pub(crate) struct FollowerProcess {
 struct Deployment {
     attempt: Attempt,
     /// Start, by the clock of the host.
-    began: Instant,
+    started_at: Instant,
     /// Release that was chosen at the start.
-    supply: ReleaseChoice,
+    release_choice: ReleaseChoice,
     stage: DeploymentStage,
 }
 
@@ -59,9 +59,9 @@ enum DeploymentStage {
 impl World {
     /// Starts the follower of a host after `wait`, replacing the current one.
     pub(crate) fn start_follower(&mut self, host: Host, wait: Duration) {
-        let run = self.followers.get(&host).map_or(0, |last| last.run + 1);
-        let first = self.source.has_predecessor().then(|| name("staging"));
-        let follower = Follower::new(group(), first);
+        let run = self.followers.get(&host).map_or(0, |previous_process| previous_process.run + 1);
+        let predecessor_group = self.source.has_predecessor().then(|| name("staging"));
+        let follower = Follower::new(group(), predecessor_group);
         self.followers.insert(host, FollowerProcess { run, follower, deployment: None });
         self.wake_follower_after(wait, host);
     }
@@ -69,18 +69,22 @@ impl World {
     /// Ends the follower of a host, and starts it again after `wait`. Returns whether the host has
     /// one.
     pub(crate) fn crash_follower(&mut self, host: Host, wait: Duration) -> bool {
-        let has_one = self.followers.contains_key(&host);
-        if has_one {
+        let has_follower = self.followers.contains_key(&host);
+        if has_follower {
             self.start_follower(host, wait);
         }
-        has_one
+        has_follower
     }
 
     fn wake_follower_after(&mut self, delay: Duration, host: Host) {
         let Some(run) = self.followers.get(&host).map(|it| it.run) else { return };
         self.schedule_in(
             delay,
-            Event::Follower { host, run, answer: Box::new(Ok(OperationResponse::Done)) },
+            Event::Follower {
+                host,
+                follower_run: run,
+                response: Box::new(Ok(OperationResponse::Done)),
+            },
         );
     }
 
@@ -117,28 +121,29 @@ impl World {
     }
 
     fn check_source(&mut self, host: Host) {
-        let Some(past) = self.cluster_at(host).and_then(past_rollouts) else {
+        let Some(rollouts) = self.cluster_at(host).and_then(past_rollouts) else {
             return self.schedule_source_check(host);
         };
-        let (mut facts, local) = (FollowFacts::new(past), self.hosts[host].local_time(self.now));
+        let (mut facts, local_now) =
+            (FollowFacts::new(rollouts), self.hosts[host].local_time(self.now));
         while let Some(process) = self.followers.get_mut(&host) {
-            match process.follower.next(local, &facts) {
+            match process.follower.next(local_now, &facts) {
                 FollowStep::AwaitRollout { .. } => {
                     return self.wake_follower_after(CHECK_INTERVAL_MIN, host);
                 }
                 FollowStep::Conclude(report) => self.trace_report(host, report),
                 FollowStep::Report(report) => self.trace_report(host, Some(report)),
                 FollowStep::ReadSource => match self.source.latest(self.now) {
-                    Some(target) => facts.latest = Some(target),
+                    Some(target) => facts.latest_target = Some(target),
                     None => return self.schedule_source_check(host),
                 },
                 FollowStep::ReadPredecessor(_) => {
-                    facts.past_of_predecessor = Some(self.source.predecessor_rollouts(self.now))
+                    facts.predecessor_rollouts = Some(self.source.predecessor_rollouts(self.now))
                 }
                 FollowStep::Wait { .. } => return self.schedule_source_check(host),
                 FollowStep::Deploy(target) => {
                     let attempt = process.follower.begin_attempt(target, &facts);
-                    return self.begin_deployment(host, attempt, local);
+                    return self.begin_deployment(host, attempt, local_now);
                 }
             }
         }
@@ -149,36 +154,37 @@ impl World {
         self.wake_follower_after(pause, host);
     }
 
-    fn begin_deployment(&mut self, host: Host, attempt: Attempt, began: Instant) {
+    fn begin_deployment(&mut self, host: Host, attempt: Attempt, started_at: Instant) {
         self.note(&format!("host {host} follower: new {}", attempt.target()));
-        let supply =
+        let release_choice =
             attempt.choose_release(&self.cluster_at(host).map(releases).unwrap_or_default());
-        let least = self.source.push_of(attempt.target().commit()).map(|it| it.builds_for);
-        let deployment = Deployment { attempt, began, supply, stage: DeploymentStage::Building };
-        if let ReleaseChoice::Known(release, direction) = deployment.supply {
+        let duration_min = self.source.push_of(attempt.target().commit()).map(|it| it.builds_for);
+        let deployment =
+            Deployment { attempt, started_at, release_choice, stage: DeploymentStage::Building };
+        if let ReleaseChoice::Known(release, direction) = deployment.release_choice {
             return self.request_rollout(host, deployment, release, direction);
         }
-        let time = least.unwrap_or_default() + self.random_up_to(BUILD_DURATION_MAX);
-        self.work_for(time, host, deployment);
+        let duration = duration_min.unwrap_or_default() + self.random_up_to(BUILD_DURATION_MAX);
+        self.work_for(duration, host, deployment);
     }
 
-    fn work_for(&mut self, time: Duration, host: Host, deployment: Deployment) {
+    fn work_for(&mut self, duration: Duration, host: Host, deployment: Deployment) {
         if let Some(process) = self.followers.get_mut(&host) {
             process.deployment = Some(deployment);
         }
-        self.wake_follower_after(time, host);
+        self.wake_follower_after(duration, host);
     }
 
     /// Chooses the sequence number as a daemon does: before packing, and from the releases that the
     /// daemon knows.
     fn pack_build(&mut self, host: Host, deployment: Deployment) {
         let Some(cluster) = self.cluster_at(host) else { return self.schedule_source_check(host) };
-        let highest = cluster.releases().values().map(|it| it.header.sequence).max();
-        let least =
+        let highest_sequence = cluster.releases().values().map(|it| it.header.sequence).max();
+        let duration_min =
             self.source.push_of(deployment.attempt.target().commit()).map(|it| it.packs_for);
-        let time = least.unwrap_or_default() + self.random_up_to(PACK_DURATION_MAX);
-        let stage = DeploymentStage::Packing(highest.unwrap_or_default().next());
-        self.work_for(time, host, Deployment { stage, ..deployment });
+        let duration = duration_min.unwrap_or_default() + self.random_up_to(PACK_DURATION_MAX);
+        let stage = DeploymentStage::Packing(highest_sequence.unwrap_or_default().next());
+        self.work_for(duration, host, Deployment { stage, ..deployment });
     }
 
     fn register_build(&mut self, host: Host, deployment: Deployment, sequence: Sequence) {
@@ -192,7 +198,7 @@ impl World {
         }
         // Each build is a separate release, so only the version shows that two builds come from the
         // same push.
-        let version = match &deployment.supply {
+        let version = match &deployment.release_choice {
             ReleaseChoice::New(Some(version)) => {
                 self.tally.record("push built again");
                 version.clone()
@@ -200,11 +206,11 @@ impl World {
             _ => name(commit),
         };
         let number = self.catalog.len() as u64 + 1;
-        let built =
+        let release =
             self.mesh.build(number, commit, (version, sequence), behavior, &mut self.rng.fork());
         let (stage, header) =
-            (DeploymentStage::Registering(built.signed.id()), built.signed.clone());
-        self.seed(host, built);
+            (DeploymentStage::Registering(release.signed.id()), release.signed.clone());
+        self.seed(host, release);
         self.send_follower_request(
             host,
             Deployment { stage, ..deployment },
@@ -224,7 +230,7 @@ impl World {
             group,
             release,
             direction,
-            after: Some(deployment.attempt.after()),
+            expected_last_rollout: Some(deployment.attempt.preceding_rollout()),
             person,
             skips_guard: false,
             allow_downtime: false,
@@ -247,11 +253,11 @@ impl World {
     }
 
     fn deployment_failed(&mut self, host: Host, deployment: Deployment, failure: OperationError) {
-        let Deployment { attempt, began, supply, .. } = deployment;
+        let Deployment { attempt, started_at: began, release_choice: supply, .. } = deployment;
         let Some(cluster) = self.cluster_at(host) else { return self.schedule_source_check(host) };
-        let last = cluster.groups().get(&group()).and_then(|it| it.last_rollout());
+        let last_rollout = cluster.groups().get(&group()).and_then(|it| it.last_rollout());
         let is_overtaken =
-            attempt.is_overtaken(&supply, last.unwrap_or_default(), &releases(cluster));
+            attempt.is_overtaken(&supply, last_rollout.unwrap_or_default(), &releases(cluster));
         let outcome = match failure {
             _ if is_overtaken => {
                 self.tally.record("follower overtaken");
@@ -270,30 +276,30 @@ impl World {
     }
 
     fn end_attempt(&mut self, host: Host, attempt: Attempt, outcome: AttemptOutcome) {
-        let local = self.hosts[host].local_time(self.now);
+        let local_now = self.hosts[host].local_time(self.now);
         let Some(process) = self.followers.get_mut(&host) else { return };
-        let report = process.follower.end_attempt(local, attempt, outcome);
+        let report = process.follower.end_attempt(local_now, attempt, outcome);
         self.trace_report(host, report);
         self.schedule_source_check(host);
     }
 
     fn trace_report(&mut self, host: Host, report: Option<TargetReport>) {
-        if let Some(TargetReport { target, verdict, description: why }) = report {
-            self.note(&format!("host {host} follower: {target}: {verdict:?}: {why}"));
+        if let Some(TargetReport { target, status: verdict, description }) = report {
+            self.note(&format!("host {host} follower: {target}: {verdict:?}: {description}"));
         }
     }
 }
 
 /// Returns the last rollouts of the group, the latest first.
 fn past_rollouts(cluster: &ClusterState) -> Option<Vec<RolloutSummary>> {
-    let past = |rollout: &Rollout| {
+    let summarize = |rollout: &Rollout| {
         let (phase, reason) = match &rollout.phase {
             RolloutPhase::Forward => (PastPhase::UnderWay, None),
             RolloutPhase::Blocked { reason, .. } | RolloutPhase::RollingBack { reason } => {
                 (PastPhase::UnderWay, Some(reason))
             }
-            RolloutPhase::Paused { reason, back, .. } => {
-                (PastPhase::Paused { back: back.is_some() }, Some(reason))
+            RolloutPhase::Paused { reason, rollback_reason: back, .. } => {
+                (PastPhase::Paused { is_rolling_back: back.is_some() }, Some(reason))
             }
             RolloutPhase::Done => (PastPhase::Done, None),
             RolloutPhase::RolledBack { reason } => (PastPhase::RolledBack, Some(reason)),
@@ -305,17 +311,17 @@ fn past_rollouts(cluster: &ClusterState) -> Option<Vec<RolloutSummary>> {
             (cluster.version_of(rollout.release), origin.map(|it| it.commit.clone()));
         RolloutSummary { id: rollout.id, version, commit, phase, reason: reason.cloned() }
     };
-    Some(cluster.groups().get(&group())?.rollouts.iter().rev().map(past).collect())
+    Some(cluster.groups().get(&group())?.rollouts.iter().rev().map(summarize).collect())
 }
 
 /// Returns the registered releases.
 fn releases(cluster: &ClusterState) -> Vec<KnownRelease> {
-    let all = cluster.releases().iter().map(|(id, release)| KnownRelease {
+    let known_releases = cluster.releases().iter().map(|(id, release)| KnownRelease {
         id: *id,
         version: release.header.version.to_string(),
         commit: release.header.origin.as_ref().map(|origin| origin.commit.clone()),
         sequence: release.header.sequence,
         has_different_variables: false,
     });
-    all.collect()
+    known_releases.collect()
 }

@@ -1,5 +1,5 @@
-//! Model of gate measurements. The simulated metrics show whether a release answers with errors,
-//! and are sometimes missing.
+//! Model of gates: checks of metrics that a stage of a rollout must pass. The simulated metrics
+//! show whether a release responds with errors, and are sometimes missing.
 
 use core::time::Duration;
 
@@ -28,23 +28,23 @@ pub(crate) struct MeasurementInProgress {
     host: Host,
     daemon_run: u64,
     measurement: GateMeasurement,
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl World {
     /// Begins a measurement for the daemon of `host`.
     pub(crate) fn start_measurement(&mut self, host: Host, measurement: GateMeasurement) {
-        let (daemon_run, begun) = (self.hosts[host].daemon_run, self.now);
+        let (daemon_run, started_at) = (self.hosts[host].daemon_run, self.now);
         let is_slow = self.rng.chance(1, 10);
-        let length =
+        let duration =
             self.random_up_to(if is_slow { SLOW_DURATION_MAX } else { USUAL_DURATION_MAX });
-        let progress = MeasurementInProgress { host, daemon_run, measurement, begun };
-        self.schedule_in(length, Event::Measured(Box::new(progress)));
+        let progress = MeasurementInProgress { host, daemon_run, measurement, started_at };
+        self.schedule_in(duration, Event::Measured(Box::new(progress)));
     }
 
     /// Ends a measurement, unless its daemon has ended.
     pub(crate) fn finish_measurement(&mut self, progress: MeasurementInProgress) {
-        let MeasurementInProgress { host, daemon_run, measurement, begun } = progress;
+        let MeasurementInProgress { host, daemon_run, measurement, started_at: begun } = progress;
         if self.hosts[host].daemon_run != daemon_run || self.hosts[host].daemon.is_none() {
             return;
         }
@@ -64,11 +64,14 @@ impl World {
             self.tally.record("gate without data");
             return GateResult::Inconclusive { reason: "no data".to_owned() };
         }
-        let rollouts = self.checker.newest().groups().get(&group()).map(|it| it.rollouts.iter());
+        let rollouts =
+            self.checker.newest_state().groups().get(&group()).map(|it| it.rollouts.iter());
         let mut rollouts = rollouts.into_iter().flatten();
         let release = rollouts.find(|it| it.id == measurement.stage.rollout).map(|it| it.release);
-        let built = release.and_then(|release| self.catalog.get(&release));
-        if built.is_some_and(|built| built.behavior == ReleaseBehavior::Errs) {
+        let simulated_release = release.and_then(|release| self.catalog.get(&release));
+        if simulated_release
+            .is_some_and(|simulated_release| simulated_release.behavior == ReleaseBehavior::Errs)
+        {
             self.tally.record("gate failed");
             return GateResult::Failed { finding: "7 % errors".to_owned() };
         }

@@ -1,4 +1,5 @@
-//! Model of traffic hooks. They take a random time, and some fail.
+//! Model of traffic hooks: the user's commands that take a server out of a balancer and put it
+//! back. They take a random time, and some fail.
 
 use core::time::Duration;
 
@@ -21,10 +22,10 @@ impl World {
     /// Starts a hook for the daemon of `host`.
     pub(crate) fn run_hook(&mut self, host: Host, slot: Slot, hook: TrafficHook) {
         let is_slow = self.rng.chance(1, 10);
-        let length =
+        let duration =
             self.random_up_to(if is_slow { SLOW_DURATION_MAX } else { USUAL_DURATION_MAX });
         self.schedule_in(
-            length,
+            duration,
             Event::HookEnded { host, slot, daemon_run: self.hosts[host].daemon_run, hook },
         );
     }

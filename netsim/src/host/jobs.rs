@@ -33,46 +33,46 @@ impl World {
     pub(crate) fn apply_job_action(&mut self, host: Host, action: JobAction) {
         self.note(&format!("host {host} job {action:?}"));
         match action {
-            JobAction::Start(id, release) => {
+            JobAction::Start(run_id, release) => {
                 self.tally.record("job started");
-                self.checker.check_job_start(&self.hosts, host, &id);
+                self.checker.check_job_start(&self.hosts, host, &run_id);
                 self.hosts[host].job_run =
-                    Some(HostJobRun { id: id.clone(), release, outcome: None });
+                    Some(HostJobRun { id: run_id.clone(), release, outcome: None });
                 let timeout = self.mesh.job_timeout.unwrap_or_default();
-                let length = if self.rng.chance(1, 4) {
+                let duration = if self.rng.chance(1, 4) {
                     timeout
                 } else {
                     self.random_up_to(USUAL_DURATION_MAX)
                 };
-                self.schedule_in(length.min(timeout), Event::JobEnds { host, id });
+                self.schedule_in(duration.min(timeout), Event::JobEnds { host, id: run_id });
                 self.fire_triggers(TriggerEvent::JobStarted(host));
             }
-            JobAction::Find(id, _) => {
+            JobAction::Find(run_id, _) => {
                 self.tally.record("job looked for after a restart");
                 let delay = self.random_up_to(LOOKUP_DELAY_MAX);
-                self.schedule_in(delay, Event::JobFound { host, id });
+                self.schedule_in(delay, Event::JobFound { host, id: run_id });
             }
         }
     }
 
     /// Ends a run, unless its machine went down. One in six fails.
-    pub(crate) fn finish_job(&mut self, host: Host, id: RunId) {
+    pub(crate) fn finish_job(&mut self, host: Host, run_id: RunId) {
         let outcome = match self.rng.chance(1, 6) {
             true => TaskOutcome::Failed { reason: "exit code 1".to_owned() },
             false => TaskOutcome::Succeeded,
         };
-        let Some(run) = self.hosts[host].job_run.as_mut().filter(|run| run.id == id) else {
+        let Some(run) = self.hosts[host].job_run.as_mut().filter(|run| run.id == run_id) else {
             return;
         };
         run.outcome = Some(outcome.clone());
         self.checker.record_job_end(&self.hosts[host], host);
-        self.note(&format!("host {host} job at {:?} has {outcome}", id.due));
-        self.feed(host, Input::JobEnded(id, outcome));
+        self.note(&format!("host {host} job at {:?} has {outcome}", run_id.due));
+        self.feed(host, Input::JobEnded(run_id, outcome));
     }
 
     /// Tells the daemon how a run has ended, unless the job still runs.
-    pub(crate) fn report_found_job(&mut self, host: Host, id: RunId) {
-        let outcome = match self.hosts[host].job_run.as_ref().filter(|run| run.id == id) {
+    pub(crate) fn report_found_job(&mut self, host: Host, run_id: RunId) {
+        let outcome = match self.hosts[host].job_run.as_ref().filter(|run| run.id == run_id) {
             Some(HostJobRun { outcome: None, .. }) => return,
             Some(HostJobRun { outcome: Some(outcome), .. }) => outcome.clone(),
             None => {
@@ -80,6 +80,6 @@ impl World {
                 TaskOutcome::Unknown { reason: "its server went down".to_owned() }
             }
         };
-        self.feed(host, Input::JobEnded(id, outcome));
+        self.feed(host, Input::JobEnded(run_id, outcome));
     }
 }

@@ -32,11 +32,11 @@ impl World {
     /// Starts a daemon. The founder's first start founds the mesh.
     pub(crate) fn start(&mut self, host: Host) {
         let may_start = self.hosts[host].effects.is_over(TimedEffect::Down, self.now);
-        if !may_start || self.hosts[host].daemon.is_some() || self.hosts[host].lost {
+        if !may_start || self.hosts[host].daemon.is_some() || self.hosts[host].is_lost {
             return;
         }
-        let (seed, wall) = (self.rng.next_u64(), self.wall_clock(host));
-        let state = self.state.clone();
+        let (seed, wall_time) = (self.rng.next_u64(), self.wall_clock(host));
+        let state = self.shared_initial_state.clone();
         let machine = &mut self.hosts[host];
         machine.daemon_run += 1;
         if state.is_none() {
@@ -50,14 +50,14 @@ impl World {
                 instance.process = ProcessState::None; // a daemon stops an instance that it finds on the private socket
             }
         }
-        let (config, local) = (machine.config.clone(), machine.local_time(self.now));
+        let (config, local_now) = (machine.config.clone(), machine.local_time(self.now));
         let disk = machine.disk.contents();
         let daemon = match state {
-            Some(state) => Node::start_with_state(config, local, wall, disk, state),
-            None if machine.founds && disk.is_empty() => {
-                Node::found(config, local, wall, mesh_name())
+            Some(state) => Node::start_with_state(config, local_now, wall_time, disk, state),
+            None if machine.is_founder && disk.is_empty() => {
+                Node::found_mesh(config, local_now, wall_time, mesh_name())
             }
-            None => Node::start(config, local, wall, disk),
+            None => Node::start(config, local_now, wall_time, disk),
         };
         match daemon {
             Ok(daemon) => {
@@ -72,11 +72,12 @@ impl World {
         self.note(&format!("host {host} starts"));
         self.checker.on_daemon_start(self.now, &self.hosts, host);
         let daemon_run = self.hosts[host].daemon_run;
-        let found = self.hosts[host].store.found_event(&self.catalog);
-        self.feed(host, Input::Store(found));
+        let found_event = self.hosts[host].store.found_event(&self.catalog);
+        self.feed(host, Input::Store(found_event));
         let delay = self.random_up_to(Duration::from_millis(100));
         for slot in self.hosts[host].slots() {
             let revision = self.hosts[host].instance(slot).settings.id;
+            // Revision 0 is the default, which need not be reported.
             if revision.0 != 0 {
                 self.feed(
                     host,
@@ -93,8 +94,8 @@ impl World {
             self.report_site_event(host, ServiceEvent::Found { running: self.hosts[host].site });
         }
         // A daemon probes the service that it has found at once; the answer takes some time.
-        let probe = self.random_up_to(PROBE_INTERVAL);
-        self.schedule_in(delay + probe, Event::Probe { host, daemon_run });
+        let probe_delay = self.random_up_to(PROBE_INTERVAL);
+        self.schedule_in(delay + probe_delay, Event::Probe { host, daemon_run });
         self.schedule_in(
             Duration::from_secs(1),
             Event::Daemon(host, DaemonEvent::Clock { daemon_run }),
@@ -119,14 +120,14 @@ impl World {
         machine.shutdown = None;
         machine.effects.end(TimedEffect::Suspended);
         let requests = core::mem::take(&mut machine.requests);
-        for asked in requests.into_values() {
-            match asked.requester {
-                Requester::Operator { tries } => self.retry_request(host, asked.operation, tries),
+        for request in requests.into_values() {
+            match request.requester {
+                Requester::Operator { tries } => self.retry_request(host, request.operation, tries),
                 Requester::Follower { run } => {
-                    let answer = Err(OperationError::NoQuorum("the daemon has ended".to_owned()));
+                    let response = Err(OperationError::NoQuorum("the daemon has ended".to_owned()));
                     self.schedule_at(
                         self.now,
-                        Event::Follower { host, run, answer: Box::new(answer) },
+                        Event::Follower { host, follower_run: run, response: Box::new(response) },
                     );
                 }
             }
@@ -141,15 +142,15 @@ impl World {
 
     /// Takes a daemon down for a while. Returns whether one was running.
     pub(crate) fn crash_for(&mut self, host: Host, wait: Duration) -> bool {
-        let lived = self.hosts[host].daemon.is_some();
+        let was_running = self.hosts[host].daemon.is_some();
         self.crash(host);
         self.start_effect(host, TimedEffect::Down, wait);
-        lived
+        was_running
     }
 
     /// Returns a random host that holds a permit.
     pub(crate) fn random_holder(&mut self) -> Option<Host> {
-        let holders = self.checker.newest().permits().values().map(|permit| permit.node);
+        let holders = self.checker.newest_state().permits().values().map(|permit| permit.node);
         let holders: Vec<_> =
             holders.filter_map(|node| self.host_by_node.get(&node).copied()).collect();
         self.rng.pick(&holders).copied()
@@ -159,25 +160,25 @@ impl World {
     pub(crate) fn power_cut(&mut self, hosts: &[Host], wait: Duration) -> bool {
         let mut had_effect = false;
         for host in hosts {
-            let down = self.random_up_to(wait);
-            had_effect |= self.power_off(*host, down);
+            let downtime = self.random_up_to(wait);
+            had_effect |= self.power_off(*host, downtime);
         }
         had_effect
     }
 
     /// Takes a machine down with its daemon, service and tasks, and boots it after `wait`.
     pub(crate) fn power_off(&mut self, host: Host, wait: Duration) -> bool {
-        let died = self.kill_all_instances(host);
+        let had_service = self.kill_all_instances(host);
         self.hosts[host].config.boot.0 += 1;
         self.hosts[host].tasks.clear();
         self.hosts[host].job_run = None;
-        self.hosts[host].once = Default::default();
+        self.hosts[host].once_worker = Default::default();
         self.crash_follower(host, wait);
-        self.crash_for(host, wait) || died
+        self.crash_for(host, wait) || had_service
     }
 
     pub(crate) fn lose(&mut self, host: Host) -> bool {
-        if self.hosts[host].lost || self.is_needed_for_quorum(host) {
+        if self.hosts[host].is_lost || self.is_needed_for_quorum(host) {
             return false;
         }
         self.destroy_machine(host);
@@ -186,44 +187,45 @@ impl World {
 
     /// Wipes the disk of a host, which returns as a new node.
     pub(crate) fn wipe(&mut self, host: Host, wait: Duration) -> bool {
-        if self.hosts[host].lost || self.is_needed_for_quorum(host) {
+        if self.hosts[host].is_lost || self.is_needed_for_quorum(host) {
             return false;
         }
         self.destroy_machine(host);
-        let back = self.now.after(wait.max(2 * DISCONNECT_DELAY_MAX));
-        let back = self.hosts[host].effects.extend(TimedEffect::Down, back);
-        self.schedule_at(back, Event::RejoinAsNewNode { host });
+        let returns_at = self.now.after(wait.max(2 * DISCONNECT_DELAY_MAX));
+        let returns_at = self.hosts[host].effects.extend(TimedEffect::Down, returns_at);
+        self.schedule_at(returns_at, Event::RejoinAsNewNode { host });
         true
     }
 
     /// Returns whether losing this host would cost the mesh its quorum for good, which no mesh
     /// tolerates. This includes the sole voter of a mesh with two members.
     fn is_needed_for_quorum(&self, host: Host) -> bool {
-        let stays = |node: &&NodeId| {
-            self.host_by_node.get(*node).is_some_and(|it| *it != host && !self.hosts[*it].lost)
+        let survives = |node: &&NodeId| {
+            self.host_by_node.get(*node).is_some_and(|it| *it != host && !self.hosts[*it].is_lost)
         };
-        let voters = self.checker.newest().voters();
-        let mut sets = [&voters.voters, &voters.outgoing].into_iter().filter(|it| !it.is_empty());
-        sets.any(|voters| voters.values().filter(stays).count() * 2 <= voters.len())
+        let voters = self.checker.newest_state().voters();
+        let mut voter_sets =
+            [&voters.voters, &voters.outgoing].into_iter().filter(|it| !it.is_empty());
+        voter_sets.any(|voters| voters.values().filter(survives).count() * 2 <= voters.len())
     }
 
     fn destroy_machine(&mut self, host: Host) {
         self.crash(host);
         self.kill_all_instances(host);
         let machine = &mut self.hosts[host];
-        machine.lost = true;
+        machine.is_lost = true;
         machine.tasks.clear();
         machine.job_run = None;
-        machine.once = Default::default();
+        machine.once_worker = Default::default();
         self.damaged_releases.extend(machine.store.sealed());
         self.lost_nodes.insert(machine.config.node, machine.config.name.clone());
     }
 
     fn voters(&self) -> TokenVoters {
-        let newest = self.checker.newest();
+        let cluster = self.checker.newest_state();
         let hosts =
-            newest.voters().all().filter_map(|(_, it)| Some((it, *self.host_by_node.get(&it)?)));
-        TokenVoters { as_of: newest.applied(), hosts: hosts.collect_map() }
+            cluster.voters().all().filter_map(|(_, it)| Some((it, *self.host_by_node.get(&it)?)));
+        TokenVoters { as_of: cluster.applied(), hosts: hosts.collect_map() }
     }
 
     /// Gives a node a new token if all voters that it knows are gone, as it could not find its mesh
@@ -231,22 +233,25 @@ impl World {
     pub(crate) fn renew_token_if_stranded(&mut self, host: Host) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let (config, cluster) = (&self.hosts[host].config, daemon.cluster());
-        let known = match config.voters.are_newer_than(cluster.applied()) {
-            true => config.voters.nodes.clone(),
+        let known_voters = match config.token_voters.are_newer_than(cluster.applied()) {
+            true => config.token_voters.nodes.clone(),
             false => cluster.voters().all().map(|(_, node)| node).collect(),
         };
-        let members = self.checker.newest().members();
+        let members = self.checker.newest_state().members();
         let exists = |node: &NodeId| {
             let host = self.host_by_node.get(node).filter(|_| members.contains_key(node));
-            host.is_some_and(|it| !self.hosts[*it].lost)
+            host.is_some_and(|it| !self.hosts[*it].is_lost)
         };
         let voters = self.voters();
-        if known.iter().any(exists) || !voters.known().are_newer_than(cluster.applied()) {
+        if known_voters.iter().any(exists)
+            || !voters.to_known_voters().are_newer_than(cluster.applied())
+        {
             return;
         }
         self.note(&format!("host {host} gets a new token"));
         let config = &mut self.hosts[host].config;
-        (config.voters, config.bootstrap) = (voters.known(), voters.bootstrap());
+        (config.token_voters, config.bootstrap_addresses) =
+            (voters.to_known_voters(), voters.bootstrap_addresses());
         self.crash_for(host, Duration::from_secs(1));
     }
 
@@ -254,22 +259,29 @@ impl World {
         let voters = self.voters();
         let mut config = self.mesh.config(host, &voters, &self.shape, &mut self.rng);
         // A new token has the addresses that the voters have now.
-        let present = voters.hosts.values().flat_map(|at| &self.hosts[*at].config.addresses);
-        let new = Vec::from_iter(present.filter(|it| !config.bootstrap.contains(it)).cloned());
-        config.bootstrap.extend(new);
-        let old = &mut self.hosts[host];
-        config.addresses.clone_from(&old.config.addresses);
-        self.host_by_node.remove(&old.config.node);
-        (config.level, config.upgraded_at) = (old.config.level, old.config.upgraded_at);
-        config.name = name(&format!("{}-{}", config.name, old.daemon_run));
+        let voter_addresses =
+            voters.hosts.values().flat_map(|at| &self.hosts[*at].config.addresses);
+        let missing_addresses = Vec::from_iter(
+            voter_addresses.filter(|it| !config.bootstrap_addresses.contains(it)).cloned(),
+        );
+        config.bootstrap_addresses.extend(missing_addresses);
+        let old_machine = &mut self.hosts[host];
+        config.addresses.clone_from(&old_machine.config.addresses);
+        self.host_by_node.remove(&old_machine.config.node);
+        (config.level, config.upgraded_at) =
+            (old_machine.config.level, old_machine.config.upgraded_at);
+        config.name = name(&format!("{}-{}", config.name, old_machine.daemon_run));
         self.host_by_node.insert(config.node, host);
-        let mut machine = SimulatedHost::new(config, old.clock_offset);
-        (machine.drift_ppm, machine.wall_ahead, machine.daemon_run) =
-            (old.drift_ppm, old.wall_ahead, old.daemon_run + 1);
-        let after = old.service.process_number.max(old.spare.process_number) + 1;
-        [machine.service, machine.spare] = Slot::BOTH.map(|slot| ServiceInstance::new(slot, after));
-        (machine.request_count, machine.installed_at) = (old.request_count, old.installed_at);
-        *old = machine;
+        let mut machine = SimulatedHost::new(config, old_machine.clock_offset);
+        (machine.drift_ppm, machine.wall_clock_offset, machine.daemon_run) =
+            (old_machine.drift_ppm, old_machine.wall_clock_offset, old_machine.daemon_run + 1);
+        let process_number_base =
+            old_machine.service.process_number.max(old_machine.spare.process_number) + 1;
+        [machine.service, machine.spare] =
+            Slot::BOTH.map(|slot| ServiceInstance::new(slot, process_number_base));
+        (machine.request_count, machine.installed_at) =
+            (old_machine.request_count, old_machine.installed_at);
+        *old_machine = machine;
         self.checker.forget_host(host);
         self.note(&format!("host {host} is a new node"));
         self.start(host);
@@ -277,7 +289,8 @@ impl World {
 
     /// Suspends a daemon: no input reaches it, but its clock keeps running.
     pub(crate) fn pause(&mut self, host: Host, wait: Duration) -> bool {
-        // The rule Shutdown promises nothing for a daemon that does not answer its balancer.
+        // The invariant Shutdown does not cover a daemon that stops responding to its balancer, so
+        // do not suspend one during a shutdown.
         if self.hosts[host].daemon.is_none() || self.hosts[host].shutdown.is_some() {
             return false;
         }
@@ -288,9 +301,9 @@ impl World {
     }
 
     pub(crate) fn resume(&mut self, host: Host) {
-        let Some(waiting) = self.hosts[host].suspended.take() else { return };
+        let Some(queued_inputs) = self.hosts[host].suspended.take() else { return };
         self.note(&format!("host {host} goes on"));
-        for input in waiting {
+        for input in queued_inputs {
             self.feed(host, input);
         }
         self.feed(host, Input::Timeout);
@@ -298,9 +311,9 @@ impl World {
 
     /// Queues the input if the daemon is suspended. Returns whether the daemon is suspended.
     pub(crate) fn queue_if_suspended(&mut self, host: Host, input: &Input) -> bool {
-        let Some(waiting) = &mut self.hosts[host].suspended else { return false };
-        if waiting.len() < QUEUED_INPUTS_MAX {
-            waiting.push_back(input.clone());
+        let Some(queued_inputs) = &mut self.hosts[host].suspended else { return false };
+        if queued_inputs.len() < QUEUED_INPUTS_MAX {
+            queued_inputs.push_back(input.clone());
         }
         true
     }
@@ -309,58 +322,58 @@ impl World {
     /// runs.
     pub(crate) fn sleep(&mut self, host: Host, by: Duration) -> bool {
         let machine = &mut self.hosts[host];
-        let lives = machine.daemon.is_some();
+        let is_running = machine.daemon.is_some();
         machine.clock_offset += u64::try_from(by.as_micros()).unwrap_or_default();
         machine.wake_at = None;
         self.checker.record_sleep(self.now, machine, host, by);
         self.feed(host, Input::Timeout);
-        lives
+        is_running
     }
 
     /// Points the DNS name in `bootstrap` at another member if its server is gone, as the DNS
     /// record of an auto-scaling group does.
     pub(crate) fn repoint_bootstrap_name(&mut self) {
-        let name = address(self.hosts.len() - 1);
+        let bootstrap_name = address(self.hosts.len() - 1);
         let is_alive = |host: &Host| {
             let machine = &self.hosts[*host];
-            let admitted =
+            let knows_own_membership =
                 |daemon: &Node| daemon.cluster().members().contains_key(&machine.config.node);
-            machine.daemon.as_ref().is_some_and(admitted)
-                && self.checker.newest().members().contains_key(&machine.config.node)
+            machine.daemon.as_ref().is_some_and(knows_own_membership)
+                && self.checker.newest_state().members().contains_key(&machine.config.node)
         };
-        if !self.addresses.get(&name).is_some_and(is_alive)
+        if !self.addresses.get(&bootstrap_name).is_some_and(is_alive)
             && let Some(host) = (0..self.hosts.len()).rfind(is_alive)
         {
             if let Some(owner) =
-                self.hosts.iter().position(|it| it.config.addresses.contains(&name))
+                self.hosts.iter().position(|it| it.config.addresses.contains(&bootstrap_name))
             {
                 self.readdress(owner);
             }
-            self.addresses.insert(name, host);
+            self.addresses.insert(bootstrap_name, host);
         }
     }
 
     /// Gives a machine another address, which closes its connections. The old address of the
     /// witness still leads to the witness, as a DNS name in `bootstrap` would.
     pub(crate) fn readdress(&mut self, host: Host) -> bool {
-        if self.hosts[host].lost {
+        if self.hosts[host].is_lost {
             return false;
         }
-        let old = self.hosts[host].config.addresses.clone();
-        let new = address(self.hosts.len() + self.rng.below(1 << 23) as usize);
-        let is_name =
+        let old_addresses = self.hosts[host].config.addresses.clone();
+        let new_address = address(self.hosts.len() + self.rng.below(1 << 23) as usize);
+        let is_bootstrap_name =
             |candidate: &NodeAddress| self.shape.is_witness(host) && *candidate == address(host);
-        for gone in old.iter().filter(|it| !is_name(it)) {
-            self.addresses.remove(gone);
+        for stale_address in old_addresses.iter().filter(|it| !is_bootstrap_name(it)) {
+            self.addresses.remove(stale_address);
         }
-        self.addresses.insert(new.clone(), host);
-        self.hosts[host].config.addresses = vec![new.clone()];
+        self.addresses.insert(new_address.clone(), host);
+        self.hosts[host].config.addresses = vec![new_address.clone()];
         for other in self.net.peers_of(host) {
             if let Some(conn) = self.net.between(host, other) {
                 self.schedule_in(Duration::ZERO, Event::Cut { conn });
             }
         }
-        self.feed(host, Input::Addresses(vec![new]));
+        self.feed(host, Input::Addresses(vec![new_address]));
         true
     }
 }

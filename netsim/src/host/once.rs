@@ -25,7 +25,7 @@ impl World {
     /// Applies the daemon's worker limits. The worker starts as early as possible, and stops late.
     pub(crate) fn limit_workers(&mut self, host: Host, limits: WorkerLimits) {
         self.note(&format!("host {host} workers {limits:?}"));
-        let worker = &mut self.hosts[host].once;
+        let worker = &mut self.hosts[host].once_worker;
         worker.limits = limits;
         if limits.allows_once() && !core::mem::replace(&mut worker.is_running, true) {
             self.tally.record("worker with once started");
@@ -34,13 +34,14 @@ impl World {
         let (delay, daemon_run) = (self.random_up_to(STOP_DELAY_MAX), self.hosts[host].daemon_run);
         self.schedule_in(
             delay,
-            Event::Daemon(host, DaemonEvent::WorkersLimited { daemon_run, order: limits }),
+            Event::Daemon(host, DaemonEvent::WorkersLimited { daemon_run, limits }),
         );
     }
 
     /// Finishes applying the limits, unless newer ones have replaced them.
     pub(crate) fn workers_limited(&mut self, host: Host, limits: WorkerLimits) -> Option<Input> {
-        let worker = Some(&mut self.hosts[host].once).filter(|worker| worker.limits == limits)?;
+        let worker =
+            Some(&mut self.hosts[host].once_worker).filter(|worker| worker.limits == limits)?;
         worker.is_running &= limits.allows_once();
         Some(Input::WorkersLimited(group(), limits))
     }

@@ -28,33 +28,39 @@ const READ_DURATION_MAX: Duration = Duration::from_millis(1500);
 
 impl World {
     /// Lets `host` offer the chunks of a release, which it seeds a moment later.
-    pub(crate) fn seed_slowly(&mut self, host: Host, built: SimulatedRelease) {
+    pub(crate) fn seed_slowly(&mut self, host: Host, simulated_release: SimulatedRelease) {
         let daemon_run = self.hosts[host].daemon_run;
-        for chunks in built.contents.chunks.chunks(CHUNKS_PER_PORTION) {
+        for chunks in simulated_release.contents.chunks.chunks(CHUNKS_PER_PORTION) {
             let portion = self.make_portion(host, chunks.to_vec());
-            let signed = self.publish_portion(&portion);
-            self.hosts[host].store.add_portion(signed.id(), &portion);
-            let cut = PortionEvent::Cut(signed, portion);
-            self.feed_if_current(host, daemon_run, Input::Store(StoreEvent::Portion(cut)));
+            let signed_portion = self.publish_portion(&portion);
+            self.hosts[host].store.add_portion(signed_portion.id(), &portion);
+            let cut_event = PortionEvent::Cut(signed_portion, portion);
+            self.feed_if_current(host, daemon_run, Input::Store(StoreEvent::Portion(cut_event)));
         }
-        if self.checker.newest().level() >= Level::FIFTH {
+        // Portions exist only from this compatibility level on.
+        if self.checker.newest_state().level() >= Level::FIFTH {
             self.offer_invalid_portions(host);
         }
-        let (release, time) = (built.signed.id(), self.random_up_to(READ_DURATION_MAX));
-        self.catalog.insert(release, built);
-        self.schedule_in(time, Event::ReleaseRead { host, release });
+        let (release, read_duration) =
+            (simulated_release.signed.id(), self.random_up_to(READ_DURATION_MAX));
+        self.catalog.insert(release, simulated_release);
+        self.schedule_in(read_duration, Event::ReleaseRead { host, release });
     }
 
     /// Seeds and registers the release once it has been read. If the host is down, the operator
     /// seeds it on another host.
     pub(crate) fn finish_reading(&mut self, host: Host, release: ReleaseId) {
-        let alive = self.alive();
-        let host =
-            if alive.contains(&host) { host } else { alive.first().copied().unwrap_or(host) };
-        let Some(built) = self.catalog.get(&release).cloned() else { return };
-        let (header, ended) = (built.signed.clone(), PortionEvent::ReadFinished(name("web")));
-        self.feed(host, Input::Store(StoreEvent::Portion(ended)));
-        self.seed(host, built);
+        let running_hosts = self.alive();
+        let host = if running_hosts.contains(&host) {
+            host
+        } else {
+            running_hosts.first().copied().unwrap_or(host)
+        };
+        let Some(simulated_release) = self.catalog.get(&release).cloned() else { return };
+        let (header, finished_event) =
+            (simulated_release.signed.clone(), PortionEvent::ReadFinished(name("web")));
+        self.feed(host, Input::Store(StoreEvent::Portion(finished_event)));
+        self.seed(host, simulated_release);
         submit(self, host, Operation::Register { header });
     }
 
@@ -63,15 +69,18 @@ impl World {
     fn offer_invalid_portions(&mut self, host: Host) {
         let peers = self.net.peers_of(host);
         let Some(to) = self.rng.pick(&peers).copied() else { return };
-        let largest = ChunkRef { len: CHUNK_BYTES_MAX as u32, ..ChunkRef::from_bytes(b"nothing") };
-        let most = vec![largest; (QUOTA_BYTES * 2 / 3 / u64::from(largest.len)) as usize];
+        let largest_chunk =
+            ChunkRef { len: CHUNK_BYTES_MAX as u32, ..ChunkRef::from_bytes(b"nothing") };
+        let two_thirds_of_quota =
+            vec![largest_chunk; (QUOTA_BYTES * 2 / 3 / u64::from(largest_chunk.len)) as usize];
         let [forged, first, second] =
-            [vec![largest], most.clone(), most].map(|it| self.make_portion(host, it));
+            [vec![largest_chunk], two_thirds_of_quota.clone(), two_thirds_of_quota]
+                .map(|it| self.make_portion(host, it));
         let [first, second] = [first, second].map(|it| self.publish_portion(&it));
-        for signed in
+        for signed_portion in
             [SignedPortion { bytes: codec::encode(&forged), ..first.clone() }, first, second]
         {
-            self.put_on_wire(host, to, codec::encode(&Message::Portion(signed)));
+            self.put_on_wire(host, to, codec::encode(&Message::Portion(signed_portion)));
         }
     }
 
@@ -81,9 +90,9 @@ impl World {
             .store
             .sealed()
             .filter_map(|id| Some((self.catalog.get(&id)?.signed.header().ok()?, id)));
-        let newest =
+        let newest_release =
             headers.filter(|(it, _)| it.service == service).map(|(it, id)| (it.sequence, id)).max();
-        let base = newest.map(|(_, id)| id);
+        let base = newest_release.map(|(_, id)| id);
         Portion {
             seed: machine.config.node,
             service,
@@ -96,8 +105,8 @@ impl World {
 
     /// Signs a portion, and lets the network know its chunks.
     fn publish_portion(&mut self, portion: &Portion) -> SignedPortion {
-        let signed = baton_release::trust::portion::sign(&self.mesh.signer, portion);
-        self.portions.insert(signed.id(), portion.chunks.clone().into());
-        signed
+        let signed_portion = baton_release::trust::portion::sign(&self.mesh.signer, portion);
+        self.portions.insert(signed_portion.id(), portion.chunks.clone().into());
+        signed_portion
     }
 }

@@ -1,5 +1,5 @@
-//! Model of visits to the real site, which go through the balancer. The daemon on the balancer's
-//! host makes them if the balancer reports routes.
+//! Model of visits to the real site: baton's own test requests, which go through the balancer. The
+//! daemon on the balancer's host makes them if the balancer reports routes.
 
 use core::time::Duration;
 
@@ -35,44 +35,46 @@ impl World {
     pub(crate) fn serves_only_failing_release(&self) -> bool {
         let mut targets = self.balancer.iter().flat_map(SimulatedBalancer::targets).peekable();
         targets.peek().is_some()
-            && targets.all(|(host, slot)| self.behavior(host, slot) == Some(ReleaseBehavior::Errs))
+            && targets.all(|(host, slot)| {
+                self.release_behavior(host, slot) == Some(ReleaseBehavior::Errs)
+            })
     }
 
     /// Requests the front page from one instance of each release.
     pub(crate) fn visit_real_site(&mut self, visitor: Host, request: &SiteVisitRequest) {
-        let new = self
+        let new_release = self
             .checker
-            .newest()
+            .newest_state()
             .groups()
             .get(&group())
-            .and_then(|group| group.active())
+            .and_then(|group| group.active_rollout())
             .map(|rollout| rollout.release);
         let can_break = self.load().is_some_and(|load| {
             load.breaks == BrokenPart::RealSite
                 && (self.conditions.failing_release_had_all_traffic || !load.is_late)
         });
-        let tours =
+        let results_by_side =
             self.balancer.iter().flat_map(SimulatedBalancer::targets).filter_map(|(host, slot)| {
                 let machine = &self.hosts[host];
                 let slot = if machine.shares_socket() { machine.service.slot } else { slot };
-                let side = if Some(machine.instance(slot).release()?) == new {
+                let side = if Some(machine.instance(slot).release()?) == new_release {
                     ServingRelease::New
                 } else {
                     ServingRelease::Old
                 };
                 let is_broken = can_break
                     && (self.now < self.conditions.burst.1
-                        || self.behavior(host, slot) == Some(ReleaseBehavior::Errs));
-                let answer =
+                        || self.release_behavior(host, slot) == Some(ReleaseBehavior::Errs));
+                let response =
                     if is_broken { VisitResponse::Loop } else { self.front_page(host, slot) };
                 request
-                    .sides
+                    .addresses_by_release
                     .contains_key(&side)
-                    .then(|| (side, VisitResult::from_front_page("/", answer)))
+                    .then(|| (side, VisitResult::from_front_page("/", response)))
             });
         let visit = Box::new(SiteVisitResult {
             id: request.id,
-            tours: tours.collect_map().into_iter().collect(),
+            results: results_by_side.collect_map().into_iter().collect(),
             ..SiteVisitResult::default()
         });
         let (delay, daemon_run) =

@@ -1,5 +1,8 @@
 //! Model of a service instance. It holds the ground truth about what runs, whatever the nodes
 //! believe.
+//!
+//! A host has up to two slots, so that an old and a new instance can run side by side. The agent is
+//! the part of the daemon that controls them.
 
 use std::sync::Arc;
 
@@ -45,7 +48,7 @@ pub(crate) enum AgentResponse {
 pub(crate) enum PortOwner {
     Own,
     /// Another process will have the port when the service next starts.
-    Coveted,
+    TakenAtNextStart,
     /// Another process answers on the port. The current process of the service never gets ready.
     Taken,
 }
@@ -57,7 +60,7 @@ pub(crate) struct ServiceInstance {
     /// Whether the process was started as a spare, and has not been opened to users since.
     pub(crate) is_hidden: bool,
     /// Whether the process ends because its slot is emptied.
-    retires: bool,
+    is_retiring: bool,
     pub(crate) process: ProcessState,
     /// Number of the current process. Steps of earlier ones are ignored.
     pub(crate) process_number: u64,
@@ -82,8 +85,8 @@ pub(crate) struct ServiceInstance {
     has_served: bool,
     /// Whether the current process has been ready.
     pub(crate) was_ready: bool,
-    watched: bool,
-    pub(crate) starts: u64,
+    reports_connections: bool,
+    pub(crate) start_count: u64,
     /// What the daemon believes about the start on a shared socket.
     pub(crate) warm_up: WarmUp,
     /// Real progress of the start on a shared socket.
@@ -107,20 +110,20 @@ pub(crate) enum FollowUp {
     Assets(ReleaseId),
     /// The daemon runs this hook.
     Hook(TrafficHook),
-    /// The daemon makes the visit with this number.
+    /// The daemon makes the visit (its own test requests to the instance) with this number.
     Visit(u64),
 }
 
 impl ServiceInstance {
-    /// Returns an empty slot. Its process numbers are above `after`, and never equal those of the
-    /// other slot.
-    pub(crate) fn new(slot: Slot, after: u64) -> Self {
+    /// Returns an empty slot. Its process numbers are above `process_number_base`, and never equal
+    /// those of the other slot.
+    pub(crate) fn new(slot: Slot, process_number_base: u64) -> Self {
         Self {
             slot,
             is_hidden: false,
-            retires: false,
+            is_retiring: false,
             process: ProcessState::None,
-            process_number: after + slot.pick([0, 1 << 32]),
+            process_number: process_number_base + slot.pick([0, 1 << 32]),
             drained: false,
             taken_down: false,
             stopped: false,
@@ -131,8 +134,8 @@ impl ServiceInstance {
             has_stream: false,
             has_served: false,
             was_ready: false,
-            watched: false,
-            starts: 0,
+            reports_connections: false,
+            start_count: 0,
             warm_up: WarmUp::default(),
             socket_start: SocketStart::default(),
             port: PortOwner::Own,
@@ -168,7 +171,7 @@ impl ServiceInstance {
     }
 
     /// Returns the number of connections that never end by themselves.
-    pub(crate) fn streams(&self) -> u32 {
+    pub(crate) fn endless_connections(&self) -> u32 {
         u32::from(
             self.has_stream
                 && self.has_served
@@ -176,14 +179,14 @@ impl ServiceInstance {
         )
     }
 
-    pub(crate) fn is_watched(&self) -> bool {
-        self.watched
+    pub(crate) fn reports_connections(&self) -> bool {
+        self.reports_connections
     }
 
     /// Returns whether the action stops or drains a process, which may be serving.
     pub(crate) fn is_disruptive(&self, action: &ServiceAction) -> bool {
-        let alive = !matches!(self.process, ProcessState::None);
-        alive
+        let has_process = !matches!(self.process, ProcessState::None);
+        has_process
             && matches!(
                 action,
                 ServiceAction::Stop | ServiceAction::Balance(BalancerInstruction::Drain)
@@ -192,20 +195,23 @@ impl ServiceInstance {
 
     /// Carries out an action of the agent.
     pub(crate) fn act(&mut self, action: &ServiceAction) -> FollowUp {
-        let served = self.serves();
+        let was_serving = self.serves();
         if *action == ServiceAction::Retire {
-            self.warm_up.retired();
+            self.warm_up.on_retired();
             self.socket_start = SocketStart::Answering;
         }
-        let follow = match action {
+        let follow_up = match action {
             ServiceAction::Start { release } | ServiceAction::Prepare { release } => {
                 self.is_hidden = matches!(action, ServiceAction::Prepare { .. });
-                (self.retires, self.has_served, self.was_ready) = (false, false, false);
-                self.port =
-                    if self.port == PortOwner::Coveted { PortOwner::Taken } else { PortOwner::Own };
+                (self.is_retiring, self.has_served, self.was_ready) = (false, false, false);
+                self.port = if self.port == PortOwner::TakenAtNextStart {
+                    PortOwner::Taken
+                } else {
+                    PortOwner::Own
+                };
                 self.port_check = PortCheck::Required;
                 self.process_number += 1;
-                self.starts += 1;
+                self.start_count += 1;
                 self.awaits_traffic = true;
                 self.process = ProcessState::Starting(*release);
                 FollowUp::Later(ProcessStep::Started)
@@ -223,22 +229,22 @@ impl ServiceInstance {
                 | ProcessState::Running { release, .. } => {
                     self.process = ProcessState::Ending(release);
                     self.stopped = true;
-                    self.retires = *action == ServiceAction::Retire;
+                    self.is_retiring = *action == ServiceAction::Retire;
                     FollowUp::Later(ProcessStep::Ended)
                 }
             },
-            ServiceAction::Balance(balance) => {
+            ServiceAction::Balance(instruction) => {
                 self.drained = matches!(
-                    balance,
+                    instruction,
                     BalancerInstruction::Drain
                         | BalancerInstruction::Out
                         | BalancerInstruction::Idle
                 );
-                self.is_hidden &= *balance != BalancerInstruction::Up;
+                self.is_hidden &= *instruction != BalancerInstruction::Up;
                 // If the service is still down, the agent is not the cause.
                 self.taken_down &= self.drained || self.stopped;
                 self.awaits_traffic |= self.drained;
-                self.agent_response = match balance {
+                self.agent_response = match instruction {
                     BalancerInstruction::Up => AgentResponse::Up,
                     BalancerInstruction::Drain => AgentResponse::Drain,
                     BalancerInstruction::Idle => AgentResponse::Idle,
@@ -248,23 +254,23 @@ impl ServiceInstance {
                 };
                 FollowUp::Nothing
             }
-            ServiceAction::Visit(order) => FollowUp::Visit(order.number),
+            ServiceAction::Visit(request) => FollowUp::Visit(request.number),
             ServiceAction::RunHook(hook) => FollowUp::Hook(*hook),
             ServiceAction::SetActive(_) | ServiceAction::CopyAhead { .. } => FollowUp::Nothing,
             ServiceAction::SetWeight(weight) => {
                 self.weight = *weight;
                 FollowUp::Nothing
             }
-            ServiceAction::WatchConnections(on) => {
-                self.watched = *on;
-                if *on { FollowUp::Later(ProcessStep::Drained) } else { FollowUp::Nothing }
+            ServiceAction::WatchConnections(is_enabled) => {
+                self.reports_connections = *is_enabled;
+                if *is_enabled { FollowUp::Later(ProcessStep::Drained) } else { FollowUp::Nothing }
             }
         };
-        if served && !self.serves() {
+        if was_serving && !self.serves() {
             self.taken_down = true;
         }
         self.update_flags();
-        follow
+        follow_up
     }
 
     fn update_flags(&mut self) {
@@ -277,7 +283,7 @@ impl ServiceInstance {
 
     /// Applies a step of the process. Returns what its runtime sees, if anything.
     pub(crate) fn step(&mut self, step: ProcessStep) -> Option<ServiceEvent> {
-        let seen = match (step, self.process) {
+        let event = match (step, self.process) {
             (ProcessStep::Started, ProcessState::Starting(release)) => {
                 self.process = ProcessState::Running { release, ready: false };
                 Some(ServiceEvent::Started { release })
@@ -300,22 +306,22 @@ impl ServiceInstance {
                 ProcessStep::Dies,
                 ProcessState::Running { .. } | ProcessState::Starting(_) | ProcessState::Ending(_),
             ) => self.end("by itself"),
-            (ProcessStep::Drained, _) if self.watched => {
+            (ProcessStep::Drained, _) if self.reports_connections => {
                 Some(ServiceEvent::Connections(Connections {
-                    open: self.streams(),
-                    newest: None,
-                    last_request: None,
+                    open: self.endless_connections(),
+                    newest_age: None,
+                    last_request_age: None,
                 }))
             }
             _ => None,
         };
         self.update_flags();
-        seen
+        event
     }
 
     fn end(&mut self, reason: &str) -> Option<ServiceEvent> {
         self.process = ProcessState::None;
-        Some(if self.retires {
+        Some(if self.is_retiring {
             ServiceEvent::Retired
         } else {
             ServiceEvent::Exited { reason: reason.to_owned() }
@@ -327,8 +333,8 @@ impl ServiceInstance {
         let is_taken = self.port == PortOwner::Taken;
         match self.process {
             ProcessState::Running { ready, .. } if ready || is_taken => {
-                let other = is_taken.then_some(ForeignProcess::Hidden);
-                let listener = Listener { address: ([0, 0, 0, 0], 80).into(), other };
+                let foreign_process = is_taken.then_some(ForeignProcess::Hidden);
+                let listener = Listener { address: ([0, 0, 0, 0], 80).into(), foreign_process };
                 Some(ServiceEvent::Probed(match self.port_check.evaluate(&[listener], None) {
                     PortCheckResult::Passed | PortCheckResult::Warned(_) => Ok(()),
                     PortCheckResult::Failed(reason) => Err(reason.into()),

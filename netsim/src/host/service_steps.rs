@@ -35,6 +35,7 @@ const CRASH_DELAY: Duration = Duration::from_secs(30);
 /// Longest time in which a host copies the static files of a release.
 const ASSET_COPY_DURATION_MAX: Duration = Duration::from_secs(5);
 
+/// Longest time of a visit: the daemon's own test requests to an instance.
 const VISIT_DURATION_MAX: Duration = Duration::from_millis(50);
 
 impl World {
@@ -53,17 +54,17 @@ impl World {
         if let ServiceAction::Start { release } | ServiceAction::Prepare { release } = action
             && self.hosts[host].store.is_corrupt(*release)
         {
-            count(&mut self.tally.unnoticed, "start of a release that has rotted");
+            count(&mut self.tally.unnoticed_problems, "start of a release that has rotted");
         }
-        let Self { checker: judge, hosts, now, .. } = self;
-        judge.on_service_action(*now, hosts, host, slot, action);
+        let Self { checker, hosts, now, .. } = self;
+        checker.on_service_action(*now, hosts, host, slot, action);
         if let ServiceAction::Start { release } | ServiceAction::Prepare { release } = action {
             self.start_with_settings(host, slot, *release);
         }
-        let follow = self.hosts[host].instance_mut(slot).act(action);
+        let follow_up = self.hosts[host].instance_mut(slot).act(action);
         self.checker.on_service_changed(self.now, &self.hosts, host);
         let daemon_run = self.hosts[host].daemon_run;
-        match follow {
+        match follow_up {
             FollowUp::Nothing => {}
             FollowUp::Hook(hook) => self.run_hook(host, slot, hook),
             FollowUp::Report(event) => {
@@ -73,9 +74,10 @@ impl World {
                 );
             }
             FollowUp::Visit(number) => {
-                let (delay, tour) =
+                let (delay, response) =
                     (self.random_up_to(VISIT_DURATION_MAX), self.front_page(host, slot));
-                let event = ServiceEvent::Visited(number, VisitResult::from_front_page("/", tour));
+                let event =
+                    ServiceEvent::Visited(number, VisitResult::from_front_page("/", response));
                 self.schedule_in(
                     delay,
                     Event::Daemon(host, DaemonEvent::Service { daemon_run, slot, event }),
@@ -92,13 +94,13 @@ impl World {
                 );
             }
             FollowUp::Later(step) => {
-                let most = match step {
+                let spread_millis = match step {
                     ProcessStep::Started => 300,
                     ProcessStep::Drained => 2500,
                     _ => 1500,
                 };
-                let delay =
-                    self.step_duration(Duration::from_millis(10), Duration::from_millis(most));
+                let delay = self
+                    .step_duration(Duration::from_millis(10), Duration::from_millis(spread_millis));
                 self.step_after(delay, host, slot, step);
             }
         }
@@ -109,10 +111,11 @@ impl World {
         self.checker.check_start_settings(host, machine, &machine.process_settings);
         let (settings, daemon_run) =
             (Arc::clone(machine.process_settings.revision_for(release)), machine.daemon_run);
-        let id = settings.id;
-        if core::mem::replace(&mut machine.instance_mut(slot).settings, settings).id != id {
+        let revision_id = settings.id;
+        if core::mem::replace(&mut machine.instance_mut(slot).settings, settings).id != revision_id
+        {
             self.tally.record("start with other settings");
-            let event = ServiceEvent::StartedWith(id);
+            let event = ServiceEvent::StartedWith(revision_id);
             self.schedule_in(
                 Duration::from_millis(1),
                 Event::Daemon(host, DaemonEvent::Service { daemon_run, slot, event }),
@@ -138,7 +141,7 @@ impl World {
         }
     }
 
-    pub(super) fn behavior(&self, host: Host, slot: Slot) -> Option<ReleaseBehavior> {
+    pub(super) fn release_behavior(&self, host: Host, slot: Slot) -> Option<ReleaseBehavior> {
         let release = match self.hosts[host].instance(slot).process {
             ProcessState::Running { release, .. } | ProcessState::Starting(release) => release,
             ProcessState::None | ProcessState::Ending(_) => return None,
@@ -152,14 +155,16 @@ impl World {
     /// Returns the response of an instance to a visit. The front page needs the database, and also
     /// fails during a burst that fails all requests.
     pub(super) fn front_page(&self, host: Host, slot: Slot) -> VisitResponse {
-        let (share, until) = self.conditions.burst;
+        let (burst_permille, burst_until) = self.conditions.burst;
         let is_down = self.now < self.conditions.database_down_until
-            || (self.now < until
-                && share == 1_000
+            || (self.now < burst_until
+                && burst_permille == 1_000
                 && self.load().is_none_or(|load| load.breaks == BrokenPart::Everything));
-        match self.behavior(host, slot) {
+        match self.release_behavior(host, slot) {
             None => VisitResponse::Silence("connection refused".to_owned()),
-            Some(it) if it == ReleaseBehavior::Broken || is_down => VisitResponse::Status(500),
+            Some(behavior) if behavior == ReleaseBehavior::Broken || is_down => {
+                VisitResponse::Status(500)
+            }
             Some(_) => VisitResponse::Status(200),
         }
     }
@@ -171,6 +176,7 @@ impl World {
         else {
             return;
         };
+        // No probe succeeds without the database, so postpone the step.
         if step == ProcessStep::Ready && self.now < self.conditions.database_down_until {
             return self.schedule_at(
                 self.conditions.database_down_until,
@@ -180,12 +186,12 @@ impl World {
         if step != ProcessStep::Drained {
             self.note(&format!("host {} process {step:?}", slot.with_name(&host)));
         }
-        let seen = self.hosts[host].instance_mut(slot).step(step);
+        let runtime_event = self.hosts[host].instance_mut(slot).step(step);
         self.checker.on_service_changed(self.now, &self.hosts, host);
         if step == ProcessStep::Started {
             let delay = self.step_duration(Duration::from_millis(200), Duration::from_secs(4));
             let delay = self.hosts[host].started_on_socket(self.now, slot, delay);
-            match self.behavior(host, slot) {
+            match self.release_behavior(host, slot) {
                 Some(
                     ReleaseBehavior::Good
                     | ReleaseBehavior::Errs
@@ -211,14 +217,14 @@ impl World {
                 Some(ReleaseBehavior::NeverReady) | None => {}
             }
         }
-        if let Some(event) = seen
+        if let Some(event) = runtime_event
             && self.hosts[host].daemon.is_some()
             && self.hosts[host].shutdown.is_none()
         {
             self.feed(host, Input::Service(slot.with_name(&group()), event));
         }
         if step == ProcessStep::Ready
-            && self.checker.newest().permit_of(self.hosts[host].config.node).is_some()
+            && self.checker.newest_state().permit_of(self.hosts[host].config.node).is_some()
         {
             self.fire_triggers(TriggerEvent::Ready(host));
         }
@@ -241,7 +247,7 @@ impl World {
             self.feed(host, Input::Service(Slot::Second.with_name(&group()), event));
         }
         for slot in self.hosts[host].slots() {
-            if self.hosts[host].instance(slot).is_watched() {
+            if self.hosts[host].instance(slot).reports_connections() {
                 self.step_after(PROBE_INTERVAL, host, slot, ProcessStep::Drained);
             }
         }

@@ -1,9 +1,9 @@
 //! Start of an instance on a shared socket, where the old instance answers the probes until the new
 //! one accepts connections.
 //!
-//! The model covers only the case that rule Warm-up promises: a start that follows a trial start
-//! under the same daemon, and takes no longer than the trial. After any other start, each probe
-//! reaches the instance that it is meant for.
+//! The model covers only the case that the invariant Warm-up covers: a start that follows a trial
+//! start (on a private socket, hidden from users) under the same daemon, and takes no longer than
+//! the trial. After any other start, each probe reaches the instance that it is meant for.
 
 use core::time::Duration;
 
@@ -29,7 +29,7 @@ pub(crate) enum SocketStart {
 
 impl SimulatedHost {
     /// Records that a process has started. Returns the time until it accepts connections, at most
-    /// `drawn`.
+    /// `random_delay`.
     ///
     /// The warm-up is given virtual time and not the host's time, because its clock does not count
     /// while a machine sleeps.
@@ -37,30 +37,32 @@ impl SimulatedHost {
         &mut self,
         now: Instant,
         slot: Slot,
-        drawn: Duration,
+        random_delay: Duration,
     ) -> Duration {
-        let is_seen = self.shares_socket() && self.daemon.is_some();
+        let is_tracked_by_daemon = self.shares_socket() && self.daemon.is_some();
         let instance = self.instance_mut(slot);
-        let Some(release) = instance.release().filter(|_| is_seen) else { return drawn };
+        let Some(release) = instance.release().filter(|_| is_tracked_by_daemon) else {
+            return random_delay;
+        };
         if instance.is_hidden {
-            instance.warm_up.started_trial(now);
-            instance.socket_start = SocketStart::Trial(release, drawn);
-            return drawn;
+            instance.warm_up.on_trial_started(now);
+            instance.socket_start = SocketStart::Trial(release, random_delay);
+            return random_delay;
         }
-        instance.warm_up.started_for_users(now);
+        instance.warm_up.on_started_for_users(now);
         match core::mem::take(&mut instance.socket_start) {
-            SocketStart::Trial(tried, needed) if tried == release => {
+            SocketStart::Trial(trial_release, trial_duration) if trial_release == release => {
                 instance.socket_start = SocketStart::Warming;
-                drawn.min(needed)
+                random_delay.min(trial_duration)
             }
-            _ => drawn,
+            _ => random_delay,
         }
     }
 
     /// Probes an instance. Returns the result that its runtime reports, if any.
     pub(crate) fn probe(&mut self, now: Instant, slot: Slot) -> Option<ServiceEvent> {
-        let other = self.instance(slot.other());
-        let other_accepts = other.is_ready() && !other.is_hidden;
+        let other_instance = self.instance(slot.other());
+        let other_accepts = other_instance.is_ready() && !other_instance.is_hidden;
         let is_shutting_down = self.shutdown.is_some();
         let instance = self.instance_mut(slot);
         let result = match (instance.socket_start, instance.process) {
@@ -73,7 +75,7 @@ impl SimulatedHost {
             return None;
         }
         if result == ServiceEvent::Probed(Ok(())) {
-            instance.warm_up.passed_probe(now);
+            instance.warm_up.on_probe_passed(now);
         }
         Some(result)
     }

@@ -1,5 +1,5 @@
-//! Clean shutdown of a machine without a permit: each instance is drained and stopped, and then the
-//! machine powers off.
+//! Clean shutdown of a machine that has not asked the leader for a permit to go down: each instance
+//! is drained and stopped, and then the machine powers off.
 //!
 //! The node keeps running meanwhile. As in the real daemon, the service runtime takes no further
 //! actions and reports nothing.
@@ -26,9 +26,9 @@ const HOOK_DURATION_MAX: Duration = Duration::from_secs(15);
 
 pub(crate) struct Shutdown {
     /// Start, in virtual time.
-    began: Instant,
+    started_at: Instant,
     /// Time from the end of the shutdown to the next boot.
-    off_for: Duration,
+    off_duration: Duration,
     /// Instances that still run.
     instances: BTreeMap<Slot, DrainingInstance>,
 }
@@ -40,9 +40,9 @@ struct DrainingInstance {
 }
 
 impl World {
-    /// Starts to shut down a machine, which boots again `off_for` after it powers off. Returns
+    /// Starts to shut down a machine, which boots again `off_duration` after it powers off. Returns
     /// whether its daemon is notified.
-    pub(crate) fn shut_down(&mut self, host: Host, off_for: Duration) -> bool {
+    pub(crate) fn shut_down(&mut self, host: Host, off_duration: Duration) -> bool {
         let machine = &self.hosts[host];
         if machine.daemon.is_none() || machine.suspended.is_some() || machine.shutdown.is_some() {
             return false;
@@ -52,7 +52,8 @@ impl World {
             instances.extend(self.instance_to_drain(host, slot).map(|it| (slot, it)));
         }
         let slots: Vec<_> = instances.keys().copied().collect();
-        self.hosts[host].shutdown = Some(Shutdown { began: self.now, off_for, instances });
+        self.hosts[host].shutdown =
+            Some(Shutdown { started_at: self.now, off_duration, instances });
         self.power_off_if_stopped(host);
         for slot in slots {
             self.take_shutdown_step(host, slot);
@@ -70,8 +71,12 @@ impl World {
         let drain = ShutdownDrain::new(settings, self.balancer.is_some());
         // Most instances have no slow request: the wait for it would hide a stop that comes too
         // early for the balancer.
-        let slowest = if self.rng.chance(1, 3) { DRAIN_TIMEOUT * 2 } else { Duration::ZERO };
-        Some(DrainingInstance { drain, busy_until: self.now.after(self.random_up_to(slowest)) })
+        let request_duration_max =
+            if self.rng.chance(1, 3) { DRAIN_TIMEOUT * 2 } else { Duration::ZERO };
+        Some(DrainingInstance {
+            drain,
+            busy_until: self.now.after(self.random_up_to(request_duration_max)),
+        })
     }
 
     /// Finishes the current shutdown step of an instance, unless its daemon has ended since.
@@ -83,13 +88,13 @@ impl World {
         input: Input,
     ) {
         let machine = &mut self.hosts[host];
-        let local = machine.local_time(self.now);
+        let local_now = machine.local_time(self.now);
         let shutdown = machine.shutdown.as_mut().filter(|_| machine.daemon_run == daemon_run);
         let Some(instance) = shutdown.and_then(|it| it.instances.get_mut(&slot)) else { return };
-        if let Some(overdue) = instance.drain.handle(local, input) {
+        if let Some(overdue) = instance.drain.handle(local_now, input) {
             self.note(&format!("host {} warns: {overdue}", slot.with_name(&host)));
         }
-        if input == Input::HookEnded && self.shape.hooks {
+        if input == Input::HookEnded && self.shape.has_hooks {
             self.hosts[host].instance_mut(slot).last_hook = Some(TrafficHook::BeforeDrain);
         }
         self.take_shutdown_step(host, slot);
@@ -98,50 +103,56 @@ impl World {
     fn take_shutdown_step(&mut self, host: Host, slot: Slot) {
         let Some(shutdown) = &self.hosts[host].shutdown else { return };
         let Some(instance) = shutdown.instances.get(&slot) else { return };
-        let (began, is_busy) = (shutdown.began, self.now < instance.busy_until);
-        let (takes, input) = match instance.drain.step() {
+        let (started_at, is_busy) = (shutdown.started_at, self.now < instance.busy_until);
+        let (step_duration, input) = match instance.drain.step() {
             ShutdownStep::Withdraw => {
-                self.withdraw(host, slot);
+                self.withdraw_from_balancer(host, slot);
                 (Duration::ZERO, Input::Withdrawn)
             }
-            ShutdownStep::RunHook { timeout: within } => {
-                let takes = self.random_up_to(if self.shape.hooks {
+            ShutdownStep::RunHook { timeout } => {
+                let hook_duration = self.random_up_to(if self.shape.has_hooks {
                     HOOK_DURATION_MAX
                 } else {
                     Duration::ZERO
                 });
-                if takes < within { (takes, Input::HookEnded) } else { (within, Input::Timeout) }
+                if hook_duration < timeout {
+                    (hook_duration, Input::HookEnded)
+                } else {
+                    (timeout, Input::Timeout)
+                }
             }
             ShutdownStep::Wait(time) => (time, Input::Timeout),
             ShutdownStep::Count { .. } => {
                 (Duration::ZERO, Input::Counted(Some(usize::from(is_busy))))
             }
-            ShutdownStep::Stop => return self.stop_at_shutdown(host, slot, began, is_busy),
+            ShutdownStep::Stop => return self.stop_at_shutdown(host, slot, started_at, is_busy),
         };
         let machine = &self.hosts[host];
-        let (end, daemon_run) =
-            (machine.virtual_time(machine.local_time(self.now).after(takes)), machine.daemon_run);
-        self.schedule_at(end, Event::ShutdownStep { host, slot, daemon_run, input });
+        let (ends_at, daemon_run) = (
+            machine.virtual_time(machine.local_time(self.now).after(step_duration)),
+            machine.daemon_run,
+        );
+        self.schedule_at(ends_at, Event::ShutdownStep { host, slot, daemon_run, input });
     }
 
-    fn withdraw(&mut self, host: Host, slot: Slot) {
-        let unready = ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown));
-        self.feed(host, node::Input::Service(slot.with_name(&group()), unready));
+    fn withdraw_from_balancer(&mut self, host: Host, slot: Slot) {
+        let failed_probe = ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown));
+        self.feed(host, node::Input::Service(slot.with_name(&group()), failed_probe));
         let machine = &mut self.hosts[host];
         // On a shared socket, the balancer sees both instances as one server. The chosen instance
         // holds the agent's response for both.
-        let speaker = if machine.shares_socket() { machine.service.slot } else { slot };
-        let instance = machine.instance_mut(speaker);
+        let responding_slot = if machine.shares_socket() { machine.service.slot } else { slot };
+        let instance = machine.instance_mut(responding_slot);
         (instance.agent_response, instance.drained) = (AgentResponse::Down, true);
         self.checker.on_service_changed(self.now, &self.hosts, host);
     }
 
-    fn stop_at_shutdown(&mut self, host: Host, slot: Slot, began: Instant, is_busy: bool) {
+    fn stop_at_shutdown(&mut self, host: Host, slot: Slot, started_at: Instant, is_busy: bool) {
         let machine = &mut self.hosts[host];
         let server = (host, if machine.shares_socket() { Slot::First } else { slot });
-        let is_sent_to = self.balancer.as_ref().is_some_and(|balancer| balancer.reaches(server));
-        let after = machine.local_time(self.now).since(machine.local_time(began));
-        self.checker.check_shutdown_stop(host, &ShutdownStop { after, is_sent_to, is_busy });
+        let gets_traffic = self.balancer.as_ref().is_some_and(|balancer| balancer.reaches(server));
+        let elapsed = machine.local_time(self.now).since(machine.local_time(started_at));
+        self.checker.check_shutdown_stop(host, &ShutdownStop { elapsed, gets_traffic, is_busy });
         if let Some(shutdown) = &mut machine.shutdown {
             shutdown.instances.remove(&slot);
         }
@@ -151,9 +162,10 @@ impl World {
     }
 
     fn power_off_if_stopped(&mut self, host: Host) {
-        let over = self.hosts[host].shutdown.as_ref().filter(|it| it.instances.is_empty());
-        if let Some(off_for) = over.map(|it| it.off_for) {
-            self.power_off(host, off_for);
+        let finished_shutdown =
+            self.hosts[host].shutdown.as_ref().filter(|it| it.instances.is_empty());
+        if let Some(off_duration) = finished_shutdown.map(|it| it.off_duration) {
+            self.power_off(host, off_duration);
         }
     }
 }

@@ -30,7 +30,7 @@ pub(crate) enum Requester {
     /// An operator, who has already tried this many times, and tries another node if this one
     /// fails.
     Operator { tries: u32 },
-    /// The follower on the same host, in this run.
+    /// The `baton follow` process on the same host. `run` is the number of its start.
     Follower { run: u64 },
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct OpenRequest {
     pub(crate) operation: Operation,
     pub(crate) requester: Requester,
     /// End of the log at the time of the request.
-    pub(crate) since: LogIndex,
+    pub(crate) log_end_at_request: LogIndex,
 }
 
 pub(crate) struct SimulatedHost {
@@ -48,13 +48,14 @@ pub(crate) struct SimulatedHost {
     pub(crate) daemon: Option<Node>,
     /// Changes with each start and crash of the daemon. Events of an earlier run are ignored.
     pub(crate) daemon_run: u64,
-    pub(crate) lost: bool,
-    /// Time at which its daemon was last replaced by one of another level.
+    /// Whether the machine is gone for good.
+    pub(crate) is_lost: bool,
+    /// Time at which its daemon was last upgraded or downgraded.
     pub(crate) installed_at: Instant,
     /// Whether its first start founds the mesh.
-    pub(crate) founds: bool,
+    pub(crate) is_founder: bool,
     /// Whether its disk was restored to an older state, which the mesh may not accept.
-    pub(crate) restored: bool,
+    pub(crate) has_restored_disk: bool,
     /// Whether its disk refuses writes.
     pub(crate) is_disk_full: bool,
     /// Corrupted chunks per thousand that reach the host.
@@ -80,7 +81,8 @@ pub(crate) struct SimulatedHost {
     pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
     pub(crate) tasks: BTreeMap<PermitId, HostTask>,
-    pub(crate) once: OnceWorker,
+    /// Worker that may run on only one host of the group.
+    pub(crate) once_worker: OnceWorker,
     /// Last run of the job since the boot.
     pub(crate) job_run: Option<HostJobRun>,
     /// Monotonic clock of the host at the start of the simulation, in microseconds.
@@ -88,29 +90,31 @@ pub(crate) struct SimulatedHost {
     /// Parts per million by which the monotonic clock runs faster than virtual time.
     pub(crate) drift_ppm: i64,
     /// Seconds by which the wall clock is ahead.
-    pub(crate) wall_ahead: i64,
+    pub(crate) wall_clock_offset: i64,
     /// Inputs that wait while the daemon is suspended. `None` if it is not suspended.
     pub(crate) suspended: Option<VecDeque<Input>>,
     /// Clean shutdown in progress.
     pub(crate) shutdown: Option<Shutdown>,
     /// Maximum time of a sync, in milliseconds.
     pub(crate) sync_millis: u64,
+    /// Time of the daemon's next wake-up.
     pub(crate) wake_at: Option<Instant>,
+    /// Time at which the last pending batch will be synced.
     pub(crate) synced_until: Instant,
     pub(crate) requests: BTreeMap<RequestId, OpenRequest>,
     pub(crate) request_count: u64,
 }
 
 impl SimulatedHost {
-    pub(crate) fn new(config: NodeConfig, offset: u64) -> Self {
+    pub(crate) fn new(config: NodeConfig, clock_offset: u64) -> Self {
         Self {
             config,
             daemon: None,
             daemon_run: 0,
-            lost: false,
+            is_lost: false,
             installed_at: Instant::ZERO,
-            founds: false,
-            restored: false,
+            is_founder: false,
+            has_restored_disk: false,
             is_disk_full: false,
             garbled_permille: 0,
             liar: None,
@@ -126,10 +130,10 @@ impl SimulatedHost {
             assets: BTreeSet::new(),
             tasks: BTreeMap::new(),
             job_run: None,
-            once: OnceWorker::default(),
-            clock_offset: offset,
+            once_worker: OnceWorker::default(),
+            clock_offset,
             drift_ppm: 0,
-            wall_ahead: 0,
+            wall_clock_offset: 0,
             suspended: None,
             shutdown: None,
             sync_millis: SYNC_MILLIS,
@@ -148,7 +152,7 @@ impl SimulatedHost {
         self.side_by_side() == Some(SideBySide::Socket)
     }
 
-    /// Returns the slots that the host has.
+    /// Returns the slots of the host: two if it can run two instances side by side, otherwise one.
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
         Slot::BOTH.into_iter().take(1 + usize::from(self.side_by_side().is_some()))
     }
@@ -169,19 +173,22 @@ impl SimulatedHost {
         }
     }
 
+    /// Returns the speed of the monotonic clock, in millionths of the speed of virtual time.
     fn clock_rate(&self) -> u128 {
         u128::from(MILLION.saturating_add_signed(self.drift_ppm))
     }
 
     /// Converts virtual time to the monotonic clock of this host.
     pub(crate) fn local_time(&self, now: Instant) -> Instant {
-        let passed = u128::from(now.as_micros()) * self.clock_rate() / u128::from(MILLION);
-        Instant::from_micros(self.clock_offset.saturating_add(passed as u64))
+        let elapsed_micros = u128::from(now.as_micros()) * self.clock_rate() / u128::from(MILLION);
+        Instant::from_micros(self.clock_offset.saturating_add(elapsed_micros as u64))
     }
 
     /// Returns the first virtual time at which this host's clock shows `local`.
     pub(crate) fn virtual_time(&self, local: Instant) -> Instant {
-        let passed = u128::from(local.as_micros().saturating_sub(self.clock_offset));
-        Instant::from_micros((passed * u128::from(MILLION)).div_ceil(self.clock_rate()) as u64)
+        let elapsed_micros = u128::from(local.as_micros().saturating_sub(self.clock_offset));
+        Instant::from_micros(
+            (elapsed_micros * u128::from(MILLION)).div_ceil(self.clock_rate()) as u64
+        )
     }
 }

@@ -1,5 +1,5 @@
-//! Model of a second group on the same hosts: a site of files, which a web server serves. The site
-//! has no process, and survives a crash of its daemon.
+//! Model of a second group on the same hosts: a static site, whose files a web server serves. The
+//! site has no process, and survives a crash of its daemon.
 
 use core::time::Duration;
 
@@ -34,8 +34,8 @@ impl World {
                 self.report_site_event(host, ServiceEvent::Exited { reason: "stopped".to_owned() })
             }
             ServiceAction::Visit(VisitRequest { number, .. }) => {
-                let tour = VisitResult::from_front_page("/", VisitResponse::Status(200));
-                self.report_site_event(host, ServiceEvent::Visited(number, tour));
+                let result = VisitResult::from_front_page("/", VisitResponse::Status(200));
+                self.report_site_event(host, ServiceEvent::Visited(number, result));
             }
             _ => {}
         }

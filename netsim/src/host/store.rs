@@ -1,4 +1,7 @@
 //! Model of a node's store: which chunks of which release are on its disk.
+//!
+//! A release is sealed once it is complete, verified and synced. A portion is a signed batch of
+//! chunks that is sent ahead of its release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,17 +81,18 @@ pub(crate) struct SimulatedStore {
 
 impl SimulatedStore {
     /// Stores a whole release, as `baton seed` does.
-    pub(crate) fn seed(&mut self, built: &SimulatedRelease) -> StoreEvent {
-        let count = |chunks: &[ChunkRef]| (0..chunks.len() as u32).collect_set();
+    pub(crate) fn seed(&mut self, simulated_release: &SimulatedRelease) -> StoreEvent {
+        let all_indexes = |chunks: &[ChunkRef]| (0..chunks.len() as u32).collect_set();
         let stored = StoredRelease {
-            manifest: count(&built.manifest),
-            content: count(&built.contents.chunks),
+            manifest: all_indexes(&simulated_release.manifest),
+            content: all_indexes(&simulated_release.contents.chunks),
             corrupt: BTreeSet::new(),
             sealed: true,
         };
-        self.releases.insert(built.signed.id(), stored);
-        self.newly_seeded.insert(built.signed.id());
-        let (header, contents) = (built.signed.clone(), built.contents.clone());
+        self.releases.insert(simulated_release.signed.id(), stored);
+        self.newly_seeded.insert(simulated_release.signed.id());
+        let (header, contents) =
+            (simulated_release.signed.clone(), simulated_release.contents.clone());
         StoreEvent::Present { header, contents, origin: true }
     }
 
@@ -97,19 +101,27 @@ impl SimulatedStore {
         self.portions.insert(id, (portion.clone(), (0..portion.chunks.len() as u32).collect_set()));
     }
 
-    /// Returns the portions that came from nodes other than `own`.
+    /// Returns the portions that came from nodes other than `local_node`.
     pub(crate) fn received_portions(
         &self,
-        own: NodeId,
+        local_node: NodeId,
     ) -> impl Iterator<Item = (ReleaseId, &Portion)> {
-        self.portions.iter().map(|(id, (it, _))| (*id, it)).filter(move |(_, it)| it.seed != own)
+        self.portions
+            .iter()
+            .map(|(id, (it, _))| (*id, it))
+            .filter(move |(_, it)| it.seed != local_node)
     }
 
-    /// Returns the event that tells a starting daemon what is staged. No portion outlasts a daemon.
+    /// Returns the event that tells a starting daemon which releases are sealed. Portions do not
+    /// survive a restart of the daemon.
     pub(crate) fn found_event(&mut self, catalog: &Catalog) -> StoreEvent {
         self.portions.clear();
-        let built = self.sealed().filter_map(|id| catalog.get(&id));
-        let staged = built.map(|built| (built.signed.clone(), built.contents.clone())).collect();
+        let simulated_release = self.sealed().filter_map(|id| catalog.get(&id));
+        let staged = simulated_release
+            .map(|simulated_release| {
+                (simulated_release.signed.clone(), simulated_release.contents.clone())
+            })
+            .collect();
         StoreEvent::Loaded { staged }
     }
 
@@ -130,8 +142,8 @@ impl SimulatedStore {
 
     /// Returns whether the chunk is here and intact.
     pub(crate) fn has(&self, object: ObjectId, index: u32) -> bool {
-        if let Some((_, here)) = self.portions.get(&object.release) {
-            return here.contains(&index);
+        if let Some((_, stored_indexes)) = self.portions.get(&object.release) {
+            return stored_indexes.contains(&index);
         }
         self.releases.get(&object.release).is_some_and(|stored| match object.part {
             ReleasePart::Manifest => stored.manifest.contains(&index),
@@ -141,28 +153,28 @@ impl SimulatedStore {
         })
     }
 
-    /// Corrupts up to `count` chunks of the releases that also exist `elsewhere`. Returns whether
-    /// it corrupted any.
+    /// Corrupts up to `count` chunks, and only of the releases in `releases_on_other_hosts`.
+    /// Returns whether it corrupted any.
     pub(crate) fn corrupt_chunks(
         &mut self,
         rng: &mut Rng,
         count: usize,
-        elsewhere: &BTreeSet<ReleaseId>,
+        releases_on_other_hosts: &BTreeSet<ReleaseId>,
     ) -> bool {
-        let mut all: Vec<_> = self
+        let mut candidates: Vec<_> = self
             .releases
             .iter()
-            .filter(|(id, _)| elsewhere.contains(id))
+            .filter(|(id, _)| releases_on_other_hosts.contains(id))
             .flat_map(|(id, stored)| stored.content.iter().map(|index| (*id, *index)))
             .collect();
-        rng.shuffle(&mut all);
-        let any = count > 0 && !all.is_empty();
-        for (release, index) in all.into_iter().take(count) {
+        rng.shuffle(&mut candidates);
+        let corrupts_any = count > 0 && !candidates.is_empty();
+        for (release, index) in candidates.into_iter().take(count) {
             if let Some(stored) = self.releases.get_mut(&release) {
                 stored.corrupt.insert(index);
             }
         }
-        any
+        corrupts_any
     }
 
     /// Returns the releases that are whole here.
@@ -172,15 +184,15 @@ impl SimulatedStore {
 
     /// Returns the sealed releases without corrupt chunks, which this host can send to others.
     pub(crate) fn intact(&self) -> impl Iterator<Item = ReleaseId> {
-        let sound = |stored: &StoredRelease| stored.sealed && stored.corrupt.is_empty();
-        self.releases.iter().filter(move |(_, stored)| sound(stored)).map(|(id, _)| *id)
+        let is_intact = |stored: &StoredRelease| stored.sealed && stored.corrupt.is_empty();
+        self.releases.iter().filter(move |(_, stored)| is_intact(stored)).map(|(id, _)| *id)
     }
 
     /// Returns the releases that are still being fetched or repaired.
     pub(crate) fn unsealed(&self) -> impl Iterator<Item = ReleaseId> {
-        let lacks =
+        let is_incomplete =
             |stored: &StoredRelease| !stored.sealed || !stored.corrupt.is_subset(&stored.content);
-        self.releases.iter().filter(move |(_, stored)| lacks(stored)).map(|(id, _)| *id)
+        self.releases.iter().filter(move |(_, stored)| is_incomplete(stored)).map(|(id, _)| *id)
     }
 
     /// Returns whether the release is whole, verified and synced.
@@ -194,8 +206,8 @@ impl SimulatedStore {
 
     /// Writes a verified chunk. Returns `false` if the store has not begun its release or portion.
     pub(crate) fn put(&mut self, object: ObjectId, index: u32) -> bool {
-        if let Some((_, here)) = self.portions.get_mut(&object.release) {
-            here.insert(index);
+        if let Some((_, stored_indexes)) = self.portions.get_mut(&object.release) {
+            stored_indexes.insert(index);
             return true;
         }
         let Some(stored) = self.releases.get_mut(&object.release) else { return false };
@@ -246,58 +258,60 @@ impl SimulatedStore {
     }
 
     fn prepare(&mut self, catalog: &Catalog, release: ReleaseId) -> StoreEvent {
-        let Some(built) = catalog.get(&release) else { return failed(release, "unknown") };
-        let known = self.reusable_chunks(catalog);
-        let Some(stored) = self.releases.get_mut(&release) else {
-            return failed(release, "no room was made");
+        let Some(simulated_release) = catalog.get(&release) else {
+            return failure_event(release, "unknown");
         };
-        if stored.manifest.len() != built.manifest.len() {
-            return failed(release, "the manifest is not whole");
+        let reusable_hashes = self.reusable_chunks(catalog);
+        let Some(stored) = self.releases.get_mut(&release) else {
+            return failure_event(release, "no room was made");
+        };
+        if stored.manifest.len() != simulated_release.manifest.len() {
+            return failure_event(release, "the manifest is not whole");
         }
         stored.content.retain(|index| !stored.corrupt.contains(index)); // found by hashing
         // A damaged release stays in place until it is repaired.
         stored.corrupt.retain(|_| stored.sealed);
-        let mut have = Bitmap::empty(built.contents.chunks.len() as u32);
-        for (index, chunk) in (0..).zip(built.contents.chunks.iter()) {
-            if stored.content.contains(&index) || known.contains(&chunk.hash) {
+        let mut have = Bitmap::empty(simulated_release.contents.chunks.len() as u32);
+        for (index, chunk) in (0..).zip(simulated_release.contents.chunks.iter()) {
+            if stored.content.contains(&index) || reusable_hashes.contains(&chunk.hash) {
                 stored.content.insert(index);
                 stored.corrupt.remove(&index);
                 have.insert(index);
             }
         }
-        StoreEvent::Prepared { release, contents: built.contents.clone(), have }
+        StoreEvent::Prepared { release, contents: simulated_release.contents.clone(), have }
     }
 
     /// Returns the chunks of sealed releases and of portions, which need not be fetched again.
     fn reusable_chunks(&self, catalog: &Catalog) -> BTreeSet<ChunkHash> {
         let sealed = self.releases.iter().filter(|(_, stored)| stored.sealed);
-        let built = sealed.filter_map(|(id, stored)| Some((catalog.get(id)?, stored)));
-        let sound = built.flat_map(|(built, stored)| {
-            let chunks = (0..).zip(built.contents.chunks.iter());
+        let simulated_release = sealed.filter_map(|(id, stored)| Some((catalog.get(id)?, stored)));
+        let release_hashes = simulated_release.flat_map(|(simulated_release, stored)| {
+            let chunks = (0..).zip(simulated_release.contents.chunks.iter());
             chunks.filter(|(index, _)| !stored.corrupt.contains(index)).map(|(_, chunk)| chunk.hash)
         });
-        let early = self
-            .portions
-            .values()
-            .flat_map(|(portion, here)| here.iter().map(|at| portion.chunks[*at as usize].hash));
-        sound.chain(early).collect_set()
+        let portion_hashes = self.portions.values().flat_map(|(portion, stored_indexes)| {
+            stored_indexes.iter().map(|index| portion.chunks[*index as usize].hash)
+        });
+        release_hashes.chain(portion_hashes).collect_set()
     }
 
     fn seal(&mut self, catalog: &Catalog, release: ReleaseId) -> StoreEvent {
-        let chunks = catalog.get(&release).map(|built| built.contents.chunks.len());
-        let whole = |stored: &&mut StoredRelease| {
-            Some(stored.content.len()) == chunks && stored.corrupt.is_empty()
+        let chunk_count =
+            catalog.get(&release).map(|simulated_release| simulated_release.contents.chunks.len());
+        let is_complete = |stored: &&mut StoredRelease| {
+            Some(stored.content.len()) == chunk_count && stored.corrupt.is_empty()
         };
-        match self.releases.get_mut(&release).filter(whole) {
+        match self.releases.get_mut(&release).filter(is_complete) {
             Some(stored) => {
                 stored.sealed = true;
                 StoreEvent::Sealed { release }
             }
-            None => failed(release, "chunks are missing"),
+            None => failure_event(release, "chunks are missing"),
         }
     }
 }
 
-fn failed(release: ReleaseId, reason: &str) -> StoreEvent {
+fn failure_event(release: ReleaseId, reason: &str) -> StoreEvent {
     StoreEvent::Failed { release, reason: reason.to_owned() }
 }

@@ -1,4 +1,5 @@
-//! Model of the tasks of releases. A task survives a crash of its daemon, but not of its machine.
+//! Model of the tasks of releases, such as migrations. A task survives a crash of its daemon, but
+//! not of its machine. Each run is identified by its permit: the leader's permission to run it.
 
 use core::time::Duration;
 
@@ -36,8 +37,8 @@ impl World {
                     self.checker.check_task_start(host, permit, &run);
                 }
                 self.hosts[host].tasks.insert(permit, HostTask { run, outcome: None });
-                let length = self.random_up_to(TASK_DURATION_MAX);
-                self.schedule_in(length, Event::TaskEnds { host, permit });
+                let duration = self.random_up_to(TASK_DURATION_MAX);
+                self.schedule_in(duration, Event::TaskEnds { host, permit });
                 self.fire_triggers(TriggerEvent::TaskStarted(host));
             }
             TaskAction::Find(permit, _) => {
@@ -61,7 +62,7 @@ impl World {
         if run.group != site() {
             self.checker.record_task_end(&run, &outcome);
         } else if !fails {
-            self.checker.site.migrated.insert((run.release, self.hosts[host].config.node));
+            self.checker.site.task_successes.insert((run.release, self.hosts[host].config.node));
         }
         self.note(&format!("host {host} task under {permit} has {outcome}"));
         self.feed(host, Input::TaskEnded(permit, outcome));

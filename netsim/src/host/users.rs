@@ -98,26 +98,30 @@ impl UserLoad {
         (conditions, catalog): (ExternalConditions, &Catalog),
         rng: &mut Rng,
     ) -> RequestResult {
-        let errs = service.release().and_then(|it| catalog.get(&it)).is_some_and(|built| {
-            matches!(built.behavior, ReleaseBehavior::Errs | ReleaseBehavior::Broken)
-        });
-        let is_hit = self.breaks == BrokenPart::Everything
+        let has_failing_release =
+            service.release().and_then(|it| catalog.get(&it)).is_some_and(|built| {
+                matches!(built.behavior, ReleaseBehavior::Errs | ReleaseBehavior::Broken)
+            });
+        let is_route_broken = self.breaks == BrokenPart::Everything
             || (self.breaks == BrokenPart::FirstRoute && route == 0);
-        let errs = errs && is_hit && (conditions.failing_release_had_all_traffic || !self.is_late);
-        let unready = if service.listens() && now < conditions.database_down_until {
+        let release_can_fail = has_failing_release
+            && is_route_broken
+            && (conditions.failing_release_had_all_traffic || !self.is_late);
+        let unready_failure_permille = if service.listens() && now < conditions.database_down_until
+        {
             DATABASE_REQUEST_PERMILLE
         } else {
             1_000
         };
-        let causes = [
+        let failure_shares = [
             Some(self.errors),
-            (!service.is_ready()).then_some(unready),
-            self.bad_server.filter(|(bad, _)| *bad == host).map(|(_, share)| share),
-            (now < conditions.burst.1 && is_hit).then_some(conditions.burst.0),
+            (!service.is_ready()).then_some(unready_failure_permille),
+            self.bad_server.filter(|(bad_host, _)| *bad_host == host).map(|(_, share)| share),
+            (now < conditions.burst.1 && is_route_broken).then_some(conditions.burst.0),
         ];
-        if causes.into_iter().flatten().any(|share| rng.chance(share, 1_000)) {
+        if failure_shares.into_iter().flatten().any(|share| rng.chance(share, 1_000)) {
             RequestResult::Failed
-        } else if errs && rng.chance(self.release_errors, 1_000) {
+        } else if release_can_fail && rng.chance(self.release_errors, 1_000) {
             RequestResult::FailedByRelease
         } else {
             RequestResult::Succeeded
@@ -144,11 +148,14 @@ impl World {
     /// Once most servers have proved ready on a release with the behavior "hangs", makes all its
     /// instances unready.
     pub(crate) fn trigger_hangs(&mut self) {
-        let Some(group) = self.checker.newest().groups().get(&group()) else { return };
-        let hangs = |release: &_| {
+        let Some(group) = self.checker.newest_state().groups().get(&group()) else { return };
+        let is_hanging_release = |release: &_| {
             self.catalog.get(release).is_some_and(|it| it.behavior == ReleaseBehavior::Hangs)
         };
-        let Some(release) = group.active().map(|it| it.release).filter(hangs) else { return };
+        let Some(release) = group.active_rollout().map(|it| it.release).filter(is_hanging_release)
+        else {
+            return;
+        };
         if 2 * group.members.values().filter(|it| it.running == Some(release)).count()
             > group.members.len()
         {
@@ -159,10 +166,11 @@ impl World {
     }
 
     fn ready_processes(&self, is_chosen: impl Fn(&ServiceInstance) -> bool) -> Vec<(Host, u64)> {
-        let all = (0..).zip(&self.hosts).flat_map(|(host, machine)| {
+        let instances = (0..).zip(&self.hosts).flat_map(|(host, machine)| {
             machine.slots().map(move |slot| (host, machine.instance(slot)))
         });
-        all.filter(|(_, it)| it.is_ready() && is_chosen(it))
+        instances
+            .filter(|(_, it)| it.is_ready() && is_chosen(it))
             .map(|(host, it)| (host, it.process_number))
             .collect()
     }

@@ -1,8 +1,10 @@
-//! Rule Admission: no node takes its service down while unavailable servers use up the cap.
+//! Invariant: no node takes its service down while as many servers are already unavailable as the
+//! cap allows (rule Admission).
 //!
 //! The check uses the real state of the services. A service counts as unavailable if it has been
-//! down for longer than a health report is valid. A holder that has already taken its service down
-//! stays in D until its permit closes, and may do so again, for example to roll back.
+//! down for longer than a health report is valid. A node that has already taken its service down
+//! under its permit (the leader's permission to do so) may do so again until the permit closes, for
+//! example to roll back.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -18,9 +20,11 @@ use crate::host::service::AgentResponse;
 use crate::host::simulated_host::SimulatedHost;
 
 /// Time after which the mesh must know that a service is down. A health report may be 3 s old at
-/// `Begin`, the echo of `Begin` may take 5 s, and the step is written to disk first.
+/// `Begin`, the node may learn of the committed `Begin` 5 s later, and the step is written to disk
+/// first.
 const DETECTION_DELAY_MAX: Duration = Duration::from_secs(10);
 
+/// Checks that `host` may take its service down now.
 pub(super) fn check(
     checker: &InvariantChecker,
     now: Instant,
@@ -30,7 +34,8 @@ pub(super) fn check(
     let Some(machine) = hosts.get(host).filter(|machine| machine.service.serves()) else {
         return Ok(());
     };
-    let Some(permit) = super::site::service_permit(&checker.newest, machine.config.node) else {
+    let Some(permit) = super::site::service_permit(&checker.newest_state, machine.config.node)
+    else {
         return Ok(());
     };
     if permit.step().is_some_and(|step| step.kind == PermitKind::Repair) {
@@ -42,20 +47,22 @@ pub(super) fn check(
     if checker.used_permits.contains(&permit.id) {
         return Ok(());
     }
-    let long = |since: &Instant| now.since(*since) > DETECTION_DELAY_MAX;
-    let down = checker.counted_since.iter().filter(|(_, since)| long(since)).map(|(node, _)| *node);
-    let down = down.filter(|node| checker.down_since.get(node).is_some_and(long));
-    let mut out: BTreeSet<NodeId> = down.collect_set();
-    super::zones::check(checker, hosts, (machine, permit), &out)?;
-    out.insert(machine.config.node);
+    let is_long_ago = |since: &Instant| now.since(*since) > DETECTION_DELAY_MAX;
+    let long_counted_nodes =
+        checker.counted_since.iter().filter(|(_, since)| is_long_ago(since)).map(|(node, _)| *node);
+    let long_down_nodes =
+        long_counted_nodes.filter(|node| checker.down_since.get(node).is_some_and(is_long_ago));
+    let mut unavailable_nodes: BTreeSet<NodeId> = long_down_nodes.collect_set();
+    super::zones::check(checker, hosts, (machine, permit), &unavailable_nodes)?;
+    unavailable_nodes.insert(machine.config.node);
     let limit = checker.highest_recent_limit(now, DETECTION_DELAY_MAX);
-    if out.len() <= limit as usize {
+    if unavailable_nodes.len() <= limit as usize {
         return Ok(());
     }
-    if let Some(result) = checker.check_rollback_permit(permit, &out) {
+    if let Some(result) = checker.check_rollback_permit(permit, &unavailable_nodes) {
         return result;
     }
     Err(format!(
-        "rule Admission (services): host {host} goes down while {out:?} are, and {limit} may be"
+        "rule Admission (services): host {host} goes down while {unavailable_nodes:?} are, and {limit} may be"
     ))
 }

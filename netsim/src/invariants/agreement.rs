@@ -1,5 +1,5 @@
-//! Rule Integrity: committed entries never differ, so two replicas that have applied the same index
-//! have the same state, byte for byte. All other rules rely on this.
+//! Invariant: committed entries never differ, so two replicas that have applied the same index have
+//! the same state, byte for byte (rule Integrity). All other invariants rely on this.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,8 +20,8 @@ pub(super) struct StateHistory {
     full_states: VecDeque<ClusterState>,
 }
 
-/// Returns the hash of the whole state. It covers all entries before, as the state has the audit
-/// log's chain.
+/// Returns the hash of the whole state. It also covers all earlier entries, because the state
+/// contains the hash chain of the audit log.
 fn hash(cluster: &ClusterState) -> [u8; 32] {
     *blake3::hash(&codec::encode(cluster)).as_bytes()
 }
@@ -35,7 +35,7 @@ impl StateHistory {
         cluster: &ClusterState,
     ) -> Result<Option<[u8; 32]>, String> {
         let applied = cluster.applied();
-        let Some(first) = self.hashes.get(&applied) else {
+        let Some(first_hash) = self.hashes.get(&applied) else {
             let hash = hash(cluster);
             self.hashes.insert(applied, hash);
             self.full_states.push_back(cluster.clone());
@@ -44,11 +44,11 @@ impl StateHistory {
             }
             return Ok(Some(hash));
         };
-        let same = match self.full_states.iter().find(|it| it.applied() == applied) {
-            Some(whole) => whole == cluster,
-            None => hash(cluster) == *first,
+        let is_same = match self.full_states.iter().find(|it| it.applied() == applied) {
+            Some(full_state) => full_state == cluster,
+            None => hash(cluster) == *first_hash,
         };
-        same.then_some(None).ok_or_else(|| {
+        is_same.then_some(None).ok_or_else(|| {
             format!("agreement: host {host} has another state at entry {applied} than the first one there")
         })
     }

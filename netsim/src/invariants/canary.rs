@@ -1,5 +1,6 @@
-//! Rule Shares: a new release gets no full weight before its last stage. No server becomes a canary
-//! behind a balancer that ignores weights, and no stage passes without its weight in the balancer.
+//! Invariant: a canary release gets only its share of the traffic (rule Shares). It gets no full
+//! weight before its last stage. No server becomes a canary behind a balancer that ignores weights,
+//! and no stage passes unless the balancer has used its weight.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +39,8 @@ impl InvariantChecker {
 
     /// Checks that no server becomes a canary. Called while the balancer ignores weights.
     pub(crate) fn check_no_canary(&mut self) {
-        let Some((_, rollout)) = canary_rollout(&self.newest) else { return };
-        let mut steps = self.newest.permits().values().filter_map(|permit| permit.step());
+        let Some((_, rollout)) = canary_rollout(&self.newest_state) else { return };
+        let mut steps = self.newest_state.permits().values().filter_map(|permit| permit.step());
         if steps.any(|step| step.release == rollout.release) {
             self.fail("rule Shares: a server becomes a canary, and the balancer ignores weights");
         }
@@ -52,10 +53,11 @@ fn canary_rollout(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
     let group = cluster
         .groups()
         .get(&group())
-        .filter(|it| it.policy.strategy == RolloutStrategy::Canary)?;
-    let rollout = group.active().filter(|it| it.previous.is_some())?;
-    let is_first = group.rollouts.iter().filter(|it| it.release == rollout.release).count() == 1;
-    (is_first && rollout.stage + 1 < group.policy.stages.len()).then_some((group, rollout))
+        .filter(|group| group.policy.strategy == RolloutStrategy::Canary)?;
+    let rollout = group.active_rollout().filter(|it| it.previous.is_some())?;
+    let is_first_rollout =
+        group.rollouts.iter().filter(|it| it.release == rollout.release).count() == 1;
+    (is_first_rollout && rollout.stage + 1 < group.policy.stages.len()).then_some((group, rollout))
 }
 
 /// Checks what the agent of `host` tells the balancer. A restored disk knows nothing of the
@@ -65,7 +67,7 @@ pub(super) fn check_agent(
     host: Host,
     machine: &SimulatedHost,
 ) -> Result<(), String> {
-    let Some((_, rollout)) = canary_rollout(cluster).filter(|_| !machine.restored) else {
+    let Some((_, rollout)) = canary_rollout(cluster).filter(|_| !machine.has_restored_disk) else {
         return Ok(());
     };
     let service = &machine.service;
@@ -80,12 +82,12 @@ pub(super) fn check_agent(
 impl ObservedWeights {
     /// Checks a change of the stage.
     pub(super) fn check(&self, before: &ClusterState, after: &ClusterState) -> Result<(), String> {
-        let Some((old, rollout)) = canary_rollout(before) else { return Ok(()) };
-        let next = after.groups().get(&group()).and_then(Group::active);
-        let goes_on =
-            next.is_some_and(|active| active.id == rollout.id && active.stage > rollout.stage);
-        let is_verdict = !rollout.promoted && after.applied() == before.applied().next();
-        match old.canary_stage().filter(|_| goes_on && is_verdict) {
+        let Some((group_before, rollout)) = canary_rollout(before) else { return Ok(()) };
+        let rollout_after = after.groups().get(&group()).and_then(Group::active_rollout);
+        let has_advanced = rollout_after
+            .is_some_and(|active| active.id == rollout.id && active.stage > rollout.stage);
+        let is_automatic_advance = !rollout.promoted && after.applied() == before.applied().next();
+        match group_before.canary_stage().filter(|_| has_advanced && is_automatic_advance) {
             Some(stage) if !self.0.contains(&stage.weight) => Err(format!(
                 "rule Shares: {stage:?} has passed, and the balancer never gave its weight"
             )),

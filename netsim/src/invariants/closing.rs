@@ -1,6 +1,7 @@
-//! Rule Closing: a permit closes only by its holder's proof, by its holder's statement "never
-//! began", or by the override of a named admin. If the permit has begun, the override must state
-//! that the node is fenced. A permit never expires.
+//! Invariant: a permit (the leader's permission to take a service down) never expires (rule
+//! Closing). It closes only if its holder proves that the work is done or states that it never
+//! began, or if a named admin overrides it. If the permit has begun, the override must state that
+//! the node is fenced.
 //!
 //! `proofs` checks the holder's statement at the time when it is made. The service may have ended
 //! since, and then counts as down without a permit.
@@ -24,33 +25,33 @@ pub(super) fn check(
     entry: Option<&CommittedCommand<'_>>,
 ) -> Result<(), String> {
     let Some(CommittedCommand { verified, .. }) = entry else { return Ok(()) };
-    let violation = |what: &str| Err(format!("rule Closing: permit {} {what}", permit.id));
+    let violation = |problem: &str| Err(format!("rule Closing: permit {} {problem}", permit.id));
     match &verified.command {
-        ClusterCommand::Override { permit: id, fenced, person, .. } if *id == permit.id => {
-            let touched = permit.has_begun() || checker.used_permits.contains(id);
-            if touched && !fenced {
+        ClusterCommand::Override { permit: id, fenced, person: admin, .. } if *id == permit.id => {
+            let has_begun = permit.has_begun() || checker.used_permits.contains(id);
+            if has_begun && !fenced {
                 return violation(
                     "has begun, and is overridden by somebody who does not say fenced",
                 );
             }
-            if person.is_empty() {
+            if admin.is_empty() {
                 return violation("is overridden by nobody");
             }
             Ok(())
         }
         ClusterCommand::Close { permit: id, incarnation, proof } if *id == permit.id => {
-            let VerifiedCommand { by, .. } = verified;
-            if *by != permit.node {
-                return violation(&format!("is closed by {by:?}, which does not hold it"));
+            let VerifiedCommand { by: author, .. } = verified;
+            if *author != permit.node {
+                return violation(&format!("is closed by {author:?}, which does not hold it"));
             }
-            if !checker.proofs.contains(*by, *id, *incarnation, proof) {
+            if !checker.close_requests.contains(*author, *id, *incarnation, proof) {
                 return violation("is closed, and its holder never asked for it");
             }
-            check_holder_proof(checker, hosts, permit, proof).or_else(|what| violation(&what))
+            check_holder_proof(checker, hosts, permit, proof).or_else(|problem| violation(&problem))
         }
         ClusterCommand::ReportWork { .. } => {
-            let touched = permit.has_begun() || checker.used_permits.contains(&permit.id);
-            if touched { violation("has begun, and a mere report closes it") } else { Ok(()) }
+            let has_begun = permit.has_begun() || checker.used_permits.contains(&permit.id);
+            if has_begun { violation("has begun, and a mere report closes it") } else { Ok(()) }
         }
         ClusterCommand::Depart(Departure::Leave { .. }) if verified.by == permit.node => {
             let is_drained =
@@ -61,7 +62,7 @@ pub(super) fn check(
                 violation("is closed by a server that leaves undrained")
             }
         }
-        other => violation(&format!("is gone by {other:?}")),
+        other_command => violation(&format!("is gone by {other_command:?}")),
     }
 }
 
@@ -86,7 +87,10 @@ fn check_holder_proof(
     };
     // Maintenance does not wait for a service that does not count. A service in quarantine may be
     // catching up right now.
-    if machine.service.taken_down && !machine.lost && !checker.returning.contains(&permit.node) {
+    if machine.service.taken_down
+        && !machine.is_lost
+        && !checker.returning_nodes.contains(&permit.node)
+    {
         return Err("is closed while its service is down".to_owned());
     }
     Ok(())

@@ -1,6 +1,8 @@
-//! Rule Dead balancer: while the node on the balancer's host is down, only a rollback takes servers
-//! out of service, until an admin declares that the balancer is off. The declaration ends when the
-//! node returns. `rollback` checks that the rollback does make progress.
+//! Invariant: while the node on the balancer's host is down, only a rollback takes servers out of
+//! service, until an admin declares that the balancer is off (rule Dead balancer). The declaration
+//! ends when the node returns. `rollback` checks that the rollback does make progress.
+//!
+//! That node is the balancer's watcher: it reports the balancer's status to the leader.
 
 use core::time::Duration;
 
@@ -17,17 +19,17 @@ use crate::run::mesh::group;
 /// Age from which the last balancer status is too old for any decision that enters the log.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(8);
 
-/// Time for which a holder may still act on the message that a rollback proceeds without the
-/// balancer.
+/// Time for which a server with a permit may still act on the message that a rollback proceeds
+/// without the balancer.
 const BYPASS_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 /// Recent outages of the node on the balancer's host.
 #[derive(Debug, Default)]
 pub(crate) struct BalancerOutage {
     /// Time since which the node is down.
-    since: Option<Instant>,
+    down_since: Option<Instant>,
     /// Last log entry that a balancer status, a rollback or an admin's declaration can justify.
-    justified: LogIndex,
+    last_justified_index: LogIndex,
     /// Last time at which a rollback had no balancer status.
     bypassed_at: Option<Instant>,
 }
@@ -37,13 +39,13 @@ impl BalancerOutage {
     /// tick of the balancer.
     pub(super) fn record_bypass(&mut self, now: Instant, hosts: &[SimulatedHost]) {
         let is_missing_status = |machine: &SimulatedHost| {
-            let leader = machine
+            let leader_state = machine
                 .daemon
                 .as_ref()
                 .and_then(|node| Some((node.coordinator()?.reports(), node.cluster())));
-            leader.is_some_and(|(evidence, cluster)| {
+            leader_state.is_some_and(|(reports, cluster)| {
                 is_rolling_back(cluster)
-                    && !evidence
+                    && !reports
                         .ignored_watchers(machine.local_time(now), cluster, &group())
                         .is_empty()
             })
@@ -53,29 +55,29 @@ impl BalancerOutage {
         }
     }
 
-    /// Whether a holder may close its permit although the balancer has not sent to it.
-    pub(super) fn excuses(&self, now: Instant) -> bool {
+    /// Whether a server may close its permit although the balancer has not sent traffic to it.
+    pub(super) fn was_bypassed_recently(&self, now: Instant) -> bool {
         self.bypassed_at.is_some_and(|it| now.since(it) <= BYPASS_GRACE_PERIOD)
     }
 }
 
 /// Tracks whether the node on the balancer's host is down. Called at each tick of the balancer.
 pub(crate) fn track_outage(world: &mut World) {
-    let (now, name) = (world.now, group());
+    let (now, group_name) = (world.now, group());
     let Some(machine) = world.shape.balancer.as_ref().map(|it| &world.hosts[it.host]) else {
         return;
     };
-    let (cluster, outage) = (&world.checker.newest, &mut world.checker.balancer_outage);
-    outage.since = machine.daemon.is_none().then(|| outage.since.unwrap_or(now));
+    let (cluster, outage) = (&world.checker.newest_state, &mut world.checker.balancer_outage);
+    outage.down_since = machine.daemon.is_none().then(|| outage.down_since.unwrap_or(now));
     let is_watched = cluster
         .groups()
-        .get(&name)
+        .get(&group_name)
         .is_some_and(|group| group.watchers.contains(&machine.config.node));
     if !is_watched
         || is_rolling_back(cluster)
-        || outage.since.is_none_or(|it| now.since(it) < STATUS_AGE_MAX)
+        || outage.down_since.is_none_or(|it| now.since(it) < STATUS_AGE_MAX)
     {
-        outage.justified = cluster.applied();
+        outage.last_justified_index = cluster.applied();
     }
     outage.record_bypass(now, &world.hosts);
 }
@@ -83,25 +85,33 @@ pub(crate) fn track_outage(world: &mut World) {
 /// Whether a server has a restart permit that nothing justifies. A cap that admits all servers at
 /// once needs no balancer status.
 pub(super) fn has_unjustified_permit(world: &World, group: &Group) -> bool {
-    let is_new = |permit: &Permit| {
-        permit.id.granted_at > world.checker.balancer_outage.justified
+    let is_unjustified = |permit: &Permit| {
+        permit.id.granted_at > world.checker.balancer_outage.last_justified_index
             && permit.step().is_some_and(|it| it.kind == PermitKind::Restart)
     };
-    let cluster = world.checker.newest();
+    let cluster = world.checker.newest_state();
     world
         .checker
         .balancer_outage
-        .since
+        .down_since
         .is_some_and(|down_at| world.now.since(down_at) > STATUS_AGE_MAX + Duration::from_secs(1))
         && !is_rolling_back(cluster)
-        && group.limit(cluster.level()).is_ok_and(|it| (it as usize) < group.counted().count())
-        && cluster.permits().values().filter(|it| super::site::is_for_service(it)).any(is_new)
+        && group
+            .limit(cluster.level())
+            .is_ok_and(|it| (it as usize) < group.counted_members().count())
+        && cluster
+            .permits()
+            .values()
+            .filter(|it| super::site::is_for_service(it))
+            .any(is_unjustified)
 }
 
 /// Whether the balancer still counts as off although the node on its host runs.
 pub(crate) fn stays_off(world: &World) -> bool {
-    let off = world.checker.newest().groups().get(&group()).map(|it| &it.balancers.off);
+    let nodes_declared_off =
+        world.checker.newest_state().groups().get(&group()).map(|it| &it.balancers.off);
     world.hosts.iter().any(|machine| {
-        machine.daemon.is_some() && off.is_some_and(|off| off.contains(&machine.config.node))
+        machine.daemon.is_some()
+            && nodes_declared_off.is_some_and(|off| off.contains(&machine.config.node))
     })
 }

@@ -1,5 +1,6 @@
-//! Rules Ports and Leaving: a slot changes its port, and a server that counts leaves its group,
-//! only while it serves nobody.
+//! Invariant: a change of the group's configuration never disturbs an instance that serves users
+//! (rules Ports and Leaving). A slot (the place of one instance) changes its port, and a full
+//! member leaves its group, only while it serves nobody.
 
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::ClusterCommand;
@@ -11,20 +12,21 @@ use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 impl InvariantChecker {
-    /// Checks a slot that is about to change its port. Under a permit, that may correct a port to
-    /// which no balancer sends.
+    /// Checks a slot that is about to change its port. A server with a permit may correct a port to
+    /// which no balancer sends, even if the instance is ready.
     pub(crate) fn check_port_change(&mut self, machine: &SimulatedHost, host: Host, slot: Slot) {
         let (node, instance) = (machine.config.node, machine.instance(slot));
-        let counts = self.newest.groups().get(&group()).is_some_and(|group| group.counts(node));
+        let is_counted =
+            self.newest_state.groups().get(&group()).is_some_and(|group| group.counts(node));
         let is_correction =
-            instance.awaits_traffic && self.newest.permit_in(&group(), node).is_some();
-        if counts && instance.serves() && !is_correction {
+            instance.awaits_traffic && self.newest_state.permit_in(&group(), node).is_some();
+        if is_counted && instance.serves() && !is_correction {
             self.fail(&format!("rule Ports: host {host} changes the port of a slot that serves"));
         }
     }
 }
 
-/// Checks a holder's claim that it has drained for good.
+/// Checks a server's claim that it has drained in order to leave the group.
 pub(super) fn check_left(machine: &SimulatedHost, host: Host) -> Result<(), String> {
     match machine.service.serves() {
         true => Err(format!("rule Leaving: host {host} leaves its group while it serves")),
@@ -38,9 +40,10 @@ pub(super) fn check_command(
     after: &ClusterState,
     command: &ClusterCommand,
 ) -> Result<(), String> {
-    let [before, after] = [before, after]
-        .map(|cluster| cluster.groups().get(&group()).map_or(0, |group| group.counted().count()));
-    match matches!(command, ClusterCommand::Settings(_)) && after < before {
+    let [count_before, count_after] = [before, after].map(|cluster| {
+        cluster.groups().get(&group()).map_or(0, |group| group.counted_members().count())
+    });
+    match matches!(command, ClusterCommand::Settings(_)) && count_after < count_before {
         true => Err("rule Leaving: a server has left its group without a turn".to_owned()),
         false => Ok(()),
     }

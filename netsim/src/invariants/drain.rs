@@ -1,6 +1,6 @@
-//! Rule Drain: a service stops only after its balancer has stopped sending traffic to it, including
-//! clients with a sticky cookie. The exception is a holder that has had no balancer status for a
-//! long time.
+//! Invariant: a service stops only after its balancer has stopped sending traffic to it, including
+//! clients with a sticky cookie (rule Drain). The exception is a server that has had no balancer
+//! status for a long time.
 //!
 //! A connection that stays open first gets the whole `drain.timeout`. With `on_timeout = "fail"`,
 //! only a rollback closes it.
@@ -17,17 +17,17 @@ use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::{DRAIN_TIMEOUT, group};
 
-/// Time that a holder must wait for a balancer status before it stops without one.
+/// Time that a server must wait for a balancer status before it stops its service without one.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Age from which a balancer status cannot still be on its way to a holder.
+/// Age from which a balancer status cannot still be on its way to a server.
 const STATUS_DELIVERY_DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// Drains, and their effect on the balancer.
 #[derive(Debug, Default)]
 pub(super) struct Drains {
     /// Start of each host's last drain, by its own clock.
-    begun: BTreeMap<(Host, Slot), Instant>,
+    started_at: BTreeMap<(Host, Slot), Instant>,
     /// Last time at which the balancer sent nothing to each host.
     last_without_traffic: BTreeMap<(Host, Slot), Instant>,
 }
@@ -40,7 +40,7 @@ impl Drains {
 
     /// Returns whether the balancer has sent traffic to a server for so long that no status in
     /// transit can say otherwise.
-    pub(super) fn is_sent_to(&self, now: Instant, server: (Host, Slot)) -> bool {
+    pub(super) fn has_steady_traffic(&self, now: Instant, server: (Host, Slot)) -> bool {
         self.last_without_traffic
             .get(&server)
             .is_none_or(|at| now.since(*at) > STATUS_DELIVERY_DELAY_MAX)
@@ -59,37 +59,46 @@ impl Drains {
                 && !machine.shares_socket()
                 && machine.instance(slot).is_ready());
         let server = (host, if machine.shares_socket() { Slot::First } else { slot });
-        let is_sent_to = self.is_sent_to(now, server);
-        let now = machine.local_time(now);
+        let has_steady_traffic = self.has_steady_traffic(now, server);
+        let local_now = machine.local_time(now);
         if *action == ServiceAction::Balance(BalancerInstruction::Drain) {
-            self.begun.insert(server, now);
+            self.started_at.insert(server, local_now);
         }
-        let known =
+        let local_group =
             machine.daemon.as_ref().and_then(|daemon| daemon.cluster().groups().get(&group()));
-        let is_watched = known.is_some_and(|group| !group.watchers.is_empty());
-        let is_early =
-            self.begun.get(&server).is_some_and(|since| now.since(*since) < STATUS_TIMEOUT);
-        if stops && is_watched && is_early && is_sent_to {
+        let has_balancer_status = local_group.is_some_and(|group| !group.watchers.is_empty());
+        let is_early = self
+            .started_at
+            .get(&server)
+            .is_some_and(|since| local_now.since(*since) < STATUS_TIMEOUT);
+        if stops && has_balancer_status && is_early && has_steady_traffic {
             return Err(format!(
                 "rule Drain: host {host} stops, and the balancer still sends to it"
             ));
         }
-        let waited = self.begun.get(&server).map(|since| now.since(*since));
+        let waited = self.started_at.get(&server).map(|since| local_now.since(*since));
         let is_cut_short = waited.is_some_and(|waited| waited < DRAIN_TIMEOUT);
-        if *action == ServiceAction::Stop && is_cut_short && machine.instance(slot).streams() > 0 {
+        if *action == ServiceAction::Stop
+            && is_cut_short
+            && machine.instance(slot).endless_connections() > 0
+        {
             return Err(format!(
                 "rule Drain: host {host} stops with an open connection before drain.timeout is over"
             ));
         }
         let instance = machine.instance(slot);
-        let library = machine.daemon.as_ref().map(|daemon| daemon.agent().release_manager());
-        let spec = library.zip(instance.release()).and_then(|(library, it)| library.service(it));
-        let is_kept = spec.is_some_and(|spec| spec.drain.on_timeout == OnTimeout::Fail)
-            && known.is_some_and(|group| group.returns_to().is_none());
+        let release_manager =
+            machine.daemon.as_ref().map(|daemon| daemon.agent().release_manager());
+        let spec = release_manager
+            .zip(instance.release())
+            .and_then(|(release_manager, it)| release_manager.service(it));
+        let must_keep_connections = spec
+            .is_some_and(|spec| spec.drain.on_timeout == OnTimeout::Fail)
+            && local_group.is_some_and(|group| group.active_rollback_target().is_none());
         if *action == ServiceAction::Stop
-            && is_kept
+            && must_keep_connections
             && instance.is_ready()
-            && instance.streams() > 0
+            && instance.endless_connections() > 0
         {
             return Err(format!(
                 "rule Drain: host {host} ends a connection that its release asks to keep"

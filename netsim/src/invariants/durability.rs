@@ -1,6 +1,6 @@
-//! Rule Integrity: whatever a node relies on is on its disk first. This covers a vote, the log that
-//! a voter acknowledges, the incarnation, the permit under which a service is taken down, and the
-//! release that is started.
+//! Invariant: whatever a node relies on is on its disk first (rule Integrity). This covers a vote,
+//! the log that a voter acknowledges, the incarnation (the number of the daemon's start), the
+//! permit under which a service is taken down, and the release that is started.
 //!
 //! The check runs at the moment of the message or action, so it finds a missing sync without a
 //! crash at exactly that moment. It also compares all promises with later messages: a voter must
@@ -43,7 +43,7 @@ impl Promises {
             Message::Apply(candidate) => {
                 self.check_incarnation(host, machine, candidate.incarnation)
             }
-            Message::Propose(signed) => match signed.statement().map(|it| it.command) {
+            Message::Propose(signed) => match signed.envelope().map(|it| it.command) {
                 Ok(ClusterCommand::Live { incarnation }) => {
                     self.check_incarnation(host, machine, incarnation)
                 }
@@ -69,11 +69,11 @@ impl Promises {
         let stored = machine.disk.voter_state();
         match promise {
             VoterPromise::Voted(candidate) => {
-                let first = *self.votes.entry((voter, term)).or_insert(candidate);
-                if first != candidate {
+                let first_vote = *self.votes.entry((voter, term)).or_insert(candidate);
+                if first_vote != candidate {
                     return Err(format!(
                         "votes: voter {voter} (host {host}) votes for {candidate} in term {term}, \
-                         and has voted for {first}"
+                         and has voted for {first_vote}"
                     ));
                 }
                 let is_durable =
@@ -88,12 +88,12 @@ impl Promises {
             }
             VoterPromise::HasLog(index) => {
                 self.acknowledged.insert(voter, (term, index));
-                if stored.last >= index {
+                if stored.last_index >= index {
                     return Ok(());
                 }
                 Err(format!(
                     "durable: host {host} acknowledges entry {index}, and its disk ends at {}",
-                    stored.last
+                    stored.last_index
                 ))
             }
         }
@@ -105,11 +105,11 @@ impl Promises {
         machine: &SimulatedHost,
         incarnation: Incarnation,
     ) -> Result<(), String> {
-        let (highest, announced_in) =
+        let (highest, announcing_run) =
             *self.incarnations.entry(host).or_insert((incarnation, machine.daemon_run));
-        let again =
-            highest > incarnation || (highest == incarnation && announced_in != machine.daemon_run);
-        if again && !machine.restored {
+        let is_reused = highest > incarnation
+            || (highest == incarnation && announcing_run != machine.daemon_run);
+        if is_reused && !machine.has_restored_disk {
             return Err(format!(
                 "durable: host {host} says that it is incarnation {incarnation}, and an earlier run \
                  of it was {highest}"
@@ -139,13 +139,13 @@ impl Promises {
             return Ok(());
         };
         // In a later term, a leader may have truncated the log.
-        if stored.term > term || (stored.term == term && stored.last >= index) {
+        if stored.term > term || (stored.term == term && stored.last_index >= index) {
             return Ok(());
         }
         Err(format!(
             "durable: voter {voter} (host {host}) has acknowledged entry {index} in term {term}, \
              and its disk is back at entry {} of term {}",
-            stored.last, stored.term
+            stored.last_index, stored.term
         ))
     }
 }
@@ -178,15 +178,15 @@ pub(super) fn check_take_down(
     machine: &SimulatedHost,
     permit: &Permit,
 ) -> Result<(), String> {
-    let maintenance = || {
+    let maintenance_permit = || {
         let bytes = machine.disk.contents().get(&DiskKey::Maintenance)?;
         codec::decode::<Option<PermitId>>(bytes).ok()?
     };
-    let begun = match permit.step() {
+    let stored_permit = match permit.step() {
         Some(step) => journal(machine, &step.group).begun_permit(),
-        None => maintenance(),
+        None => maintenance_permit(),
     };
-    if begun == Some(permit.id) {
+    if stored_permit == Some(permit.id) {
         return Ok(());
     }
     let id = permit.id;

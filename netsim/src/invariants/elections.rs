@@ -1,5 +1,5 @@
-//! Consensus: each term has one leader, and a voter's id belongs to one node forever. A voter that
-//! returns under its old id has forgotten its votes.
+//! Invariant: each term has one leader, and a voter's id belongs to one node forever. An id that
+//! has left the set of voters never returns, because its voter would have forgotten its votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,28 +26,29 @@ impl ElectionHistory {
         let Some(VoterRole::Leader { term }) = daemon.voter().map(|voter| voter.role()) else {
             return Ok(());
         };
-        let first = *self.leaders.entry(term).or_insert(host);
-        if first == host {
+        let first_leader = *self.leaders.entry(term).or_insert(host);
+        if first_leader == host {
             return Ok(());
         }
-        Err(format!("election: hosts {first} and {host} both lead in term {term}"))
+        Err(format!("election: hosts {first_leader} and {host} both lead in term {term}"))
     }
 
     /// Checks the voters' ids after a change of the log.
     pub(super) fn check(&mut self, cluster: &ClusterState) -> Result<(), String> {
-        let allotted = cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
-        for (voter, node) in allotted.chain(cluster.voters().all()) {
-            let first = *self.nodes.entry(voter).or_insert(node);
-            if first != node {
+        let assigned_ids =
+            cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
+        for (voter, node) in assigned_ids.chain(cluster.voters().all()) {
+            let first_owner = *self.nodes.entry(voter).or_insert(node);
+            if first_owner != node {
                 return Err(format!("voters: the id {voter} of one node is given to another"));
             }
         }
-        let current = cluster.voters().all().map(|(voter, _)| voter).collect_set();
-        self.former_voters.extend(self.current_voters.difference(&current));
-        if let Some(voter) = current.intersection(&self.former_voters).next() {
+        let voter_ids = cluster.voters().all().map(|(voter, _)| voter).collect_set();
+        self.former_voters.extend(self.current_voters.difference(&voter_ids));
+        if let Some(voter) = voter_ids.intersection(&self.former_voters).next() {
             return Err(format!("voters: the id {voter} has left the voters and is back"));
         }
-        self.current_voters = current;
+        self.current_voters = voter_ids;
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
-//! Rule Follow: followers roll out a push only once, never after a later push, and not before the
-//! preceding group (such as staging) runs it. `run::source` checks that the latest push gets its
-//! rollout.
+//! Invariant: `baton follow` rolls out a push only once, never after a later push, and not before
+//! the preceding group (such as staging) runs it (rule Follow). `run::source` checks that the
+//! latest push gets its rollout.
 
 use baton_base::time::Instant;
 use baton_rollout::cluster::ClusterState;
@@ -13,20 +13,20 @@ use crate::run::mesh::group;
 pub(crate) struct Pushes {
     /// Commit of each push, and the time from which it may be deployed, oldest first. A force push
     /// repeats a commit.
-    due: Vec<(String, Instant)>,
+    pushes: Vec<(String, Instant)>,
     /// Indexes of the pushes that have had a rollout, in rollout order. The log itself forgets old
     /// rollouts.
     rolled_out: Vec<usize>,
 }
 
 impl Pushes {
-    /// Records the next push, which may be deployed from `due` on.
-    pub(crate) fn expect(&mut self, commit: String, due: Instant) {
-        self.due.push((commit, due));
+    /// Records the next push, which may be deployed from `deployable_at` on.
+    pub(crate) fn record_push(&mut self, commit: String, deployable_at: Instant) {
+        self.pushes.push((commit, deployable_at));
     }
 
     pub(crate) fn has_latest_had_rollout(&self) -> bool {
-        self.rolled_out.last().is_some_and(|last| last + 1 == self.due.len())
+        self.rolled_out.last().is_some_and(|last| last + 1 == self.pushes.len())
     }
 
     /// Checks the rollouts that have begun between two states of the log.
@@ -42,19 +42,22 @@ impl Pushes {
             let release = after.releases().get(&rollout.release);
             let Some(origin) = release.and_then(|it| it.header.origin.as_ref()) else { continue };
             let commit = &origin.commit;
-            let of_commit = self.due.iter().enumerate().filter(|(_, (id, _))| id == commit);
-            let Some((push, _)) = of_commit.rev().find(|(_, (_, due))| *due <= now) else {
+            let pushes_of_commit =
+                self.pushes.iter().enumerate().filter(|(_, (id, _))| id == commit);
+            let Some((push_index, _)) =
+                pushes_of_commit.rev().find(|(_, (_, deployable_at))| *deployable_at <= now)
+            else {
                 return Err(format!(
                     "rule Follow: {commit} is rolled out before the first group runs it"
                 ));
             };
-            if self.rolled_out.contains(&push) {
+            if self.rolled_out.contains(&push_index) {
                 return Err(format!("rule Follow: {commit} is rolled out a second time"));
             }
-            if self.rolled_out.last().is_some_and(|last| push < *last) {
+            if self.rolled_out.last().is_some_and(|last| push_index < *last) {
                 return Err(format!("rule Follow: {commit} is rolled out over a later push"));
             }
-            self.rolled_out.push(push);
+            self.rolled_out.push(push_index);
         }
         Ok(())
     }

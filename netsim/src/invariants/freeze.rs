@@ -1,5 +1,5 @@
-//! Rule Freeze: during a freeze window, no rollout of a new release begins. No next stage begins
-//! either, unless an admin promotes the rollout.
+//! Invariant: during a freeze window, no rollout of a new release begins (rule Freeze). No next
+//! stage begins either, unless an admin promotes the rollout.
 
 use core::ops::Range;
 
@@ -20,18 +20,22 @@ pub(super) fn check(
     after: &ClusterState,
     at: UnixTime,
 ) -> Result<(), String> {
-    let (Some(old), Some(new)) = (before.groups().get(&group()), after.groups().get(&group()))
+    let (Some(group_before), Some(group_after)) =
+        (before.groups().get(&group()), after.groups().get(&group()))
     else {
         return Ok(());
     };
-    let Some(rollout) = new.active().filter(|it| !old.completed.contains(&it.release)) else {
+    let Some(rollout) =
+        group_after.active_rollout().filter(|it| !group_before.completed.contains(&it.release))
+    else {
         return Ok(());
     };
-    let advances = old.active().is_none_or(|last| {
-        (rollout.stage, rollout.has_switched()) > (last.stage, last.has_switched())
-            && !last.promoted
+    let advances = group_before.active_rollout().is_none_or(|rollout_before| {
+        (rollout.stage, rollout.has_switched())
+            > (rollout_before.stage, rollout_before.has_switched())
+            && !rollout_before.promoted
     });
-    if advances && !old.policy.freeze.is_empty() && WINDOW_UNIX_SECONDS.contains(&at.0) {
+    if advances && !group_before.policy.freeze.is_empty() && WINDOW_UNIX_SECONDS.contains(&at.0) {
         return Err(format!(
             "rule Freeze: {} begins stage {} at {at:?}",
             rollout.id, rollout.stage

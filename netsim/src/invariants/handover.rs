@@ -1,5 +1,9 @@
-//! Rule Handover: no user reaches a new instance before it is proven, and no instance leaves before
-//! the other slot is seen to get traffic.
+//! Invariant: on a host that runs two instances side by side, each in its own slot, no user reaches
+//! the new instance before it is proven, and the old one does not leave before the new one is seen
+//! to get traffic (rule Handover).
+//!
+//! An instance is proven once it has been ready for `min_healthy`. The spare is the instance that
+//! the agent has not chosen to serve.
 
 use core::time::Duration;
 
@@ -21,9 +25,9 @@ const SLACK: Duration = Duration::from_millis(1);
 /// may not know yet.
 #[derive(Debug, Default)]
 pub(super) struct InstanceHistory {
-    process: u64,
+    process_number: u64,
     /// Release, once the process has been ready on it for `min_healthy`.
-    proven: Option<ReleaseId>,
+    proven_release: Option<ReleaseId>,
     /// Last time at which any process was proven while its daemon ran, with its release.
     pub(super) last_proof: Option<(ReleaseId, Instant)>,
 }
@@ -31,30 +35,31 @@ pub(super) struct InstanceHistory {
 impl InvariantChecker {
     /// Updates the history of the instances of `host`.
     pub(super) fn record_instances(&mut self, now: Instant, machine: &SimulatedHost, host: Host) {
-        if machine.side_by_side().is_none() || self.newest.groups().is_empty() {
+        if machine.side_by_side().is_none() || self.newest_state.groups().is_empty() {
             return;
         }
         for slot in Slot::BOTH {
             let min_healthy = self.min_healthy(machine.instance(slot).release());
             let (instance, history) =
                 (machine.instance(slot), self.instances.entry((host, slot)).or_default());
-            if history.process != instance.process_number {
-                (history.process, history.proven) = (instance.process_number, None);
+            if history.process_number != instance.process_number {
+                (history.process_number, history.proven_release) = (instance.process_number, None);
             }
-            let ready = self
+            let ready_for = self
                 .readiness
                 .get(&(host, slot))
                 .and_then(|it| it.ready_for(machine.local_time(now)));
             if let Some(release) =
-                instance.release().filter(|_| ready.is_some_and(|it| it + SLACK >= min_healthy))
+                instance.release().filter(|_| ready_for.is_some_and(|it| it + SLACK >= min_healthy))
             {
-                (history.proven, history.last_proof) = (Some(release), Some((release, now)));
+                (history.proven_release, history.last_proof) =
+                    (Some(release), Some((release, now)));
             }
         }
     }
 
     fn proven_release(&self, host: Host, slot: Slot) -> Option<ReleaseId> {
-        self.instances.get(&(host, slot))?.proven
+        self.instances.get(&(host, slot))?.proven_release
     }
 
     /// Checks a server to which the balancer sends.
@@ -65,7 +70,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks a holder's claim that green is ready.
+    /// Checks a server's claim that its new (green) instance is proven.
     pub(super) fn check_prepared(
         &self,
         machine: &SimulatedHost,
@@ -73,17 +78,19 @@ impl InvariantChecker {
         release: ReleaseId,
     ) -> Result<(), String> {
         let slot = machine.spare.slot;
-        let is_long = |ready| ready + SLACK >= self.min_healthy(Some(release));
-        let ready = self
+        let is_long_enough = |ready| ready + SLACK >= self.min_healthy(Some(release));
+        let ready_for = self
             .readiness
             .get(&(host, slot))
-            .and_then(|it| it.ready_for(machine.local_time(self.now)));
-        let last = self.instances.get(&(host, slot)).and_then(|it| it.last_proof);
-        if ready.is_some_and(is_long) || last.is_some_and(|(proven, _)| proven == release) {
+            .and_then(|history| history.ready_for(machine.local_time(self.now)));
+        let last_proof = self.instances.get(&(host, slot)).and_then(|it| it.last_proof);
+        if ready_for.is_some_and(is_long_enough)
+            || last_proof.is_some_and(|(proven_release, _)| proven_release == release)
+        {
             return Ok(());
         }
         Err(format!(
-            "rule Handover: host {host} says that green is proven, which is ready for {ready:?}"
+            "rule Handover: host {host} says that green is proven, which is ready for {ready_for:?}"
         ))
     }
 
@@ -96,15 +103,15 @@ impl InvariantChecker {
         action: &ServiceAction,
     ) -> Result<(), String> {
         let instance = machine.instance(slot);
-        let enters = matches!(
+        let enters_service = matches!(
             action,
             ServiceAction::Balance(BalancerInstruction::Up) | ServiceAction::Start { .. }
         );
-        if enters
+        if enters_service
             && instance.is_hidden
             && instance.release().is_some()
             && self.proven_release(host, slot).is_none()
-            && !machine.restored
+            && !machine.has_restored_disk
         {
             return Err(format!(
                 "rule Handover: host {host} puts an instance into use that is not proven"
@@ -113,23 +120,28 @@ impl InvariantChecker {
         if !self.is_leaving(machine, (host, slot), action) {
             return Ok(());
         }
-        let other = machine.instance(slot.other());
-        let known =
+        let other_instance = machine.instance(slot.other());
+        let local_group =
             machine.daemon.as_ref().and_then(|daemon| daemon.cluster().groups().get(&group()));
         let up_for = self
             .readiness
-            .get(&(host, other.slot))
+            .get(&(host, other_instance.slot))
             .and_then(|it| it.up_for(machine.local_time(self.now)));
-        let is_seen = match known.is_some_and(|group| !group.watchers.is_empty()) {
-            _ if machine.shares_socket() => !other.is_hidden,
-            true => !other.awaits_traffic || self.balancer_outage.excuses(self.now),
+        // Without a node that reports the balancer's status, traffic is assumed after
+        // `BALANCER_DELAY`.
+        let other_gets_traffic = match local_group.is_some_and(|group| !group.watchers.is_empty()) {
+            _ if machine.shares_socket() => !other_instance.is_hidden,
+            true => {
+                !other_instance.awaits_traffic
+                    || self.balancer_outage.was_bypassed_recently(self.now)
+            }
             false => up_for.is_some_and(|up_for| up_for + SLACK >= BALANCER_DELAY),
         };
-        if is_seen && self.proven_release(host, other.slot).is_some() {
+        if other_gets_traffic && self.proven_release(host, other_instance.slot).is_some() {
             return Ok(());
         }
         Err(format!(
-            "rule Handover: host {host} does {action:?} in the {slot:?} slot, and the other gets no traffic: {other:?}"
+            "rule Handover: host {host} does {action:?} in the {slot:?} slot, and the other gets no traffic: {other_instance:?}"
         ))
     }
 
@@ -141,7 +153,7 @@ impl InvariantChecker {
         (host, slot): (Host, Slot),
         action: &ServiceAction,
     ) -> bool {
-        let known = machine.daemon.as_ref().map(|daemon| daemon.cluster());
+        let local_cluster = machine.daemon.as_ref().map(|daemon| daemon.cluster());
         let spare = &machine.spare;
         matches!(
             action,
@@ -152,7 +164,7 @@ impl InvariantChecker {
             && !spare.is_hidden
             && (spare.agent_response == AgentResponse::Up
                 || machine.shares_socket()
-                || self.drains.is_sent_to(self.now, (host, slot)))
-            && known.is_none_or(|cluster| !cluster.is_in_maintenance(machine.config.node))
+                || self.drains.has_steady_traffic(self.now, (host, slot)))
+            && local_cluster.is_none_or(|cluster| !cluster.is_in_maintenance(machine.config.node))
     }
 }

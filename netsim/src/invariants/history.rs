@@ -1,5 +1,5 @@
-//! Memory of the recent past: when services, daemons and connections failed, and how the cap
-//! changed.
+//! The checker's record of the recent past: when services, daemons and connections failed, and how
+//! the cap (the number of servers that may be down at once) changed.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -14,24 +14,25 @@ use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 impl InvariantChecker {
+    /// Records that the machine of `host` has slept for the duration `duration`.
     pub(crate) fn record_sleep(
         &mut self,
         now: Instant,
         machine: &SimulatedHost,
         host: Host,
-        by: Duration,
+        duration: Duration,
     ) {
         for slot in machine.slots() {
             self.readiness
                 .entry((host, slot))
                 .or_default()
-                .record_sleep(by, machine.local_time(now));
+                .record_sleep(duration, machine.local_time(now));
         }
     }
 
     /// Records that the daemon of `host` is unreachable.
     pub(crate) fn record_unreachable(&mut self, now: Instant, host: Host) {
-        if let Some(node) = self.nodes.get(&host) {
+        if let Some(node) = self.node_by_host.get(&host) {
             self.unproven_since.entry(*node).or_insert(now);
         }
     }
@@ -39,9 +40,9 @@ impl InvariantChecker {
     /// Updates which directions of the network are blocked.
     pub(crate) fn set_blocked_directions(&mut self, blocked: BTreeSet<(Host, Host)>) {
         let now = self.now;
-        self.blocked.retain(|way, _| blocked.contains(way));
-        for way in blocked {
-            self.blocked.entry(way).or_insert(now);
+        self.blocked_since.retain(|direction, _| blocked.contains(direction));
+        for direction in blocked {
+            self.blocked_since.entry(direction).or_insert(now);
         }
     }
 
@@ -61,7 +62,7 @@ impl InvariantChecker {
         }
         self.record_instances(now, machine, host);
         let node = machine.config.node;
-        self.nodes.insert(host, node);
+        self.node_by_host.insert(host, node);
         if machine.service.serves() {
             self.down_since.remove(&node);
             self.serving_since.entry(host).or_insert(now);
@@ -78,32 +79,32 @@ impl InvariantChecker {
 
     /// Records the cap and the members that count, for later checks.
     pub(super) fn record_cap(&mut self, now: Instant) {
-        let limit = cap::limit(&self.newest);
+        let limit = cap::limit(&self.newest_state);
         if self.cap_history.last().is_none_or(|(_, last)| *last != limit) {
             self.cap_history.push((now, limit));
         }
-        let group = self.newest.groups().get(&group());
-        let counted = group.into_iter().flat_map(|it| it.counted()).collect_set();
-        self.counted_since.retain(|node, _| counted.contains(node));
-        for node in counted {
+        let group = self.newest_state.groups().get(&group());
+        let counted_nodes = group.into_iter().flat_map(|it| it.counted_members()).collect_set();
+        self.counted_since.retain(|node, _| counted_nodes.contains(node));
+        for node in counted_nodes {
             self.counted_since.entry(node).or_insert(now);
         }
     }
 
-    /// Returns whether `node` counts now, and did at `then`.
+    /// Returns whether `node` is a full member of the group now, and already was at `then`.
     pub(super) fn counted_at(&self, node: NodeId, then: Instant) -> bool {
         self.counted_since.get(&node).is_some_and(|since| *since < then)
     }
 
     /// Returns the highest cap within the last `window`.
     pub(super) fn highest_recent_limit(&self, now: Instant, window: Duration) -> u32 {
-        let mut most = 0;
+        let mut highest = 0;
         for (at, limit) in self.cap_history.iter().rev() {
-            most = most.max(*limit);
+            highest = highest.max(*limit);
             if now.since(*at) > window {
                 break;
             }
         }
-        most
+        highest
     }
 }

@@ -1,6 +1,6 @@
-//! Rules Drain and Closing for services with hooks. A service stops only after the `BeforeDrain`
-//! hook has taken it out of use. Its holder claims success only after the `AfterReady` hook has put
-//! it back.
+//! Invariant: a service with traffic hooks stops only after the `BeforeDrain` hook has taken it out
+//! of use (rule Drain). Its server reports success only after the `AfterReady` hook has put it back
+//! (rule Closing).
 
 use baton_rollout::agent::controller::{ServiceAction, TrafficHook};
 use baton_rollout::cluster::command::CloseProof;
@@ -22,7 +22,7 @@ pub(super) fn check_action(
     }
 }
 
-/// Checks a proof with which `host` asks to close its permit.
+/// Checks the proof of success with which `host` asks to close its permit to restart the service.
 pub(super) fn check_proof(
     host: Host,
     machine: &SimulatedHost,

@@ -1,5 +1,6 @@
-//! Rule Levels: until the level of the mesh rises, every server can downgrade to its old daemon.
-//! The level rises only when no server needs the old daemon.
+//! Invariant: until the level of the mesh rises, every server can downgrade to its old daemon, and
+//! the level rises only when no server needs the old daemon (rule Levels). The level is the version
+//! of the formats that the mesh may store and send.
 
 use core::time::Duration;
 
@@ -28,13 +29,14 @@ impl InvariantChecker {
         hosts: &[SimulatedHost],
         verified: &VerifiedCommand,
     ) {
-        let Some(level) = verified.command.new_level().filter(|level| *level > self.newest.level())
+        let Some(level) =
+            verified.command.new_level().filter(|level| *level > self.newest_state.level())
         else {
             return;
         };
         self.decided_level = self.decided_level.max(level);
         let is_behind = |machine: &SimulatedHost| {
-            self.newest.members().contains_key(&machine.config.node)
+            self.newest_state.members().contains_key(&machine.config.node)
                 && machine.config.level < level
                 && now.since(machine.installed_at) > DOWNGRADE_DETECTION_DELAY
         };
@@ -63,16 +65,16 @@ impl InvariantChecker {
     /// raises the level.
     pub(super) fn check_sent_format(&mut self, host: Host, frame: &[u8], message: &Message) {
         let Message::Propose(signed) = message else { return };
-        let raises = || signed.statement().is_ok_and(|it| it.command.new_level().is_some());
-        if Level::for_frame(frame) > self.decided_level && !raises() {
+        let raises_level = || signed.envelope().is_ok_and(|it| it.command.new_level().is_some());
+        if Level::for_frame(frame) > self.decided_level && !raises_level() {
             self.fail(&format!(
                 "rule Levels: host {host} sends a command in a form above the mesh's level"
             ));
         }
     }
 
-    /// Returns whether a daemon may fail to start, because it was put on a disk that has seen the
-    /// level rise.
+    /// Returns whether a daemon may fail to start, because it is older than the level that the mesh
+    /// has reached.
     pub(crate) fn is_too_old(&self, machine: &SimulatedHost) -> bool {
         machine.config.level < self.decided_level
     }

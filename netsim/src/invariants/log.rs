@@ -1,5 +1,6 @@
 //! Follows the replicated log as the hosts apply it, and checks every change from one cluster state
-//! to the next.
+//! to the next. A command counts as decided when it is first written to any disk. A permit is the
+//! leader's permission for a server to take its service down.
 
 use std::collections::BTreeSet;
 
@@ -27,13 +28,13 @@ use crate::run::mesh::group;
 #[derive(Clone)]
 pub(super) struct DecisionContext {
     pub(super) at: Instant,
-    /// Nodes that counted, and that the leader could not prove available.
-    pub(super) unproven: BTreeSet<NodeId>,
+    /// Full members of the group that the leader could not prove available.
+    pub(super) unproven_nodes: BTreeSet<NodeId>,
 }
 
 /// Committed command, with the situation in which it was decided.
 pub(super) struct CommittedCommand<'a> {
-    pub(super) decided: Option<DecisionContext>,
+    pub(super) context: Option<DecisionContext>,
     pub(super) verified: &'a VerifiedCommand,
 }
 
@@ -42,12 +43,12 @@ impl InvariantChecker {
     /// effect, because the host acts on its updated log.
     pub(crate) fn follow_log(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
         let daemon = hosts.get(host).and_then(|machine| machine.daemon.as_ref());
-        if self.sampled {
+        if self.is_sampled {
             return self.follow_permits(now, daemon);
         }
         self.balancer_outage.record_bypass(now, &hosts[host..=host]);
         if let Some(daemon) = daemon
-            && daemon.cluster().applied() > self.newest.applied()
+            && daemon.cluster().applied() > self.newest_state.applied()
         {
             self.advance(now, hosts, daemon);
         }
@@ -58,7 +59,7 @@ impl InvariantChecker {
         let Some(daemon) = daemon.filter(|daemon| daemon.is_leader()) else { return };
         if daemon.cluster().applied() > self.sampled_at {
             self.sampled_at = daemon.cluster().applied();
-            self.restarts.follow(now, daemon.cluster());
+            self.restarts.record_state(now, daemon.cluster());
         }
     }
 
@@ -73,14 +74,15 @@ impl InvariantChecker {
     ) {
         let Ok(entry) = codec::decode::<LogEntry>(entry) else { return };
         let Some(bytes) = entry.command() else { return };
-        let known = self.decided.get(&index).map(Vec::as_slice).unwrap_or_default();
-        if known.iter().any(|(written, _)| written == bytes) {
+        let earlier_writes =
+            self.written_commands.get(&index).map(Vec::as_slice).unwrap_or_default();
+        if earlier_writes.iter().any(|(written, _)| written == bytes) {
             return;
         }
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
         self.check_level_raise(now, hosts, &verified);
         let Some(machine) = hosts.get(host) else { return };
-        let leads = machine.daemon.as_ref().is_some_and(Node::is_leader);
+        let is_leader = machine.daemon.as_ref().is_some_and(Node::is_leader);
         let needs_health_reports = matches!(
             verified.command,
             ClusterCommand::Decide(_)
@@ -88,30 +90,34 @@ impl InvariantChecker {
                 | ClusterCommand::Begin { .. }
         );
         let unproven = if needs_health_reports {
-            availability::unproven_nodes(self, now, hosts, leads.then_some(host))
+            availability::unproven_nodes(self, now, hosts, is_leader.then_some(host))
         } else {
             BTreeSet::new()
         };
-        let decided = DecisionContext { at: now, unproven };
-        self.decided.entry(index).or_default().push((bytes.to_vec(), decided));
+        let context = DecisionContext { at: now, unproven_nodes: unproven };
+        self.written_commands.entry(index).or_default().push((bytes.to_vec(), context));
         // A leader proposes its own commands without a frame. They are seen here, on the first disk
         // that has them.
-        let own = |machine: &SimulatedHost| {
+        let is_proposing_leader = |machine: &SimulatedHost| {
             machine.config.node == verified.by
                 && machine.daemon.as_ref().is_some_and(Node::is_leader)
         };
-        let Some((proposer, machine)) = (0..).zip(hosts).find(|(_, machine)| own(machine)) else {
+        let Some((proposer, machine)) =
+            (0..).zip(hosts).find(|(_, machine)| is_proposing_leader(machine))
+        else {
             return;
         };
         // The leader may have made its proof before its slow disk wrote it, and the service may
         // have changed since. Such a proof is recorded without a check.
         let readiness = self.readiness.get(&(proposer, machine.service.slot));
-        let late = readiness.is_some_and(|it| it.went_down_recently(machine.local_time(now)));
+        let may_be_outdated =
+            readiness.is_some_and(|history| history.went_down_recently(machine.local_time(now)));
         match &verified.command {
             ClusterCommand::Close { permit, incarnation, proof }
-                if late || self.proofs.contains(verified.by, *permit, *incarnation, proof) =>
+                if may_be_outdated
+                    || self.close_requests.contains(verified.by, *permit, *incarnation, proof) =>
             {
-                self.proofs.record(verified.by, *permit, *incarnation, proof);
+                self.close_requests.record(verified.by, *permit, *incarnation, proof);
             }
             command => self.on_proposal(now, machine, proposer, command),
         }
@@ -119,30 +125,30 @@ impl InvariantChecker {
 
     /// Returns the situation in which the entry committed at `index` was first written.
     fn decision_context(&self, index: LogIndex, bytes: &[u8]) -> Option<DecisionContext> {
-        let all = self.decided.get(&index)?;
-        all.iter().find(|(written, _)| written == bytes).map(|(_, it)| it.clone())
+        let writes = self.written_commands.get(&index)?;
+        writes.iter().find(|(written, _)| written == bytes).map(|(_, it)| it.clone())
     }
 
     /// Applies the entries that only `daemon` has, one by one.
     fn advance(&mut self, now: Instant, hosts: &[SimulatedHost], daemon: &Node) {
-        let next = self.newest.applied().next();
-        let mut entries = daemon.replica().entries_after(self.newest.applied()).peekable();
-        if entries.peek().is_none_or(|(first, _)| *first != next) {
+        let next_index = self.newest_state.applied().next();
+        let mut entries = daemon.replica().entries_after(self.newest_state.applied()).peekable();
+        if entries.peek().is_none_or(|(first_index, _)| *first_index != next_index) {
             return self.skip_to_state(now, hosts, daemon.cluster());
         }
         for (index, entry) in entries {
             self.apply_entry(now, hosts, *index, entry);
         }
-        if self.newest != *daemon.cluster() {
-            let applied = self.newest.applied();
+        if self.newest_state != *daemon.cluster() {
+            let applied = self.newest_state.applied();
             self.fail(&format!("answers: entry {applied} applied in order is another state"));
         }
     }
 
     /// Adopts a state without its entries, which were too many at once to be kept.
     fn skip_to_state(&mut self, now: Instant, hosts: &[SimulatedHost], cluster: &ClusterState) {
-        self.answers.skip(self.newest.applied(), cluster.applied());
-        let before = core::mem::replace(&mut self.newest, cluster.clone());
+        self.responses.skip(self.newest_state.applied(), cluster.applied());
+        let before = core::mem::replace(&mut self.newest_state, cluster.clone());
         self.check_transition(now, hosts, &before, None);
     }
 
@@ -153,26 +159,26 @@ impl InvariantChecker {
         index: LogIndex,
         entry: &CommittedEntry,
     ) {
-        let before = self.newest.clone();
-        let applied = self.newest.apply(index, entry);
+        let before = self.newest_state.clone();
+        let applied = self.newest_state.apply(index, entry);
         let CommittedEntry::Command(bytes) = entry else {
             return self.check_transition(now, hosts, &before, None);
         };
-        let decided = self.decision_context(index, bytes);
-        self.decided = self.decided.split_off(&index);
+        let context = self.decision_context(index, bytes);
+        self.written_commands = self.written_commands.split_off(&index);
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
         self.check(operators::check(&verified, &applied));
-        self.check(super::ownership::check(&before, &self.newest, &verified));
-        self.check(super::documents::check_command(&before, &self.newest, &verified.command));
-        self.check(freeze::check(&before, &self.newest, verified.at));
+        self.check(super::ownership::check(&before, &self.newest_state, &verified));
+        self.check(super::documents::check_command(&before, &self.newest_state, &verified.command));
+        self.check(freeze::check(&before, &self.newest_state, verified.at));
         self.check(maintenance::check_reboot(&before, hosts, &verified, &applied));
         self.check_transition(
             now,
             hosts,
             &before,
-            Some(&CommittedCommand { decided, verified: &verified }),
+            Some(&CommittedCommand { context, verified: &verified }),
         );
-        self.answers.record_commit(verified, applied);
+        self.responses.record_commit(verified, applied);
     }
 
     /// Checks the change from `before` to the newest state, by `entry`.
@@ -183,70 +189,82 @@ impl InvariantChecker {
         before: &ClusterState,
         entry: Option<&CommittedCommand<'_>>,
     ) {
-        self.restarts.follow(now, &self.newest);
-        self.trigger_events.extend(trigger_events(before, &self.newest));
+        self.restarts.record_state(now, &self.newest_state);
+        self.trigger_events.extend(trigger_events(before, &self.newest_state));
         self.record_cap(now);
         self.rollbacks.record(now, before);
-        self.rollbacks.record(now, &self.newest);
-        self.check(rollback::check_correction(before, &self.newest));
-        let watched = self.watch.follow(now, before, &self.newest);
-        self.check(watched);
-        self.collect_begun(&self.newest.clone());
+        self.rollbacks.record(now, &self.newest_state);
+        self.check(rollback::check_correction(before, &self.newest_state));
+        let watch_result = self.watch.check_transition(now, before, &self.newest_state);
+        self.check(watch_result);
+        self.record_committed_begins(&self.newest_state.clone());
         if let Some(entry) = entry {
-            self.check(super::repetition::check(before, &self.newest, &entry.verified.command));
-            self.check(super::downtime::check(before, &self.newest));
-            let result = self.tasks.follow(before, &self.newest, &entry.verified.command);
+            self.check(super::repetition::check(
+                before,
+                &self.newest_state,
+                &entry.verified.command,
+            ));
+            self.check(super::downtime::check(before, &self.newest_state));
+            let result =
+                self.tasks.check_transition(before, &self.newest_state, &entry.verified.command);
             self.check(result);
         }
-        let switched = self.site.follow(before, &self.newest);
-        self.check(switched);
-        let accounted = self.runs.follow(before, &self.newest);
-        self.check(accounted);
-        let gated = self.gates.follow(now, before, &self.newest);
-        self.check(gated);
-        let followed = self.pushes.check(now, before, &self.newest);
-        self.check(followed);
-        self.check(self.weights.check(before, &self.newest));
+        let site_result = self.site.check_transition(before, &self.newest_state);
+        self.check(site_result);
+        let jobs_result = self.jobs.check_transition(before, &self.newest_state);
+        self.check(jobs_result);
+        let gates_result = self.gates.check_transition(now, before, &self.newest_state);
+        self.check(gates_result);
+        let pushes_result = self.pushes.check(now, before, &self.newest_state);
+        self.check(pushes_result);
+        self.check(self.weights.check(before, &self.newest_state));
         if let Some(entry) = entry {
             self.check(self.check_switch(hosts, before, entry));
             self.check(assets::check(self, hosts, before, entry));
             self.check(self.check_absence(hosts, before, entry));
         }
-        let mut results =
-            vec![cap::check_growth(before, &self.newest), first_alone::check(before, &self.newest)];
+        let mut results = vec![
+            cap::check_growth(before, &self.newest_state),
+            first_alone::check(before, &self.newest_state),
+        ];
         for permit in before.permits().values() {
-            if self.newest.permits().contains_key(&permit.id) {
+            if self.newest_state.permits().contains_key(&permit.id) {
                 continue;
             }
             if let Some(ClusterCommand::Override { fenced, .. }) =
                 entry.map(|it| &it.verified.command)
             {
-                self.overridden.insert(permit.id);
-                self.fenced.extend(fenced.then_some(permit.node));
+                self.overridden_permits.insert(permit.id);
+                self.fenced_nodes.extend(fenced.then_some(permit.node));
             }
-            let counts =
-                self.newest.groups().get(&group()).is_some_and(|it| it.counts(permit.node));
-            if permit.maintenance().is_some() && !counts {
-                self.returning.insert(permit.node);
+            let is_counted =
+                self.newest_state.groups().get(&group()).is_some_and(|it| it.counts(permit.node));
+            if permit.maintenance().is_some() && !is_counted {
+                self.returning_nodes.insert(permit.node);
             }
             if site::is_for_service(permit) {
                 results.push(closing::check(self, hosts, permit, entry));
             }
         }
-        results.push(cap::check_voter_majority(before, &self.newest));
-        results.push(cap::check_ground_truth(&self.newest, hosts, &self.fenced, &self.returning));
+        results.push(cap::check_voter_majority(before, &self.newest_state));
+        results.push(cap::check_ground_truth(
+            &self.newest_state,
+            hosts,
+            &self.fenced_nodes,
+            &self.returning_nodes,
+        ));
         results.push(availability::check(self, now, hosts, before, entry));
-        results.push(self.elections.check(&self.newest));
+        results.push(self.elections.check(&self.newest_state));
         for result in results {
             self.check(result);
         }
     }
 
-    pub(super) fn collect_begun(&mut self, cluster: &ClusterState) {
+    pub(super) fn record_committed_begins(&mut self, cluster: &ClusterState) {
         for permit in cluster.permits().values() {
             if let PermitPhase::Begun { incarnation, nonce } = permit.phase {
-                let begun = (permit.node, incarnation, nonce);
-                self.begun.entry(permit.id).or_default().insert(begun);
+                let begin = (permit.node, incarnation, nonce);
+                self.committed_begins.entry(permit.id).or_default().insert(begin);
             }
         }
     }
@@ -256,35 +274,40 @@ impl InvariantChecker {
 fn trigger_events(before: &ClusterState, after: &ClusterState) -> Vec<TriggerEvent> {
     let mut events = Vec::new();
     for permit in after.permits().values() {
-        let old = before.permits().get(&permit.id);
-        if old.is_none() {
+        let permit_before = before.permits().get(&permit.id);
+        if permit_before.is_none() {
             events.push(TriggerEvent::Granted(permit.node));
         }
-        if permit.has_begun() && !old.is_some_and(Permit::has_begun) {
+        if permit.has_begun() && !permit_before.is_some_and(Permit::has_begun) {
             events.push(TriggerEvent::Begun(permit.node));
         }
-        if permit.failure().is_some() && old.is_none_or(|old| old.failure().is_none()) {
+        if permit.failure().is_some() && permit_before.is_none_or(|old| old.failure().is_none()) {
             events.push(TriggerEvent::Failed(permit.node));
         }
     }
-    let gone = before.permits().values().filter(|it| !after.permits().contains_key(&it.id));
-    events.extend(gone.map(|permit| TriggerEvent::Closed(permit.node)));
-    let last = |cluster: &ClusterState| {
+    let closed_permits =
+        before.permits().values().filter(|it| !after.permits().contains_key(&it.id));
+    events.extend(closed_permits.map(|permit| TriggerEvent::Closed(permit.node)));
+    let last_rollout_id = |cluster: &ClusterState| {
         cluster.groups().get(&group()).and_then(|it| it.rollouts.last()).map(|it| it.id)
     };
-    if last(after) > last(before) {
+    if last_rollout_id(after) > last_rollout_id(before) {
         events.push(TriggerEvent::Created);
     }
-    let switch = |cluster: &ClusterState| cluster.groups().get(&group())?.active()?.switch;
-    if switch(after).is_some() && switch(before).is_some() && switch(after) != switch(before) {
+    let switch_step =
+        |cluster: &ClusterState| cluster.groups().get(&group())?.active_rollout()?.switch;
+    if switch_step(after).is_some()
+        && switch_step(before).is_some()
+        && switch_step(after) != switch_step(before)
+    {
         events.push(TriggerEvent::Switched);
     }
     if after.level() > before.level() && before.mesh().is_some() {
         events.push(TriggerEvent::LevelRaised);
     }
     let is_new = |id: &RunId| before.open_runs().all(|(earlier, _)| earlier != *id);
-    let assigned = after.open_runs().filter(|(id, _)| is_new(id));
-    events.extend(assigned.map(|(_, run)| TriggerEvent::JobAssigned(run.node)));
+    let new_runs = after.open_runs().filter(|(id, _)| is_new(id));
+    events.extend(new_runs.map(|(_, run)| TriggerEvent::JobAssigned(run.node)));
     if after.voters() != before.voters() {
         events.push(TriggerEvent::Voters);
     }

@@ -1,5 +1,5 @@
-//! Rule Closing, for maintenance: the server gets no traffic from the start of the work until its
-//! end, whatever happens to its daemon.
+//! Invariant: a server in maintenance gets no traffic from the start of the work until its end,
+//! whatever happens to its daemon (rule Closing, for maintenance).
 
 use baton_base::id::PermitId;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
@@ -42,12 +42,12 @@ pub(super) fn check_reboot(
     else {
         return Ok(());
     };
-    let reboot = before.maintenance_of(*node).and_then(|maintenance| maintenance.ends_boot);
-    let boot = hosts
+    let boot_to_end = before.maintenance_of(*node).and_then(|maintenance| maintenance.ends_boot);
+    let current_boot = hosts
         .iter()
         .find(|machine| machine.config.node == *node)
         .map(|machine| machine.config.boot);
-    if applied.outcome.is_ok() && reboot.is_some() && reboot == boot {
+    if applied.outcome.is_ok() && boot_to_end.is_some() && boot_to_end == current_boot {
         let node = node.short();
         return Err(format!(
             "rule Closing (maintenance): {node} reports a reboot that has not happened"
@@ -63,22 +63,23 @@ pub(super) fn check(
     host: Host,
     action: &ServiceAction,
 ) -> Result<(), String> {
-    let permit = checker.newest.permit_of(machine.config.node);
-    let worked_on = permit.filter(|permit| {
+    let permit = checker.newest_state.permit_of(machine.config.node);
+    let work_permit = permit.filter(|permit| {
         let is_ongoing = permit.maintenance().is_some_and(|maintenance| {
-            // A server that is to reboot is out until it has, whatever the log says.
-            let reboots = maintenance.ends_boot == Some(machine.config.boot)
+            // A server that must reboot stays out of service until it has rebooted, whatever the
+            // log says.
+            let awaits_reboot = maintenance.ends_boot == Some(machine.config.boot)
                 && maintenance.state == WorkState::Succeeded;
-            reboots || !maintenance.state.is_over()
+            awaits_reboot || !maintenance.state.is_over()
         });
         // Before the log arrives, a disk from an older image cannot know of the maintenance: see
         // docs/safety.md.
         let daemon = machine.daemon.as_ref();
-        let can_know = !machine.restored
+        let can_know = !machine.has_restored_disk
             || daemon.is_some_and(|daemon| daemon.cluster().permits().contains_key(&permit.id));
         is_ongoing && can_know && checker.work_permits.contains(&permit.id)
     });
-    match worked_on {
+    match work_permit {
         Some(permit) if *action == ServiceAction::Balance(BalancerInstruction::Up) => Err(format!(
             "rule Closing (maintenance): host {host} puts its service into use while a person works there under \
              permit {}",

@@ -1,12 +1,15 @@
-//! Checks the safety rules of `docs/safety.md` after every event. Each rule has its own file, and
-//! so do the consensus properties that the rules rely on.
+//! Checks the invariants of `docs/safety.md` after every event. Each has its own file, and so do
+//! the consensus properties that they rely on.
 //!
 //! `InvariantChecker` sees more than any node does: every replica of the log, every frame, and the
 //! real state of each service. `log` follows the replicated log, and `history` remembers recent
 //! failures.
 //!
-//! As in `docs/safety.md`, D is the set of servers that count in the group and hold an open permit,
-//! and k is the cap.
+//! Terms:
+//! - A permit is the leader's permission for one server, its holder, to take its service down.
+//! - The cap is the number of servers that may be down at once.
+//! - A server counts if it is a full member of the group: not new, absent or in quarantine.
+//! - An incarnation numbers the starts of a daemon.
 
 mod admission;
 mod agreement;
@@ -90,21 +93,21 @@ pub(crate) struct InvariantChecker {
     last_checked: BTreeMap<Host, (u64, LogIndex)>,
     states: agreement::StateHistory,
     /// The most advanced state that any host has applied.
-    newest: ClusterState,
-    /// Highest level that an entry on any disk gives to the mesh, committed or not.
+    newest_state: ClusterState,
+    /// Highest compatibility level that an entry on any disk gives to the mesh, committed or not.
     decided_level: Level,
-    begun: BTreeMap<PermitId, BTreeSet<CommittedBegin>>,
-    steps: two_steps::BeginRequests,
+    committed_begins: BTreeMap<PermitId, BTreeSet<CommittedBegin>>,
+    begin_requests: two_steps::BeginRequests,
     /// Requests of holders to close their permits.
-    proofs: proofs::CloseRequests,
+    close_requests: proofs::CloseRequests,
     /// Permits that an operator has overridden.
-    overridden: BTreeSet<PermitId>,
+    overridden_permits: BTreeSet<PermitId>,
     /// Nodes that an operator has stated to be fenced.
-    fenced: BTreeSet<NodeId>,
+    fenced_nodes: BTreeSet<NodeId>,
     /// Nodes whose maintenance ended while they did not count, and whose service has not served
     /// since. If such a node counts again before it serves, it is down like any other unhealthy
     /// server.
-    returning: BTreeSet<NodeId>,
+    returning_nodes: BTreeSet<NodeId>,
     /// History of the cap: each change, with its time.
     cap_history: Vec<(Instant, u32)>,
     /// Start of each node's downtime. It never ends if the host has become another node.
@@ -113,9 +116,9 @@ pub(crate) struct InvariantChecker {
     /// available.
     unproven_since: BTreeMap<NodeId, Instant>,
     /// Node that each host was at its last check.
-    nodes: BTreeMap<Host, NodeId>,
+    node_by_host: BTreeMap<Host, NodeId>,
     /// Time since which each direction of the network is blocked.
-    blocked: BTreeMap<(Host, Host), Instant>,
+    blocked_since: BTreeMap<(Host, Host), Instant>,
     serving_since: BTreeMap<Host, Instant>,
     /// Recent readiness of each service.
     readiness: BTreeMap<(Host, Slot), proofs::ReadinessHistory>,
@@ -124,7 +127,7 @@ pub(crate) struct InvariantChecker {
     /// Commands by log index, with the situation in which each was first written to a disk, and so
     /// was decided. An index can have several, because another command may be committed there in
     /// the end.
-    decided: BTreeMap<LogIndex, Vec<(Vec<u8>, DecisionContext)>>,
+    written_commands: BTreeMap<LogIndex, Vec<(Vec<u8>, DecisionContext)>>,
     counted_since: BTreeMap<NodeId, Instant>,
     trigger_events: Vec<TriggerEvent>,
     /// Permits under which a service was taken down.
@@ -133,33 +136,33 @@ pub(crate) struct InvariantChecker {
     work_permits: BTreeSet<PermitId>,
     tasks: tasks::TaskHistory,
     pub(crate) site: site::SiteProgress,
-    runs: jobs::JobHistory,
+    jobs: jobs::JobHistory,
     gates: gates::GateHistory,
     weights: canary::ObservedWeights,
     drains: drain::Drains,
     pub(crate) users: users::UserExperience,
     rollbacks: rollback::RollbackHistory,
     balancer_outage: dead_balancer::BalancerOutage,
-    starts: presence::DaemonStartTimes,
-    watch: watch::WatchStart,
+    daemon_starts: presence::DaemonStartTimes,
+    watch: watch::WatchPeriodStart,
     pub(crate) pushes: follow::Pushes,
     /// Release that no publisher has signed, once a liar has made it.
-    pub(crate) forged: Option<ReleaseId>,
+    pub(crate) forged_release: Option<ReleaseId>,
     /// Servers that an operator has admitted to the group's secrets.
-    pub(crate) admitted: BTreeSet<NodeId>,
+    pub(crate) admitted_to_secrets: BTreeSet<NodeId>,
     /// Servers that have the group's config snippets, or may start without them.
-    pub(crate) provisioned: BTreeSet<NodeId>,
-    answers: responses::ResponseLedger,
+    pub(crate) provisioned_nodes: BTreeSet<NodeId>,
+    responses: responses::ResponseLedger,
     promises: durability::Promises,
     elections: elections::ElectionHistory,
     /// Times of all permits, as the log has them.
     pub(crate) restarts: RestartTracker,
     /// Whether only samples are checked, because the mesh is too large.
-    pub(crate) sampled: bool,
+    pub(crate) is_sampled: bool,
     /// Log index of the last sample.
     sampled_at: LogIndex,
     /// Highest number of services of members that any sample saw down while permits were open.
-    pub(crate) most_down: usize,
+    pub(crate) peak_down_count: usize,
 }
 
 impl InvariantChecker {
@@ -180,13 +183,13 @@ impl InvariantChecker {
         }
     }
 
-    pub(crate) fn newest(&self) -> &ClusterState {
-        &self.newest
+    pub(crate) fn newest_state(&self) -> &ClusterState {
+        &self.newest_state
     }
 
     /// Checks a frame that `host` sends.
     pub(crate) fn on_frame_sent(&mut self, hosts: &[SimulatedHost], host: Host, frame: &[u8]) {
-        if self.sampled {
+        if self.is_sampled {
             return;
         }
         let Some(message) = decode_relevant(frame) else { return };
@@ -195,7 +198,7 @@ impl InvariantChecker {
         let result = self.promises.check_message(host, machine, &message);
         self.check(result);
         if let Message::Propose(signed) = &message
-            && let Ok(CommandEnvelope { command, .. }) = signed.statement()
+            && let Ok(CommandEnvelope { command, .. }) = signed.envelope()
         {
             if let ClusterCommand::Begin { permit, .. } = command {
                 self.restarts.record_begin_request(permit);
@@ -217,11 +220,11 @@ impl InvariantChecker {
         {
             return;
         }
-        self.steps.record_request(machine.local_time(now), machine.config.node, command);
+        self.begin_requests.record_request(machine.local_time(now), machine.config.node, command);
         if let ClusterCommand::Begin { permit, .. } = command
-            && let Some(held) = self.newest.permits().get(permit)
-            && !held.has_begun()
-            && let Some(step) = held.step()
+            && let Some(open_permit) = self.newest_state.permits().get(permit)
+            && !open_permit.has_begun()
+            && let Some(step) = open_permit.step()
         {
             let result = durability::check_begin_request(host, machine, &step.group, *permit);
             self.check(result);
@@ -233,7 +236,7 @@ impl InvariantChecker {
             let result = proofs::check(self, now, machine, host, *permit, proof);
             self.check(result);
             self.check(hooks::check_proof(host, machine, proof));
-            self.proofs.record(machine.config.node, *permit, *incarnation, proof);
+            self.close_requests.record(machine.config.node, *permit, *incarnation, proof);
         }
     }
 
@@ -245,7 +248,7 @@ impl InvariantChecker {
         host: Host,
         batch: &WriteBatch,
     ) {
-        if self.sampled {
+        if self.is_sampled {
             return;
         }
         for (key, value) in &batch.writes {
@@ -264,19 +267,21 @@ impl InvariantChecker {
 
     /// Checks the disk of `host` when its daemon starts again.
     pub(crate) fn on_daemon_start(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
-        let Some(machine) = hosts.get(host).filter(|_| !self.sampled) else { return };
+        let Some(machine) = hosts.get(host).filter(|_| !self.is_sampled) else { return };
         let voter = machine.daemon.as_ref().and_then(|daemon| daemon.voter()).map(Voter::id);
-        self.starts.0.insert(host, machine.local_time(now));
+        self.daemon_starts.0.insert(host, machine.local_time(now));
         let result = self.promises.check_disk_at_start(host, voter, machine.disk.voter_state());
         self.check(result);
         let incarnation = machine
             .daemon
             .as_ref()
             .map(|daemon| daemon.agent().report(machine.local_time(now)).incarnation);
-        let known = self.newest.members().get(&machine.config.node).map(|it| it.incarnation);
-        if incarnation.is_some() && incarnation <= known && !machine.restored {
+        let logged_incarnation =
+            self.newest_state.members().get(&machine.config.node).map(|it| it.incarnation);
+        if incarnation.is_some() && incarnation <= logged_incarnation && !machine.has_restored_disk
+        {
             self.fail(&format!(
-                "durable: host {host} starts as incarnation {incarnation:?}, and the log knows of {known:?}"
+                "durable: host {host} starts as incarnation {incarnation:?}, and the log knows of {logged_incarnation:?}"
             ));
         }
     }
@@ -284,20 +289,21 @@ impl InvariantChecker {
     /// Forgets the service of `host`, which is a new node from now on.
     pub(crate) fn forget_host(&mut self, host: Host) {
         self.promises.forget_host(host);
-        self.readiness.retain(|(of, _), _| *of != host);
+        self.readiness.retain(|(instance_host, _), _| *instance_host != host);
         self.serving_since.remove(&host);
     }
 
     /// Returns the last log index that any host has applied.
     pub(crate) fn log_end(&self) -> LogIndex {
-        self.newest.applied()
+        self.newest_state.applied()
     }
 
-    /// Records the response of a daemon to a request that was made when the log ended at `since`.
+    /// Records the response of a daemon to a request that was made when the log ended at
+    /// `log_end_at_request`.
     pub(crate) fn on_response(
         &mut self,
         machine: &SimulatedHost,
-        since: LogIndex,
+        log_end_at_request: LogIndex,
         operation: &Operation,
         response: &Result<OperationResponse, OperationError>,
     ) {
@@ -308,10 +314,10 @@ impl InvariantChecker {
                 response,
             )
         {
-            self.answers.record_response(
+            self.responses.record_response(
                 machine.config.node,
                 daemon.cluster(),
-                since,
+                log_end_at_request,
                 operation,
                 response,
             );
@@ -323,9 +329,9 @@ impl InvariantChecker {
         core::mem::take(&mut self.trigger_events)
     }
 
-    /// Returns the cap k of the group.
-    pub(crate) fn limit(&self) -> u32 {
-        cap::limit(&self.newest)
+    /// Returns the cap of the group.
+    pub(crate) fn current_cap(&self) -> u32 {
+        cap::limit(&self.newest_state)
     }
 
     /// Counts the services that are down, and compares those taken down with the leader's permits.
@@ -333,14 +339,16 @@ impl InvariantChecker {
         let Some(daemon) = leader else { return };
         let cluster = daemon.cluster();
         let group = cluster.groups().get(&group());
-        let counts =
+        let is_counted =
             |machine: &&SimulatedHost| group.is_some_and(|group| group.counts(machine.config.node));
-        let down = hosts.iter().filter(|machine| !machine.service.serves()).filter(counts).count();
+        let down_count =
+            hosts.iter().filter(|machine| !machine.service.serves()).filter(is_counted).count();
         if !cluster.permits().is_empty() {
-            self.most_down = self.most_down.max(down);
+            self.peak_down_count = self.peak_down_count.max(down_count);
         }
-        let truth = cap::check_ground_truth(cluster, hosts, &self.fenced, &self.returning);
-        self.check(truth);
+        let ground_truth_result =
+            cap::check_ground_truth(cluster, hosts, &self.fenced_nodes, &self.returning_nodes);
+        self.check(ground_truth_result);
     }
 
     /// Checks a host after the outputs of an input have taken effect.
@@ -351,42 +359,50 @@ impl InvariantChecker {
         host: Host,
         trace: &mut Trace,
     ) {
-        if self.sampled {
+        if self.is_sampled {
             return;
         }
         self.record_availability(now, hosts, host);
         let Some(machine) = hosts.get(host) else { return };
         if !machine.service.taken_down {
-            self.returning.remove(&machine.config.node);
+            self.returning_nodes.remove(&machine.config.node);
         }
         let Some(daemon) = &machine.daemon else { return };
         self.check(
-            self.forged.map_or(Ok(()), |forged| publishers::check(host, machine, daemon, forged)),
+            self.forged_release
+                .map_or(Ok(()), |forged| publishers::check(host, machine, daemon, forged)),
         );
         let election_result = self.elections.check_single_leader(host, daemon);
         self.check(election_result);
         let cluster = daemon.cluster();
-        let seen = (machine.daemon_run, cluster.applied());
-        if self.last_checked.insert(host, seen) != Some(seen) {
+        let position = (machine.daemon_run, cluster.applied());
+        if self.last_checked.insert(host, position) != Some(position) {
             match self.states.check(host, cluster) {
-                Ok(hash) => trace.content(now, 7, hash.as_ref().map_or(&[], |hash| &hash[..])),
+                Ok(hash) => {
+                    trace.record_content(now, 7, hash.as_ref().map_or(&[], |hash| &hash[..]))
+                }
                 Err(reason) => self.fail(&reason),
             }
-            self.collect_begun(cluster);
+            self.record_committed_begins(cluster);
         }
-        let responses_result = self.answers.check(&self.newest);
+        let responses_result = self.responses.check(&self.newest_state);
         self.check(responses_result);
     }
 
     /// Checks a host whose service has changed.
     pub(crate) fn on_service_changed(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
-        if self.sampled {
+        if self.is_sampled {
             return;
         }
         self.record_availability(now, hosts, host);
-        let truth = cap::check_ground_truth(&self.newest, hosts, &self.fenced, &self.returning);
-        self.check(truth);
-        self.check(canary::check_agent(&self.newest, host, &hosts[host]));
+        let ground_truth_result = cap::check_ground_truth(
+            &self.newest_state,
+            hosts,
+            &self.fenced_nodes,
+            &self.returning_nodes,
+        );
+        self.check(ground_truth_result);
+        self.check(canary::check_agent(&self.newest_state, host, &hosts[host]));
     }
 
     /// Checks an action that a host's agent is about to take.
@@ -398,11 +414,11 @@ impl InvariantChecker {
         slot: Slot,
         action: &ServiceAction,
     ) {
-        let Some(machine) = hosts.get(host).filter(|_| !self.sampled) else { return };
+        let Some(machine) = hosts.get(host).filter(|_| !self.is_sampled) else { return };
         if let ServiceAction::Start { release } = action {
             let result = durability::check_start(host, machine, &group(), *release);
             self.check(result);
-            let result = self.tasks.check_service_start(&self.newest, host, *release);
+            let result = self.tasks.check_service_start(&self.newest_state, host, *release);
             self.check(result);
         }
         if !machine.shares_socket() {
@@ -410,16 +426,16 @@ impl InvariantChecker {
         }
         self.check(port::check(host, machine.instance(slot), action));
         if slot == machine.service.slot {
-            self.check(self.starts.check(now, (host, machine), action));
+            self.check(self.daemon_starts.check(now, (host, machine), action));
         }
-        let worked_on = maintenance::check(self, machine, host, action);
-        self.check(worked_on);
-        let group = self.newest.groups().get(&group());
+        let maintenance_result = maintenance::check(self, machine, host, action);
+        self.check(maintenance_result);
+        let group = self.newest_state.groups().get(&group());
         if !group.is_some_and(|it| it.counts(machine.config.node)) {
             // A holder that returns from an absence takes its first step before it counts again.
             if matches!(action, ServiceAction::Start { .. }) {
-                let stepped = two_steps::check(self, machine, now, host, action);
-                self.check(stepped);
+                let two_steps_result = two_steps::check(self, machine, now, host, action);
+                self.check(two_steps_result);
             }
             return;
         }
@@ -430,26 +446,27 @@ impl InvariantChecker {
             self.check(self.check_switch_step(machine, (host, slot), action));
         }
         if slot != machine.service.slot {
-            let drained = self.drains.check(now, (host, slot), machine, action);
-            return self.check(drained);
+            let drain_result = self.drains.check(now, (host, slot), machine, action);
+            return self.check(drain_result);
         }
         // A stale service that maintenance has taken out of use is replaced without a further
         // permit.
-        let step = site::service_permit(&self.newest, machine.config.node).and_then(|it| it.step());
+        let step =
+            site::service_permit(&self.newest_state, machine.config.node).and_then(|it| it.step());
         if *action == ServiceAction::Stop && machine.service.is_out() && step.is_none() {
             return;
         }
-        let stepped = two_steps::check(self, machine, now, host, action);
-        self.check(stepped);
+        let two_steps_result = two_steps::check(self, machine, now, host, action);
+        self.check(two_steps_result);
         if !machine.service.is_disruptive(action) {
             return;
         }
-        let drained = self.drains.check(now, (host, slot), machine, action);
-        self.check(drained);
+        let drain_result = self.drains.check(now, (host, slot), machine, action);
+        self.check(drain_result);
         self.check(hooks::check_action(host, machine, action));
-        let admitted = admission::check(self, now, hosts, host);
-        self.check(admitted);
-        if let Some(permit) = site::service_permit(&self.newest, machine.config.node) {
+        let admission_result = admission::check(self, now, hosts, host);
+        self.check(admission_result);
+        if let Some(permit) = site::service_permit(&self.newest_state, machine.config.node) {
             let result = durability::check_take_down(host, machine, permit);
             self.used_permits.insert(permit.id);
             self.check(result);

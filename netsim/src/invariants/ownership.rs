@@ -1,5 +1,5 @@
-//! Rule Own work: a key that may only deploy controls only its own rollouts. It may promote one
-//! only to give an approval that the rollout waits for.
+//! Invariant: a key that may only deploy controls only its own rollouts (rule Own work). It may
+//! promote one only to give an approval that the rollout waits for.
 
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
@@ -12,31 +12,35 @@ pub(super) fn check(
     after: &ClusterState,
     verified: &VerifiedCommand,
 ) -> Result<(), String> {
-    let (ClusterCommand::Steer { group, order, .. }, Some(key)) =
+    let (ClusterCommand::Steer { group, operation, .. }, Some(key)) =
         (&verified.command, &verified.operator)
     else {
         return Ok(());
     };
-    let [Some(old), Some(new)] =
+    let [Some(rollout_before), Some(rollout_after)] =
         [before, after].map(|cluster| cluster.groups().get(group)?.rollouts.last())
     else {
         return Ok(());
     };
-    let is_allowed = match order {
-        // The simulated key is on one host.
-        _ if old.origin.0 != verified.by => false,
-        _ if matches!(old.phase, RolloutPhase::Paused { ordered: true, .. }) => false,
+    let is_allowed = match operation {
+        // Another node started the rollout. The simulated key is on one host only, so the node
+        // identifies the key.
+        _ if rollout_before.origin.0 != verified.by => false,
+        // An admin has paused the rollout.
+        _ if matches!(rollout_before.phase, RolloutPhase::Paused { is_manual: true, .. }) => false,
         RolloutOperation::Promote => {
-            old.awaits_approval() && !new.promoted && new.resumed == old.resumed
+            rollout_before.awaits_approval()
+                && !rollout_after.promoted
+                && rollout_after.resume_count == rollout_before.resume_count
         }
-        RolloutOperation::Abort | RolloutOperation::Rollback => !old.is_rolling_back(),
+        RolloutOperation::Abort | RolloutOperation::Rollback => !rollout_before.is_rolling_back(),
         RolloutOperation::Pause | RolloutOperation::Resume => false,
     };
-    if is_allowed || old == new || key.rights.groups.contains(group) {
+    if is_allowed || rollout_before == rollout_after || key.rights.groups.contains(group) {
         return Ok(());
     }
     Err(format!(
-        "rule Own work: a key that only deploys orders {order:?} while {} is {:?}",
-        old.id, old.phase
+        "rule Own work: a key that only deploys orders {operation:?} while {} is {:?}",
+        rollout_before.id, rollout_before.phase
     ))
 }

@@ -1,4 +1,4 @@
-//! Rule Port: no service asks for traffic while another process answers on its port.
+//! Invariant: no service asks for traffic while another process answers on its port (rule Port).
 
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 

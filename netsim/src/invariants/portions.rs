@@ -1,5 +1,5 @@
-//! Rule Portions: a server stores chunks ahead of their release only if a publisher has signed
-//! them, and only within its quota.
+//! Invariant: a server stores portions (batches of chunks that are sent ahead of their release)
+//! only if a publisher has signed them, and only within its quota (rule Portions).
 
 use baton_base::id::ReleaseId;
 use baton_release::portion::{Portion, QUOTA_BYTES};
@@ -9,11 +9,11 @@ use crate::engine::event::Host;
 /// Checks the portions for which the store of `host` has reserved space.
 pub(crate) fn check<'a>(
     host: Host,
-    held: impl Iterator<Item = (ReleaseId, &'a Portion)>,
+    portions: impl Iterator<Item = (ReleaseId, &'a Portion)>,
     is_signed: impl Fn(ReleaseId) -> bool,
 ) -> Result<(), String> {
     let mut bytes = 0;
-    for (id, portion) in held {
+    for (id, portion) in portions {
         if !is_signed(id) {
             return Err(format!(
                 "rule Portions: host {host} takes one that no publisher has signed"

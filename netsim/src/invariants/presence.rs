@@ -1,7 +1,7 @@
-//! Rule Convergence: a server that comes back does not serve a stale release.
+//! Invariant: a server that comes back does not serve a stale release (rule Convergence).
 //!
-//! Rule Absence: only a few servers become absent, which means that they automatically stop
-//! counting in the group. A server that gets traffic never becomes absent.
+//! Invariant: only a few servers become absent, which means that the group automatically stops
+//! counting them as members (rule Absence). A server that gets traffic never becomes absent.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -46,26 +46,32 @@ impl DaemonStartTimes {
             _ => None,
         };
         let Some((daemon, release)) = machine.daemon.as_ref().zip(release) else { return Ok(()) };
-        let (cluster, node, local) =
+        let (cluster, node, local_now) =
             (daemon.cluster(), machine.config.node, machine.local_time(now));
-        let confirmed = cluster.members().get(&node).map(|it| it.incarnation);
-        if confirmed != Some(daemon.agent().report(local).incarnation) {
-            let is_early = self.0.get(&host).is_some_and(|it| local.since(*it) < LOG_WAIT_DURATION);
+        let logged_incarnation = cluster.members().get(&node).map(|it| it.incarnation);
+        // The log does not have this start of the daemon yet, so the daemon's copy of the log may
+        // be outdated.
+        if logged_incarnation != Some(daemon.agent().report(local_now).incarnation) {
+            let is_early =
+                self.0.get(&host).is_some_and(|it| local_now.since(*it) < LOG_WAIT_DURATION);
             return match is_early && matches!(action, ServiceAction::Start { .. }) {
                 true => Err(format!("rule Convergence: host {host} does not wait for the log")),
                 false => Ok(()),
             };
         }
         let Some(group) = cluster.groups().get(&group()) else { return Ok(()) };
-        let has_ended = group.rollouts.last().is_some_and(|rollout| {
+        let has_rollout_ended = group.rollouts.last().is_some_and(|rollout| {
             matches!(rollout.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
         });
         // A step that was under way at the end of the rollout is completed first.
-        let moves = service.taken_down || cluster.permits_of(node).any(|it| it.step().is_some());
-        let is_step = moves && cluster.permit_of(node).is_none_or(|it| it.maintenance().is_none());
-        let is_new = group.members.get(&node).is_none_or(|it| it.standing == MemberState::New);
-        let is_exempt = is_step || is_new || machine.spare.release() == group.stable;
-        match has_ended
+        let is_moving =
+            service.taken_down || cluster.permits_of(node).any(|it| it.step().is_some());
+        let is_finishing_step =
+            is_moving && cluster.permit_of(node).is_none_or(|it| it.maintenance().is_none());
+        let is_new = group.members.get(&node).is_none_or(|it| it.state == MemberState::New);
+        let is_exempt = is_finishing_step || is_new || machine.spare.release() == group.stable;
+        // The rule holds only from the fourth compatibility level on.
+        match has_rollout_ended
             && cluster.level() >= Level::FOURTH
             && Some(release) != group.stable
             && !is_exempt
@@ -78,7 +84,7 @@ impl DaemonStartTimes {
 
 fn members_in_state(cluster: &ClusterState, state: MemberState) -> Vec<NodeId> {
     let members = cluster.groups().get(&group()).into_iter().flat_map(|it| it.members.iter());
-    members.filter(|(_, it)| it.standing == state).map(|(node, _)| *node).collect()
+    members.filter(|(_, it)| it.state == state).map(|(node, _)| *node).collect()
 }
 
 impl InvariantChecker {
@@ -89,19 +95,27 @@ impl InvariantChecker {
         before: &ClusterState,
         entry: &CommittedCommand<'_>,
     ) -> Result<(), String> {
-        let [was, is] = [before, &self.newest].map(|it| members_in_state(it, MemberState::Absent));
-        let Some(node) = is.iter().find(|node| !was.contains(node)) else { return Ok(()) };
-        let all = is.len() + members_in_state(&self.newest, MemberState::Counted).len();
-        if is.len() > 1 && 3 * is.len() > all {
-            return Err(format!("rule Absence: {} of {all} servers are absent", is.len()));
+        let [absent_before, absent_now] = [before, &self.newest_state]
+            .map(|cluster| members_in_state(cluster, MemberState::Absent));
+        let Some(node) = absent_now.iter().find(|node| !absent_before.contains(node)) else {
+            return Ok(());
+        };
+        let server_count =
+            absent_now.len() + members_in_state(&self.newest_state, MemberState::Counted).len();
+        // One server may always be absent. Beyond that, at most a third may be.
+        if absent_now.len() > 1 && 3 * absent_now.len() > server_count {
+            return Err(format!(
+                "rule Absence: {} of {server_count} servers are absent",
+                absent_now.len()
+            ));
         }
         let Some(host) = hosts.iter().position(|it| it.config.node == *node) else { return Ok(()) };
-        let decided = entry.decided.as_ref().map_or(self.now, |it| it.at);
-        let slots = if hosts[host].shares_socket() { 1 } else { hosts[host].slots().count() };
+        let decided_at = entry.context.as_ref().map_or(self.now, |it| it.at);
+        let slot_count = if hosts[host].shares_socket() { 1 } else { hosts[host].slots().count() };
         match Slot::BOTH
             .into_iter()
-            .take(slots)
-            .any(|slot| self.drains.is_sent_to(decided, (host, slot)))
+            .take(slot_count)
+            .any(|slot| self.drains.has_steady_traffic(decided_at, (host, slot)))
         {
             true => Err(format!("rule Absence: host {host} becomes absent while it gets users")),
             false => Ok(()),

@@ -1,4 +1,5 @@
-//! Rule Trust: no server registers, fetches or starts a release that no publisher has signed.
+//! Invariant: no server registers, fetches or starts a release that no publisher has signed (rule
+//! Trust).
 
 use baton_base::id::ReleaseId;
 use baton_protocol::node::Node;
@@ -11,11 +12,11 @@ pub(super) fn check(
     host: Host,
     machine: &SimulatedHost,
     daemon: &Node,
-    forged: ReleaseId,
+    forged_release: ReleaseId,
 ) -> Result<(), String> {
-    let is_accepted = daemon.cluster().releases().contains_key(&forged)
-        || daemon.agent().release_manager().fetching().any(|release| release == forged)
-        || machine.service.release() == Some(forged);
+    let is_accepted = daemon.cluster().releases().contains_key(&forged_release)
+        || daemon.agent().release_manager().fetching().any(|release| release == forged_release)
+        || machine.service.release() == Some(forged_release);
     if is_accepted {
         return Err(format!(
             "rule Trust: host {host} accepts a release that no publisher has signed"

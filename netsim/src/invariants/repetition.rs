@@ -1,5 +1,5 @@
-//! Rule Repetition: repeating an operator command neither reverses nor duplicates the active
-//! rollout.
+//! Invariant: repeating an operator command neither reverses nor duplicates the active rollout
+//! (rule Repetition).
 
 use baton_base::level::Level;
 use baton_rollout::cluster::ClusterState;
@@ -14,26 +14,38 @@ pub(super) fn check(
     after: &ClusterState,
     command: &ClusterCommand,
 ) -> Result<(), String> {
-    let [Some(was), Some(is)] = [before, after].map(|cluster| cluster.groups().get(&group()))
+    let [Some(group_before), Some(group_after)] =
+        [before, after].map(|cluster| cluster.groups().get(&group()))
     else {
         return Ok(());
     };
-    let Some((old, new)) = was.active().zip(is.active()).filter(|_| before.level() >= Level::SIXTH)
+    // The rule holds only from the sixth compatibility level on.
+    let Some((rollout_before, rollout_after)) = group_before
+        .active_rollout()
+        .zip(group_after.active_rollout())
+        .filter(|_| before.level() >= Level::SIXTH)
     else {
         return Ok(());
     };
-    let is_rollback = was.stable != Some(old.release) && was.completed.contains(&old.release);
-    let is_paused_by_admin = matches!(old.phase, RolloutPhase::Paused { ordered: true, .. });
+    let is_rollback = group_before.stable != Some(rollout_before.release)
+        && group_before.completed.contains(&rollout_before.release);
+    let is_paused_by_admin =
+        matches!(rollout_before.phase, RolloutPhase::Paused { is_manual: true, .. });
     match command {
-        ClusterCommand::Steer { order: RolloutOperation::Rollback, .. }
-            if is_rollback && old.target() != new.target() =>
+        ClusterCommand::Steer { operation: RolloutOperation::Rollback, .. }
+            if is_rollback && rollout_before.target() != rollout_after.target() =>
         {
-            Err(format!("rule Repetition: a second rollback reverses {}", old.id))
+            Err(format!("rule Repetition: a second rollback reverses {}", rollout_before.id))
         }
         ClusterCommand::CreateRollout(_)
-            if is_paused_by_admin && old.id == new.id && new.may_start() =>
+            if is_paused_by_admin
+                && rollout_before.id == rollout_after.id
+                && rollout_after.may_start() =>
         {
-            Err(format!("rule Repetition: a second deployment ends a person's pause of {}", old.id))
+            Err(format!(
+                "rule Repetition: a second deployment ends a person's pause of {}",
+                rollout_before.id
+            ))
         }
         _ => Ok(()),
     }

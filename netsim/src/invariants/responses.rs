@@ -1,5 +1,5 @@
-//! Linearizability of the responses to operators, as Herlihy and Wing define it, for a known order
-//! of events.
+//! Invariant: the responses to operators are linearizable (as Herlihy and Wing define it, for a
+//! known order of events).
 //!
 //! Each response must equal the result of applying the operator's own command to the cluster state,
 //! at a log entry that was committed between request and response. The checker passes in the log
@@ -20,15 +20,15 @@ use baton_rollout::cluster::{AppliedEntry, ClusterState};
 #[derive(Debug)]
 struct CommittedRequest {
     index: LogIndex,
-    by: NodeId,
+    node: NodeId,
     command: ClusterCommand,
-    expected: Result<OperationResponse, OperationError>,
+    expected_response: Result<OperationResponse, OperationError>,
 }
 
 /// Response that has not been matched with a log entry yet.
 #[derive(Debug)]
 struct UnmatchedResponse {
-    by: NodeId,
+    node: NodeId,
     operation: Operation,
     response: Result<OperationResponse, OperationError>,
     /// End of the log at the time of the request, and at the time of the response.
@@ -41,11 +41,11 @@ pub(super) struct ResponseLedger {
     requests: Vec<CommittedRequest>,
     responses: Vec<UnmatchedResponse>,
     /// Ranges of the log that the checker has not seen: after the first index, up to the second.
-    skipped: Vec<(LogIndex, LogIndex)>,
+    skipped_ranges: Vec<(LogIndex, LogIndex)>,
     /// Number of responses that the log explains. `excused` counts those that fall into a skipped
     /// range.
-    pub(super) explained: u64,
-    pub(super) excused: u64,
+    pub(super) explained_count: u64,
+    pub(super) excused_count: u64,
 }
 
 impl ResponseLedger {
@@ -53,74 +53,79 @@ impl ResponseLedger {
         let (VerifiedCommand { by, command, .. }, index) = (verified, applied.index);
         self.requests.push(CommittedRequest {
             index,
-            by,
+            node: by,
             command,
-            expected: expected_response(applied.outcome),
+            expected_response: expected_response(applied.outcome),
         });
     }
 
     /// Records that the entries after `after` and up to `until` were not seen.
     pub(super) fn skip(&mut self, after: LogIndex, until: LogIndex) {
-        self.skipped.push((after, until));
+        self.skipped_ranges.push((after, until));
     }
 
     /// Records the response of a node to an operator. `replica` is the node's state.
     pub(super) fn record_response(
         &mut self,
-        by: NodeId,
+        node: NodeId,
         replica: &ClusterState,
         since: LogIndex,
         operation: &Operation,
         response: &Result<OperationResponse, OperationError>,
     ) {
-        let open = matches!(
+        let is_outcome_unknown = matches!(
             response,
             Err(OperationError::NoQuorum(_) | OperationError::Busy) | Ok(OperationResponse::CutOff)
         );
-        let is_refused_here = is_unknown(replica, operation)
+        let is_rejected_locally = is_unknown(replica, operation)
             || removes_voter(replica, operation)
             || needs_level(replica, response);
-        if open || (response.is_err() && is_refused_here) {
+        if is_outcome_unknown || (response.is_err() && is_rejected_locally) {
             return;
         }
         let span = (since, replica.applied());
         let (operation, response) = (operation.clone(), response.clone());
-        self.responses.push(UnmatchedResponse { by, operation, response, span });
+        self.responses.push(UnmatchedResponse { node, operation, response, span });
     }
 
-    /// Checks all recorded responses. `newest` is the most advanced state of any host. It contains
-    /// whatever a node knew when it responded, so every response can be checked right away.
-    pub(super) fn check(&mut self, newest: &ClusterState) -> Result<(), String> {
-        for given in core::mem::take(&mut self.responses) {
-            if given.span.1 > newest.applied() {
-                return Err(format!("answers: {:?} knows of more than anybody", given.by));
+    /// Checks all recorded responses. `newest_state` is the most advanced state of any host. It
+    /// contains whatever a node knew when it responded, so every response can be checked right
+    /// away.
+    pub(super) fn check(&mut self, newest_state: &ClusterState) -> Result<(), String> {
+        for unmatched in core::mem::take(&mut self.responses) {
+            if unmatched.span.1 > newest_state.applied() {
+                return Err(format!("answers: {:?} knows of more than anybody", unmatched.node));
             }
-            self.explain(newest, &given)?;
+            self.match_with_log(newest_state, &unmatched)?;
         }
         Ok(())
     }
 
-    fn explain(&mut self, newest: &ClusterState, given: &UnmatchedResponse) -> Result<(), String> {
-        let (since, until) = given.span;
-        let explains = |asked: &&CommittedRequest| {
-            asked.by == given.by
-                && since < asked.index
-                && asked.index <= until
-                && matches_operation(newest, &asked.command, &given.operation)
+    fn match_with_log(
+        &mut self,
+        newest_state: &ClusterState,
+        unmatched: &UnmatchedResponse,
+    ) -> Result<(), String> {
+        let (since, until) = unmatched.span;
+        let explains = |request: &&CommittedRequest| {
+            request.node == unmatched.node
+                && since < request.index
+                && request.index <= until
+                && matches_operation(newest_state, &request.command, &unmatched.operation)
         };
-        let mut theirs = self.requests.iter().filter(explains);
-        if theirs.any(|asked| asked.expected == given.response) {
-            self.explained += 1;
+        let mut matching_requests = self.requests.iter().filter(explains);
+        if matching_requests.any(|request| request.expected_response == unmatched.response) {
+            self.explained_count += 1;
             return Ok(());
         }
-        if self.skipped.iter().any(|(after, to)| *after < until && since < *to) {
-            self.excused += 1;
+        if self.skipped_ranges.iter().any(|(after, to)| *after < until && since < *to) {
+            self.excused_count += 1;
             return Ok(());
         }
         Err(format!(
             "answers: a person who asked {:?} for {:?} is told {:?}, and nothing in the log after \
              entry {since} and up to {until} says so",
-            given.by, given.operation, given.response
+            unmatched.node, unmatched.operation, unmatched.response
         ))
     }
 }
@@ -147,12 +152,14 @@ fn needs_level(
     replica: &ClusterState,
     response: &Result<OperationResponse, OperationError>,
 ) -> bool {
-    let present = replica.level();
-    let refusal = |needed| {
-        OperationError::Refused(CommandRejection::NeedsLevel { needed, present }.to_string())
+    let current_level = replica.level();
+    let rejection = |needed| {
+        OperationError::Refused(
+            CommandRejection::NeedsLevel { needed, current: current_level }.to_string(),
+        )
     };
-    let mut higher = Level::HIGHEST.and_lower().filter(|needed| present < *needed);
-    replica.mesh().is_some() && higher.any(|needed| *response == Err(refusal(needed)))
+    let mut higher_levels = Level::HIGHEST.and_lower().filter(|needed| current_level < *needed);
+    replica.mesh().is_some() && higher_levels.any(|needed| *response == Err(rejection(needed)))
 }
 
 fn matches_operation(
@@ -162,45 +169,70 @@ fn matches_operation(
 ) -> bool {
     use {ClusterCommand as C, Operation as O};
     match (command, operation) {
-        (_, O::EditGroup(given)) => command == &**given,
-        (C::SetGroup { group, change, .. }, O::SetGroup { group: of, change: to, .. }) => {
-            group == of && change == to
+        (_, O::EditGroup(requested_command)) => command == &**requested_command,
+        (
+            C::SetGroup { group, change, .. },
+            O::SetGroup { group: requested_group, change: requested_change, .. },
+        ) => group == requested_group && change == requested_change,
+        (C::Register { header }, O::Register { header: requested_header }) => {
+            header == requested_header
         }
-        (C::Register { header }, O::Register { header: of }) => header == of,
-        (C::CreateRollout(new), O::Deploy { group, release, direction, .. }) => {
-            new.group == *group && new.release == *release && new.direction == *direction
+        (C::CreateRollout(new_rollout), O::Deploy { group, release, direction, .. }) => {
+            new_rollout.group == *group
+                && new_rollout.release == *release
+                && new_rollout.direction == *direction
         }
-        (C::Restart { group, .. }, O::Restart { group: of, .. }) => group == of,
-        (C::Steer { group, order, .. }, O::Steer { group: of, order: to, .. }) => {
-            group == of && order == to
-        }
-        (C::Override { permit, fenced, .. }, O::Override { permit: of, fenced: is, .. }) => {
-            permit == of && fenced == is
-        }
-        (C::Remove { node, .. }, O::Remove { node: name, .. }) => has_name(cluster, node, name),
-        (C::Quarantine { node, on, .. }, O::Quarantine { node: name, on: to, .. }) => {
-            has_name(cluster, node, name) && on == to
+        (C::Restart { group, .. }, O::Restart { group: requested_group, .. }) => {
+            group == requested_group
         }
         (
+            C::Steer { group, operation: order, .. },
+            O::Steer { group: requested_group, operation: requested_order, .. },
+        ) => group == requested_group && order == requested_order,
+        (
+            C::Override { permit, fenced, .. },
+            O::Override { permit: requested_permit, fenced: requested_fenced, .. },
+        ) => permit == requested_permit && fenced == requested_fenced,
+        (C::Remove { node, .. }, O::Remove { node: name, .. }) => has_name(cluster, node, name),
+        (
+            C::Quarantine { node, on, .. },
+            O::Quarantine { node: name, is_quarantined: requested_on, .. },
+        ) => has_name(cluster, node, name) && on == requested_on,
+        (
             C::SettleTask { group, task, is_done, .. },
-            O::SettleTask { group: of, task: name, is_done: is, .. },
-        ) => group == of && task == name && is_done == is,
-        (C::RequestMaintenance { node, work, .. }, O::Maintain { node: name, work: of, .. }) => {
-            work.ends_with(of.as_str())
+            O::SettleTask {
+                group: requested_group, task: name, is_done: requested_is_done, ..
+            },
+        ) => group == requested_group && task == name && is_done == requested_is_done,
+        (
+            C::RequestMaintenance { node, work, .. },
+            O::Maintain { node: name, work: requested_work, .. },
+        ) => {
+            work.ends_with(requested_work.as_str())
                 && name.as_ref().is_none_or(|name| has_name(cluster, node, name))
         }
-        (C::ReportWork { node, state, .. }, O::ReportWork { node: name, state: to, .. }) => {
-            state == to && name.as_ref().is_none_or(|name| has_name(cluster, node, name))
+        (
+            C::ReportWork { node, state, .. },
+            O::ReportWork { node: name, state: requested_state, .. },
+        ) => {
+            state == requested_state
+                && name.as_ref().is_none_or(|name| has_name(cluster, node, name))
         }
         (C::Balancers(BalancerCommand::Off { node, .. }), O::BalancerOff { node: name, .. }) => {
             has_name(cluster, node, name)
         }
-        (C::LimitRollback(order), O::LimitRollback { group, limits, .. }) => {
-            order.group == *group && order.limits == *limits
+        (C::LimitRollback(request), O::LimitRollback { group, limits, .. }) => {
+            request.group == *group && request.limits == *limits
         }
-        (C::Settings(SettingsCommand::Change(change)), O::ChangeSettings(of)) => change == of,
-        (C::Settings(SettingsCommand::Lines(order)), O::SetSnippets(of)) => order == of,
-        (C::Settings(SettingsCommand::Parity(report)), O::ReportConsistency(of)) => report == of,
+        (C::Settings(SettingsCommand::Change(change)), O::ChangeSettings(requested_change)) => {
+            change == requested_change
+        }
+        (C::Settings(SettingsCommand::Lines(snippets)), O::SetSnippets(requested_snippets)) => {
+            snippets == requested_snippets
+        }
+        (C::Settings(SettingsCommand::Parity(report)), O::ReportConsistency(requested_report)) => {
+            report == requested_report
+        }
         (C::ExtendRights { node, .. }, O::ExtendRights { node: name, .. }) => {
             has_name(cluster, node, name)
         }
@@ -217,8 +249,8 @@ fn removes_voter(cluster: &ClusterState, operation: &Operation) -> bool {
 }
 
 fn has_name(cluster: &ClusterState, node: &NodeId, name: &NodeName) -> bool {
-    let known = cluster.members().get(node).or_else(|| cluster.removed().get(node));
-    known.is_some_and(|member| member.name == *name)
+    let found_member = cluster.members().get(node).or_else(|| cluster.removed().get(node));
+    found_member.is_some_and(|member| member.name == *name)
 }
 
 /// Returns whether `operation` names something that the receiving node does not know. The node then
@@ -230,7 +262,7 @@ fn is_unknown(replica: &ClusterState, operation: &Operation) -> bool {
         | Operation::ExtendRights { node, .. } => {
             !replica.members().values().any(|member| member.name == *node)
         }
-        Operation::Deploy { group, after: Some(after), .. } => replica
+        Operation::Deploy { group, expected_last_rollout: Some(after), .. } => replica
             .groups()
             .get(group)
             .is_none_or(|state| state.last_rollout().unwrap_or_default() != *after),
@@ -240,7 +272,7 @@ fn is_unknown(replica: &ClusterState, operation: &Operation) -> bool {
         Operation::Steer { group, .. }
         | Operation::SettleTask { group, .. }
         | Operation::LimitRollback { group, .. } => {
-            replica.groups().get(group).and_then(Group::active).is_none()
+            replica.groups().get(group).and_then(Group::active_rollout).is_none()
         }
         Operation::Maintain { node: Some(node), .. } => {
             !replica.members().values().any(|member| member.name == *node)
@@ -260,26 +292,26 @@ fn expected_response(
 ) -> Result<OperationResponse, OperationError> {
     match outcome {
         Ok(events) => {
-            let mut about = events.into_iter().filter_map(|event| match event {
+            let mut responses = events.into_iter().filter_map(|event| match event {
                 ClusterEvent::RolloutChanged(rollout) => Some(OperationResponse::Rollout(rollout)),
                 ClusterEvent::MaintenanceChanged(maintenance, _) => {
                     Some(OperationResponse::Maintenance(maintenance))
                 }
                 _ => None,
             });
-            Ok(about.next().unwrap_or(OperationResponse::Done))
+            Ok(responses.next().unwrap_or(OperationResponse::Done))
         }
         Err(
-            refusal @ (CommandRejection::Conflict { .. }
+            rejection @ (CommandRejection::Conflict { .. }
             | CommandRejection::Stale(_)
             | CommandRejection::AlreadyDeployed(_)
             | CommandRejection::InMaintenance { .. }
             | CommandRejection::Repeated),
-        ) => Err(OperationError::Conflict(refusal.to_string())),
-        Err(refusal @ CommandRejection::Frozen { .. }) => {
-            Err(OperationError::Frozen(refusal.to_string()))
+        ) => Err(OperationError::Conflict(rejection.to_string())),
+        Err(rejection @ CommandRejection::Frozen { .. }) => {
+            Err(OperationError::Frozen(rejection.to_string()))
         }
-        Err(refusal) => Err(OperationError::Refused(refusal.to_string())),
+        Err(rejection) => Err(OperationError::Refused(rejection.to_string())),
     }
 }
 
@@ -294,7 +326,7 @@ mod tests {
 
     fn pause() -> Operation {
         let (group, person) = (crate::run::mesh::group(), "ann".to_owned());
-        Operation::Steer { group, order: RolloutOperation::Pause, person }
+        Operation::Steer { group, operation: RolloutOperation::Pause, person }
     }
 
     fn one_entry() -> ClusterState {
@@ -316,7 +348,7 @@ mod tests {
         ledger.skip(LogIndex(0), LogIndex(1));
         ledger.record_response(NODE, &replica, LogIndex(0), &pause(), &Ok(OperationResponse::Done));
         assert_eq!(ledger.check(&replica), Ok(()));
-        assert_eq!((ledger.explained, ledger.excused), (0, 1));
+        assert_eq!((ledger.explained_count, ledger.excused_count), (0, 1));
         ledger.record_response(NODE, &replica, LogIndex(1), &pause(), &Ok(OperationResponse::Done));
         assert!(ledger.check(&replica).is_err());
     }

@@ -1,7 +1,11 @@
-//! Rule Way back: a rollback does not wait for servers that are down, but does not take down the
-//! last serving server.
+//! Invariant: a rollback does not wait for servers that are down, but does not take down the last
+//! serving server (rule Way back).
 //!
-//! Rule Correction: a deployment replaces only a rollout that is stuck because it has failed.
+//! Invariant: a deployment replaces only a rollout that is stuck because it has failed (rule
+//! Correction).
+//!
+//! A permit is the leader's permission for one server, its holder, to go down. The cap is the
+//! number of servers that may be down at once.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -38,19 +42,21 @@ pub(super) struct RollbackHistory {
     targets: BTreeSet<ReleaseId>,
 }
 
+/// Returns the active rollout if it goes back to a release that the group has completed before.
 fn active_rollback(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
     let group = cluster.groups().get(&group()).filter(|_| cluster.level() >= Level::FOURTH)?;
-    let returns = |rollout: &&Rollout| {
+    let goes_back = |rollout: &&Rollout| {
         !rollout.restarts_all() && rollout.target().is_some_and(|it| group.completed.contains(&it))
     };
-    Some((group, group.active().filter(returns)?))
+    Some((group, group.active_rollout().filter(goes_back)?))
 }
 
 pub(super) fn is_rolling_back(cluster: &ClusterState) -> bool {
     active_rollback(cluster).is_some()
 }
 
-/// Returns the number of permits that a rollback may have at least, whatever the policy says.
+/// Returns the number of permits that a rollback may always have, whatever the policy says. Returns
+/// 0 without a rollback.
 pub(super) fn limit(cluster: &ClusterState) -> u32 {
     active_rollback(cluster).map_or(0, |(_, it)| it.limits.max_unavailable.unwrap_or(1))
 }
@@ -61,11 +67,11 @@ impl RollbackHistory {
         let Some((group, rollout)) = active_rollback(cluster) else { return };
         self.last_rollback_at = Some(now);
         self.targets.extend(rollout.target());
-        let is_allowed = rollout.limits.allow_downtime
+        let is_downtime_allowed = rollout.limits.allow_downtime
             || group.policy.max_unavailable.allow_downtime
             || group.health.alarms.contains_key(&AlarmKind::ErrorRise)
-            || rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed);
-        if is_allowed {
+            || rollout.observations.error_record.is_some_and(|it| it.result == GuardResult::Failed);
+        if is_downtime_allowed {
             self.downtime_allowed_at = Some(now);
         }
     }
@@ -76,24 +82,24 @@ impl InvariantChecker {
     pub(super) fn rolled_back_recently(&self) -> bool {
         self.rollbacks
             .last_rollback_at
-            .is_some_and(|it| self.now.since(it) <= ROLLBACK_GRACE_PERIOD)
+            .is_some_and(|rollback_at| self.now.since(rollback_at) <= ROLLBACK_GRACE_PERIOD)
     }
 
-    /// Checks a permit of a rollback whose holder goes down although `out` already uses up the cap.
-    /// Returns `None` for any other permit.
+    /// Checks a permit of a rollback whose holder goes down although `unavailable_nodes` already
+    /// uses up the cap. Returns `None` for any other permit.
     pub(super) fn check_rollback_permit(
         &self,
         permit: &Permit,
-        out: &BTreeSet<NodeId>,
+        unavailable_nodes: &BTreeSet<NodeId>,
     ) -> Option<Result<(), String>> {
         let is_recent = |time: Option<Instant>| {
-            time.is_some_and(|it| self.now.since(it) <= ROLLBACK_GRACE_PERIOD)
+            time.is_some_and(|at| self.now.since(at) <= ROLLBACK_GRACE_PERIOD)
         };
         permit.step().filter(|_| self.rolled_back_recently())?;
-        let member = self.newest.groups().get(&group())?.members.get(&permit.node);
-        let is_last = self.counted_since.keys().all(|node| out.contains(node))
+        let member = self.newest_state.groups().get(&group())?.members.get(&permit.node);
+        let is_last_server = self.counted_since.keys().all(|node| unavailable_nodes.contains(node))
             && member.is_some_and(|it| it.ports.side_by_side.is_none());
-        Some(match is_last && !is_recent(self.rollbacks.downtime_allowed_at) {
+        Some(match is_last_server && !is_recent(self.rollbacks.downtime_allowed_at) {
             true => {
                 Err(format!("rule Way back: permit {} takes the last serving server", permit.id))
             }
@@ -104,17 +110,21 @@ impl InvariantChecker {
     /// Returns how long a release must be ready to be proven. A holder may still believe in a
     /// rollback that has ended.
     pub(super) fn min_healthy(&self, release: Option<ReleaseId>) -> Duration {
-        let usual =
-            self.newest.groups().get(&group()).map(|it| it.policy.min_healthy).unwrap_or_default();
-        let is_short = is_rolling_back(&self.newest)
+        let policy_duration = self
+            .newest_state
+            .groups()
+            .get(&group())
+            .map(|it| it.policy.min_healthy)
+            .unwrap_or_default();
+        let has_short_proof = is_rolling_back(&self.newest_state)
             || release.is_some_and(|it| self.rollbacks.targets.contains(&it));
-        if is_short { usual.min(SHORT_PROOF_DURATION) } else { usual }
+        if has_short_proof { policy_duration.min(SHORT_PROOF_DURATION) } else { policy_duration }
     }
 }
 
 /// Whether a rollback has no permit, although two servers serve and one of them could roll back.
 pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
-    let cluster = world.checker.newest();
+    let cluster = world.checker.newest_state();
     let Some((group, rollout)) = active_rollback(cluster).filter(|(_, it)| it.may_start()) else {
         return false;
     };
@@ -122,9 +132,10 @@ pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
         machine.daemon.is_some() && machine.service.serves() && group.counts(machine.config.node)
     };
     let serving = || world.hosts.iter().filter(serves);
-    let is_read =
+    let has_balancer_status =
         world.shape.balancer.as_ref().is_some_and(|it| world.hosts[it.host].daemon.is_some());
-    (is_read || cluster.level() >= Level::FIFTH)
+    // From the fifth compatibility level on, a rollback does not need the balancer's status.
+    (has_balancer_status || cluster.level() >= Level::FIFTH)
         && !cluster.permits().values().any(super::site::is_for_service)
         && serving().count() > 1
         && serving().any(|it| it.service.release() != rollout.target())
@@ -132,25 +143,29 @@ pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
 
 /// Checks a rollout that one entry has replaced with another.
 pub(super) fn check_correction(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
-    let [old, new] =
-        [before, after].map(|cluster| cluster.groups().get(&group()).and_then(Group::active));
-    let Some((old, _)) = old
-        .zip(new)
-        .filter(|(old, new)| old.id != new.id && after.applied() == before.applied().next())
+    let [rollout_before, rollout_after] = [before, after]
+        .map(|cluster| cluster.groups().get(&group()).and_then(Group::active_rollout));
+    let Some((rollout_before, _)) =
+        rollout_before.zip(rollout_after).filter(|(rollout_before, rollout_after)| {
+            rollout_before.id != rollout_after.id && after.applied() == before.applied().next()
+        })
     else {
         return Ok(());
     };
-    let stands_still = matches!(
-        old.phase,
-        RolloutPhase::Blocked { .. } | RolloutPhase::Paused { ordered: false, .. }
+    let is_stuck_by_failure = matches!(
+        rollout_before.phase,
+        RolloutPhase::Blocked { .. } | RolloutPhase::Paused { is_manual: false, .. }
     );
     let has_open_task = before
         .permits()
         .values()
         .any(|permit| permit.task().is_some_and(|run| run.group == group()))
-        || old.tasks.iter().any(|task| matches!(task.outcome, Some(TaskOutcome::Unknown { .. })));
-    match (stands_still || old.catches_up) && !has_open_task {
+        || rollout_before
+            .tasks
+            .iter()
+            .any(|task| matches!(task.outcome, Some(TaskOutcome::Unknown { .. })));
+    match (is_stuck_by_failure || rollout_before.is_catch_up) && !has_open_task {
         true => Ok(()),
-        false => Err(format!("rule Correction: a deployment replaces {old:?}")),
+        false => Err(format!("rule Correction: a deployment replaces {rollout_before:?}")),
     }
 }

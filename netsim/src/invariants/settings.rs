@@ -1,5 +1,5 @@
-//! Rules Settings and Secrets: failed settings do not stay, and only servers that an operator has
-//! admitted can read a variable.
+//! Invariant: settings whose rollout has failed do not stay in use (rule Settings), and only
+//! servers that an operator has admitted can read a secret variable (rule Secrets).
 
 use baton_protocol::node::settings::ProcessSettings;
 use baton_rollout::cluster::ClusterState;
@@ -12,7 +12,8 @@ use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
-/// Checks a command that has taken effect.
+/// Checks that a command which has changed variables or config snippets was signed by a key that
+/// may publish releases.
 pub(super) fn check_author(verified: &VerifiedCommand) -> Result<(), String> {
     let may_release = verified.operator.as_ref().is_some_and(|it| !it.rights.services.is_empty());
     match matches!(
@@ -32,10 +33,10 @@ pub(crate) fn revision_mismatch(
     host: Host,
     machine: &SimulatedHost,
 ) -> Option<String> {
-    let (has, desired) =
+    let (running_revision, desired_revision) =
         (machine.service.settings.id, cluster.groups().get(&group())?.settings.in_force);
-    (has != desired).then(|| {
-        format!("rule Settings: host {host} runs with revision {has}, and not with {desired}")
+    (running_revision != desired_revision).then(|| {
+        format!("rule Settings: host {host} runs with revision {running_revision}, and not with {desired_revision}")
     })
 }
 
@@ -45,11 +46,12 @@ impl InvariantChecker {
         &mut self,
         host: Host,
         machine: &SimulatedHost,
-        offer: &ProcessSettings,
+        settings: &ProcessSettings,
     ) {
-        let revisions = [&offer.current].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
+        let revisions =
+            [&settings.current].into_iter().chain(settings.trial_revision.iter().map(|(_, it)| it));
         let can_read = revisions.flat_map(|it| it.variables.values()).any(Option::is_some);
-        if can_read && !self.admitted.contains(&machine.config.node) {
+        if can_read && !self.admitted_to_secrets.contains(&machine.config.node) {
             self.fail(&format!(
                 "rule Secrets: host {host} reads a secret, and nobody has admitted it"
             ));
@@ -61,19 +63,19 @@ impl InvariantChecker {
         &mut self,
         host: Host,
         machine: &SimulatedHost,
-        offer: &ProcessSettings,
+        settings: &ProcessSettings,
     ) {
         let group = machine.daemon.as_ref().and_then(|it| it.cluster().groups().get(&group()));
         // A server that started before the group had config snippets may keep running.
-        if self.provisioned.insert(machine.config.node)
-            && group.is_some_and(|it| it.settings.lines.is_some())
+        if self.provisioned_nodes.insert(machine.config.node)
+            && group.is_some_and(|it| it.settings.snippets.is_some())
         {
             self.fail(&format!(
                 "rule Parity: the new host {host} starts without the group's lines"
             ));
         }
-        if group.and_then(|it| it.active()).is_some_and(|it| it.is_rolling_back())
-            && offer.on_trial.is_some()
+        if group.and_then(|it| it.active_rollout()).is_some_and(|it| it.is_rolling_back())
+            && settings.trial_revision.is_some()
         {
             self.fail(&format!(
                 "rule Settings: host {host} starts with settings that were taken back"

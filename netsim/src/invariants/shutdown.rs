@@ -1,5 +1,5 @@
-//! Rule Shutdown: when its machine shuts down, a service stops only after its balancer has stopped
-//! sending to it, and after its requests are answered or have had `drain.timeout`.
+//! Invariant: when its machine shuts down, a service stops only after its balancer has stopped
+//! sending to it, and after its requests are answered or have had `drain.timeout` (rule Shutdown).
 
 use core::time::Duration;
 
@@ -12,9 +12,9 @@ use crate::run::mesh::DRAIN_TIMEOUT;
 /// Situation in which an instance stops.
 pub(crate) struct ShutdownStop {
     /// Time since the shutdown began, by the clock of the host.
-    pub(crate) after: Duration,
+    pub(crate) elapsed: Duration,
     /// Whether the balancer sends requests to the instance.
-    pub(crate) is_sent_to: bool,
+    pub(crate) gets_traffic: bool,
     /// Whether a request waits for its answer.
     pub(crate) is_busy: bool,
 }
@@ -22,17 +22,17 @@ pub(crate) struct ShutdownStop {
 impl InvariantChecker {
     /// Checks an instance that `host` stops because it shuts down.
     pub(crate) fn check_shutdown_stop(&mut self, host: Host, stop: &ShutdownStop) {
-        let ShutdownStop { after, is_sent_to, is_busy } = *stop;
-        let harm = match (is_sent_to, is_busy && after < DRAIN_TIMEOUT) {
+        let ShutdownStop { elapsed, gets_traffic, is_busy } = *stop;
+        let harm = match (gets_traffic, is_busy && elapsed < DRAIN_TIMEOUT) {
             (true, _) => "the balancer still sends to it",
             (false, true) => "a request waits for its answer",
             (false, false) => return,
         };
-        self.fail(&format!("rule Shutdown: host {host} stops after {after:?}, and {harm}"));
+        self.fail(&format!("rule Shutdown: host {host} stops after {elapsed:?}, and {harm}"));
     }
 }
 
-/// Checks that a holder does not blame its release for the shutdown of its machine.
+/// Checks that a server does not report the shutdown of its machine as a failure of the release.
 pub(super) fn check_failure(host: Host, reason: &str) -> Result<(), String> {
     match reason.contains(REASON) {
         true => Err(format!(

@@ -1,6 +1,6 @@
-//! Rules for the site of files that shares its hosts with the service:
-//! - Switch: a server stays in use, and switches its files only under a permit.
-//! - Cap: one server switches at a time.
+//! Invariants of the static site that shares its hosts with the service:
+//! - Switch: a server stays in use, and switches its files only under a permit from the leader.
+//! - Cap: one server switches at a time, or a tenth of the servers in a large group.
 //! - Tasks: a per-server task is done only when it has succeeded on each server.
 
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ pub(crate) struct SiteProgress {
     /// Permits that were ever granted for the site.
     pub(super) permits: BTreeSet<PermitId>,
     /// Nodes on which the task of a release has succeeded.
-    pub(crate) migrated: BTreeSet<(ReleaseId, NodeId)>,
+    pub(crate) task_successes: BTreeSet<(ReleaseId, NodeId)>,
 }
 
 /// Returns whether a permit concerns the service, which includes permits for the whole server.
@@ -49,23 +49,23 @@ impl InvariantChecker {
         action: &ServiceAction,
     ) {
         let node = machine.config.node;
-        let counts = self.newest.groups().get(&site()).is_some_and(|it| it.counts(node));
-        let known = machine.daemon.as_ref().and_then(|it| site_permit(it.cluster(), node));
-        let has_begun = known.is_some_and(|permit| {
+        let is_counted = self.newest_state.groups().get(&site()).is_some_and(|it| it.counts(node));
+        let local_permit = machine.daemon.as_ref().and_then(|it| site_permit(it.cluster(), node));
+        let has_begun = local_permit.is_some_and(|permit| {
             permit.has_begun()
-                && (self.newest.permits().contains_key(&permit.id)
-                    || self.overridden.contains(&permit.id))
+                && (self.newest_state.permits().contains_key(&permit.id)
+                    || self.overridden_permits.contains(&permit.id))
         });
         match action {
             ServiceAction::Balance(BalancerInstruction::Drain) | ServiceAction::Stop
-                if counts && has_begun =>
+                if is_counted && has_begun =>
             {
                 self.fail(&format!(
                     "rule Switch of files: host {host} takes its site out of use for a release of files"
                 ));
             }
             ServiceAction::Start { release }
-                if counts && !has_begun && machine.site.is_some_and(|it| it != *release) =>
+                if is_counted && !has_begun && machine.site.is_some_and(|it| it != *release) =>
             {
                 self.fail(&format!(
                     "rule Switch of files: host {host} switches its site without a permit"
@@ -78,29 +78,32 @@ impl InvariantChecker {
 
 impl SiteProgress {
     /// Checks a change of the log.
-    pub(super) fn follow(
+    pub(super) fn check_transition(
         &mut self,
         before: &ClusterState,
         after: &ClusterState,
     ) -> Result<(), String> {
         let Some(group) = after.groups().get(&site()) else { return Ok(()) };
-        let own = after.permits().values().filter(|it| !is_for_service(it));
-        let is_granted = own.filter(|it| self.permits.insert(it.id)).count() > 0;
+        let site_permits = after.permits().values().filter(|it| !is_for_service(it));
+        let has_new_permit = site_permits.filter(|it| self.permits.insert(it.id)).count() > 0;
         if after.applied() != before.applied().next() {
             return Ok(());
         }
-        let moving = after.permits().values().filter(|it| it.is_for_group(&site())).count();
-        if is_granted && moving > (group.counted().count() / 10).max(1) {
+        let switching_count =
+            after.permits().values().filter(|it| it.is_for_group(&site())).count();
+        if has_new_permit && switching_count > (group.counted_members().count() / 10).max(1) {
             return Err(format!(
-                "rule Cap: {moving} servers of the site move at entry {}",
+                "rule Cap: {switching_count} servers of the site move at entry {}",
                 after.applied()
             ));
         }
-        let earlier = before.groups().get(&site()).and_then(migrated_release);
-        let Some(release) = migrated_release(group).filter(|it| earlier != Some(*it)) else {
+        let release_before = before.groups().get(&site()).and_then(release_with_done_task);
+        let Some(release) = release_with_done_task(group).filter(|it| release_before != Some(*it))
+        else {
             return Ok(());
         };
-        match group.present().find(|node| !self.migrated.contains(&(release, *node))) {
+        match group.present_members().find(|node| !self.task_successes.contains(&(release, *node)))
+        {
             Some(node) => Err(format!(
                 "rule Tasks: the task of {release:?} is done, and has not run on {node:?}"
             )),
@@ -110,7 +113,7 @@ impl SiteProgress {
 }
 
 /// Returns the release of the active rollout, if the log says that its task is done.
-fn migrated_release(group: &Group) -> Option<ReleaseId> {
+fn release_with_done_task(group: &Group) -> Option<ReleaseId> {
     let is_done = |task: &RolloutTask| task.outcome == Some(TaskOutcome::Succeeded);
-    group.active().filter(|it| it.tasks.iter().any(is_done)).map(|it| it.release)
+    group.active_rollout().filter(|it| it.tasks.iter().any(is_done)).map(|it| it.release)
 }

@@ -1,5 +1,6 @@
-//! Rule Switch: green gets no user before the switch is in the log, the switch names only proven
-//! servers, and blue stays in use until the second step.
+//! Invariant: in a blue-green rollout, the new (green) instances get no user before the switch is
+//! in the log (rule Switch). The switch names only servers whose green instance has proved healthy.
+//! The old (blue) instances stay in use until the second step of the switch.
 
 use core::time::Duration;
 
@@ -21,8 +22,8 @@ use crate::run::mesh::group;
 /// Time in which a probe sees a failure, and the slowest disk writes a decision.
 const SLACK: Duration = Duration::from_secs(2);
 
-fn active(cluster: &ClusterState) -> Option<&Rollout> {
-    cluster.groups().get(&group()).and_then(Group::active)
+fn active_rollout(cluster: &ClusterState) -> Option<&Rollout> {
+    cluster.groups().get(&group()).and_then(Group::active_rollout)
 }
 
 impl InvariantChecker {
@@ -34,12 +35,15 @@ impl InvariantChecker {
         (host, slot): (Host, Slot),
         action: &ServiceAction,
     ) -> Result<(), String> {
-        let Some(rollout) = active(&self.newest).filter(|_| !machine.restored) else {
+        let Some(rollout) =
+            active_rollout(&self.newest_state).filter(|_| !machine.has_restored_disk)
+        else {
             return Ok(());
         };
-        let rollouts = self.newest.groups().values().flat_map(|group| &group.rollouts);
-        let is_first = rollouts.filter(|it| it.release == rollout.release).count() == 1;
-        let is_green = |slot| is_first && machine.instance(slot).release() == Some(rollout.release);
+        let rollouts = self.newest_state.groups().values().flat_map(|group| &group.rollouts);
+        let is_first_rollout = rollouts.filter(|it| it.release == rollout.release).count() == 1;
+        let is_green =
+            |slot| is_first_rollout && machine.instance(slot).release() == Some(rollout.release);
         if rollout.is_preparing()
             && is_green(slot)
             && *action == ServiceAction::Balance(BalancerInstruction::Up)
@@ -47,7 +51,7 @@ impl InvariantChecker {
             return Err(format!("rule Switch: host {host} puts green into use before the switch"));
         }
         let is_undisturbed =
-            rollout.may_start() && rollout.resumed == 0 && !rollout.is_rolling_back();
+            rollout.may_start() && rollout.resume_count == 0 && !rollout.is_rolling_back();
         let overlaps = rollout.switch == Some(SwitchStep::Overlapping) && is_undisturbed;
         if overlaps && is_green(slot.other()) && self.is_leaving(machine, (host, slot), action) {
             return Err(format!(
@@ -71,16 +75,18 @@ impl InvariantChecker {
         else {
             return Ok(());
         };
-        let switched = active(&self.newest).filter(|rollout| {
-            rollout.has_switched() && active(before).is_some_and(Rollout::is_preparing)
+        let switched_rollout = active_rollout(&self.newest_state).filter(|rollout| {
+            rollout.has_switched() && active_rollout(before).is_some_and(Rollout::is_preparing)
         });
-        let Some((rollout, decided)) = switched.zip(entry.decided.as_ref()) else { return Ok(()) };
+        let Some((rollout, context)) = switched_rollout.zip(entry.context.as_ref()) else {
+            return Ok(());
+        };
         let is_proven = |host: Host| {
             let mut proofs = Slot::BOTH
                 .into_iter()
                 .filter_map(|slot| self.instances.get(&(host, slot))?.last_proof);
             proofs.any(|(release, at)| {
-                release == rollout.release && decided.at.since(at) <= HEALTH_REPORT_AGE_MAX + SLACK
+                release == rollout.release && context.at.since(at) <= HEALTH_REPORT_AGE_MAX + SLACK
             })
         };
         match (0..hosts.len())

@@ -1,5 +1,6 @@
-//! Rule Tasks: a task of a release starts only once, unless it has failed or an admin requests it
-//! again. No service starts a release before the tasks that must run first.
+//! Invariant: a task of a release, such as a migration, starts only once, unless it has failed or
+//! an admin requests it again (rule Tasks). No service starts a release before the tasks that must
+//! run first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,8 @@ type TaskKey = (ReleaseId, TaskName);
 /// Real progress of all tasks.
 #[derive(Debug, Default)]
 pub(super) struct TaskHistory {
-    /// Permit of the last start, unless the task may start again.
+    /// Permit (the leader's permission to run it) of each task's last start. A task that may start
+    /// again has no entry.
     started: BTreeMap<TaskKey, PermitId>,
     failed: BTreeSet<TaskKey>,
     done: BTreeSet<TaskKey>,
@@ -32,9 +34,9 @@ impl InvariantChecker {
     pub(crate) fn check_task_start(&mut self, host: Host, permit: PermitId, run: &TaskRun) {
         let task = (run.release, run.name.clone());
         self.tasks.failed.remove(&task);
-        if let Some(earlier) = self.tasks.started.insert(task, permit) {
+        if let Some(earlier_permit) = self.tasks.started.insert(task, permit) {
             self.fail(&format!(
-                "rule Tasks: host {host} starts {} under permit {permit}, and it was started under {earlier}",
+                "rule Tasks: host {host} starts {} under permit {permit}, and it was started under {earlier_permit}",
                 run.name
             ));
         }
@@ -55,7 +57,7 @@ impl InvariantChecker {
 /// Returns the result of a rollout's task.
 fn outcome(cluster: &ClusterState, id: RolloutId, task: &TaskName) -> Option<TaskOutcome> {
     let rollout = cluster.groups().get(&group())?.rollouts.iter().find(|it| it.id == id)?;
-    rollout.tasks.iter().find(|it| it.title.name == *task)?.outcome.clone()
+    rollout.tasks.iter().find(|it| it.summary.name == *task)?.outcome.clone()
 }
 
 impl TaskHistory {
@@ -63,33 +65,42 @@ impl TaskHistory {
     ///
     /// # Errors
     /// A rollout is complete before all its tasks.
-    pub(super) fn follow(
+    pub(super) fn check_transition(
         &mut self,
         before: &ClusterState,
         after: &ClusterState,
         command: &ClusterCommand,
     ) -> Result<(), String> {
-        self.apply(before, after, command);
+        self.apply_operator_command(before, after, command);
         let rollout = after.groups().get(&group()).and_then(|it| it.rollouts.last());
-        let Some(done) = rollout.filter(|it| it.phase == RolloutPhase::Done) else { return Ok(()) };
-        let missing =
-            |task: &&RolloutTask| !self.done.contains(&(done.release, task.title.name.clone()));
-        match done.tasks.iter().find(missing) {
-            Some(task) => {
-                Err(format!("rule Tasks: {} is done without {}", done.id, task.title.name))
-            }
+        let Some(done_rollout) = rollout.filter(|it| it.phase == RolloutPhase::Done) else {
+            return Ok(());
+        };
+        let is_missing = |task: &&RolloutTask| {
+            !self.done.contains(&(done_rollout.release, task.summary.name.clone()))
+        };
+        match done_rollout.tasks.iter().find(is_missing) {
+            Some(task) => Err(format!(
+                "rule Tasks: {} is done without {}",
+                done_rollout.id, task.summary.name
+            )),
             None => Ok(()),
         }
     }
 
     /// Applies the effects of operator commands, unless they were rejected.
-    fn apply(&mut self, before: &ClusterState, after: &ClusterState, command: &ClusterCommand) {
-        let last = |cluster: &ClusterState| {
+    fn apply_operator_command(
+        &mut self,
+        before: &ClusterState,
+        after: &ClusterState,
+        command: &ClusterCommand,
+    ) {
+        let last_rollout = |cluster: &ClusterState| {
             cluster
                 .groups()
                 .get(&group())
                 .and_then(|it| it.rollouts.last())
-                .map(|it| (it.id, it.resumed))
+                .map(|it| (it.id, it.resume_count))
         };
         match command {
             ClusterCommand::SettleTask { rollout, task, is_done, .. }
@@ -106,9 +117,12 @@ impl TaskHistory {
                 }
             }
             // A new rollout or a retry repeats what is known to have failed.
-            ClusterCommand::CreateRollout(new) if last(before) != last(after) => {
+            ClusterCommand::CreateRollout(new_rollout)
+                if last_rollout(before) != last_rollout(after) =>
+            {
                 let failed = &self.failed;
-                self.started.retain(|task, _| task.0 != new.release || !failed.contains(task));
+                self.started
+                    .retain(|task, _| task.0 != new_rollout.release || !failed.contains(task));
             }
             _ => {}
         }
@@ -138,10 +152,10 @@ impl TaskHistory {
     ) -> Result<(), String> {
         let header = cluster.releases().get(&release).map(|it| &it.header);
         let tasks = header.into_iter().flat_map(|header| &header.tasks);
-        let mut missing = tasks
+        let mut missing_tasks = tasks
             .filter(|it| it.when == TaskTime::Before)
             .filter(|task| !self.done.contains(&(release, task.name.clone())));
-        match missing.next() {
+        match missing_tasks.next() {
             None => Ok(()),
             Some(task) => Err(format!(
                 "rule Tasks: host {host} starts {release:?} before its task {}",

@@ -1,6 +1,7 @@
-//! Rule Two steps: a holder moves, which means that it takes its service down, only after it sees
-//! the echo of its own request. The echo is the committed `Begin`. The request must come from the
-//! same run of the daemon and be recent by the holder's clock, and the permit must still be open.
+//! Invariant: a server that holds a permit takes its service down ("moves") only after it has asked
+//! to begin and has seen the echo, which is its own `Begin` committed in the log (rule Two steps).
+//! The request must come from the same run of the daemon and be recent by the holder's clock, and
+//! the permit must still be open.
 //!
 //! The holder accepts the echo when its journal records that it has begun. Its first action on the
 //! service must be in time too.
@@ -30,26 +31,26 @@ pub(super) struct BeginRequests {
     /// Time at which each request was first sent, by its holder's clock.
     requested_at: BTreeMap<(NodeId, Incarnation, PermitId, Nonce), Instant>,
     /// Time of the request whose echo was accepted last.
-    begun: BTreeMap<MoveKey, Instant>,
+    accepted_request_times: BTreeMap<MoveKey, Instant>,
     /// Moves whose first step is done. The following steps have no time limit.
-    moving: BTreeSet<MoveKey>,
+    started_moves: BTreeSet<MoveKey>,
 }
 
 impl BeginRequests {
     pub(super) fn record_request(
         &mut self,
-        local: Instant,
+        local_now: Instant,
         node: NodeId,
         command: &ClusterCommand,
     ) {
         if let ClusterCommand::Begin { permit, incarnation, nonce } = command {
-            self.requested_at.entry((node, *incarnation, *permit, *nonce)).or_insert(local);
+            self.requested_at.entry((node, *incarnation, *permit, *nonce)).or_insert(local_now);
         }
     }
 
     /// Records that the first step is done, or not needed.
     fn record_first_step(&mut self, host: Host, daemon_run: u64, permit: PermitId) {
-        self.moving.insert((host, daemon_run, permit));
+        self.started_moves.insert((host, daemon_run, permit));
     }
 }
 
@@ -61,15 +62,17 @@ fn last_echoed_request(
     now: Instant,
     permit: PermitId,
 ) -> Option<Instant> {
-    let open =
-        checker.newest.permits().contains_key(&permit) || checker.overridden.contains(&permit);
+    let is_open = checker.newest_state.permits().contains_key(&permit)
+        || checker.overridden_permits.contains(&permit);
     let incarnation = machine.daemon.as_ref()?.agent().report(machine.local_time(now)).incarnation;
-    let begun = checker.begun.get(&permit).filter(|_| open)?;
-    let own = begun.iter().filter(|begin| begin.0 == machine.config.node && begin.1 == incarnation);
-    let asked = |begin: &(NodeId, Incarnation, Nonce)| {
-        checker.steps.requested_at.get(&(begin.0, begin.1, permit, begin.2))
+    let committed_begins = checker.committed_begins.get(&permit).filter(|_| is_open)?;
+    let own_begins = committed_begins
+        .iter()
+        .filter(|begin| begin.0 == machine.config.node && begin.1 == incarnation);
+    let request_time = |begin: &(NodeId, Incarnation, Nonce)| {
+        checker.begin_requests.requested_at.get(&(begin.0, begin.1, permit, begin.2))
     };
-    own.filter_map(asked).max().copied()
+    own_begins.filter_map(request_time).max().copied()
 }
 
 /// Checks a journal that `host` writes, and in which it begins under `permit`.
@@ -81,20 +84,22 @@ pub(super) fn check_journal_write(
     permit: PermitId,
 ) -> Result<(), String> {
     let key = (host, machine.daemon_run, permit);
-    let local = machine.local_time(now);
-    let echoed = last_echoed_request(checker, machine, now, permit);
-    if let Some(asked) = echoed.filter(|asked| local.since(*asked) <= REQUEST_AGE_MAX) {
-        checker.steps.begun.insert(key, asked);
-        let step = checker.newest.permits().get(&permit).and_then(Permit::step);
+    let local_now = machine.local_time(now);
+    let echoed_request_at = last_echoed_request(checker, machine, now, permit);
+    if let Some(requested_at) =
+        echoed_request_at.filter(|time| local_now.since(*time) <= REQUEST_AGE_MAX)
+    {
+        checker.begin_requests.accepted_request_times.insert(key, requested_at);
+        let step = checker.newest_state.permits().get(&permit).and_then(Permit::step);
         if machine.service.release() == step.map(|step| step.release) {
-            checker.steps.record_first_step(host, machine.daemon_run, permit);
+            checker.begin_requests.record_first_step(host, machine.daemon_run, permit);
         }
         return Ok(());
     }
-    if checker.steps.begun.contains_key(&key) {
+    if checker.begin_requests.accepted_request_times.contains_key(&key) {
         return Ok(()); // the journal records a later step
     }
-    let age = echoed.map(|asked| local.since(asked));
+    let age = echoed_request_at.map(|time| local_now.since(time));
     Err(format!(
         "rule Two steps: host {host} begins under permit {permit}, and what it has asked for and \
          is committed, if anything, is this old: {age:?}"
@@ -111,30 +116,34 @@ pub(super) fn check(
 ) -> Result<(), String> {
     let Some(daemon) = &machine.daemon else { return Ok(()) };
     let node = machine.config.node;
-    let starts = matches!(action, ServiceAction::Start { .. });
-    if !starts && !machine.service.is_disruptive(action) {
+    let is_start = matches!(action, ServiceAction::Start { .. });
+    if !is_start && !machine.service.is_disruptive(action) {
         return Ok(());
     }
     // Use the permit as the holder knows it, as it may have been overridden meanwhile.
     let permit = super::site::service_permit(daemon.cluster(), node).map(|permit| permit.id);
-    let begun = permit.and_then(|permit| {
+    let accepted_request = permit.and_then(|permit| {
         let key = (host, machine.daemon_run, permit);
-        Some((key, *checker.steps.begun.get(&key)?))
+        Some((key, *checker.begin_requests.accepted_request_times.get(&key)?))
     });
-    let refuse = |reason: &str| {
-        if starts {
+    // A start takes nothing down, so it never violates the rule.
+    let violation = |reason: &str| {
+        if is_start {
             return Ok(());
         }
         Err(format!("rule Two steps: host {host} does {action:?} under {permit:?}, and {reason}"))
     };
-    let Some((key, asked)) = begun else {
-        return refuse("no Begin that this incarnation has asked for is committed");
+    let Some((key, requested_at)) = accepted_request else {
+        return violation("no Begin that this incarnation has asked for is committed");
     };
-    let local = machine.local_time(now);
-    if !checker.steps.moving.contains(&key) && local.since(asked) > REQUEST_AGE_MAX {
-        return refuse("its Begin is too old");
+    let local_now = machine.local_time(now);
+    if !checker.begin_requests.started_moves.contains(&key)
+        && local_now.since(requested_at) > REQUEST_AGE_MAX
+    {
+        return violation("its Begin is too old");
     }
-    checker.steps.record_first_step(host, machine.daemon_run, key.2);
-    let open = checker.newest.permits().contains_key(&key.2) || checker.overridden.contains(&key.2);
-    if open { Ok(()) } else { refuse("that permit is closed") }
+    checker.begin_requests.record_first_step(host, machine.daemon_run, key.2);
+    let is_open = checker.newest_state.permits().contains_key(&key.2)
+        || checker.overridden_permits.contains(&key.2);
+    if is_open { Ok(()) } else { violation("that permit is closed") }
 }

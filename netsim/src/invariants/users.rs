@@ -1,8 +1,10 @@
-//! Rules that are checked against what the users experience: Visit, Real site, Error guard, Routes,
-//! Control, Shared failure, Last server, the progress part of Way back, and All is well.
+//! Invariants about what the users of the site experience. `FORBIDDEN_STATES` lists them: each
+//! names a state that must not last longer than a given time. They apply only while no fault keeps
+//! the mesh from observing and acting.
 //!
-//! Each rule names a state that must not last longer than a given time. The rules apply only while
-//! no fault keeps the mesh from observing and acting.
+//! The error guard stops a release that fails more requests than the old one. A visit is baton's
+//! own test request for the front page. A permit is the leader's permission for a server to
+//! restart.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -102,58 +104,64 @@ const FORBIDDEN_STATES: [ForbiddenState; 14] = [
 /// Recent requests, and the forbidden states that have begun.
 #[derive(Debug, Default)]
 pub(crate) struct UserExperience {
-    recent: VecDeque<(Instant, RequestResult)>,
-    since: BTreeMap<&'static str, Instant>,
+    recent_requests: VecDeque<(Instant, RequestResult)>,
+    forbidden_since: BTreeMap<&'static str, Instant>,
     /// Servers that have had a permit for a new release.
-    pub(crate) reached: BTreeSet<NodeId>,
+    pub(crate) reached_servers: BTreeSet<NodeId>,
     /// Last rollout that the error guard has stopped.
-    stopped: Option<RolloutId>,
+    last_stopped_rollout: Option<RolloutId>,
 }
 
 impl UserExperience {
-    pub(crate) fn record(&mut self, now: Instant, served: RequestResult) {
-        self.recent.push_back((now, served));
-        self.recent
-            .drain(..self.recent.partition_point(|(at, _)| now.since(*at) > REQUEST_RETENTION));
+    pub(crate) fn record(&mut self, now: Instant, result: RequestResult) {
+        self.recent_requests.push_back((now, result));
+        self.recent_requests.drain(
+            ..self.recent_requests.partition_point(|(at, _)| now.since(*at) > REQUEST_RETENTION),
+        );
     }
 
     /// Whether more than one in `n` of the recent requests matches the predicate.
     fn exceeds_one_in(&self, n: usize, predicate: fn(RequestResult) -> bool) -> bool {
-        self.recent.len() >= REQUESTS_MIN
-            && n * self.recent.iter().filter(|(_, it)| predicate(*it)).count() > self.recent.len()
+        self.recent_requests.len() >= REQUESTS_MIN
+            && n * self.recent_requests.iter().filter(|(_, it)| predicate(*it)).count()
+                > self.recent_requests.len()
     }
 }
 
 /// Checks the rules. `is_calm` says that no fault hinders the mesh.
 pub(crate) fn check(world: &mut World, is_calm: bool) {
-    let cluster = &world.checker.newest;
+    let cluster = &world.checker.newest_state;
     let Some(group) = cluster.groups().get(&group()).filter(|it| it.stable.is_some()) else {
         return;
     };
-    let is_read = world.shape.balancer.as_ref().is_some_and(|it| it.load.is_some())
+    let has_request_counts = world.shape.balancer.as_ref().is_some_and(|it| it.load.is_some())
         && !group.watchers.is_empty();
-    let applies =
-        is_calm && is_read && cluster.level() >= Level::FOURTH && world.leader().is_some();
-    let found = FORBIDDEN_STATES
+    let applies = is_calm
+        && has_request_counts
+        && cluster.level() >= Level::FOURTH
+        && world.leader().is_some();
+    let rule_states = FORBIDDEN_STATES
         .map(|(rule, seconds, holds)| (rule, seconds, applies && holds(world, group)));
-    let forward =
+    let forward_permits =
         cluster.permits().values().filter(|it| super::site::is_for_service(it)).filter(|permit| {
             permit.step().is_some_and(|it| !group.completed.contains(&it.release))
         });
-    world.checker.users.reached.extend(forward.map(|it| it.node));
-    let stopped = group.active().filter(|rollout| {
-        rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed)
+    world.checker.users.reached_servers.extend(forward_permits.map(|it| it.node));
+    let stopped_rollout = group.active_rollout().filter(|rollout| {
+        rollout.observations.error_record.is_some_and(|it| it.result == GuardResult::Failed)
     });
-    if let Some(rollout) = stopped
-        .filter(|rollout| world.checker.users.stopped.replace(rollout.id) != Some(rollout.id))
-    {
+    if let Some(rollout) = stopped_rollout.filter(|rollout| {
+        world.checker.users.last_stopped_rollout.replace(rollout.id) != Some(rollout.id)
+    }) {
         world.tally.record(if rollout.is_rolling_back() { TURNED_BACK } else { PAUSED });
     }
-    for (rule, seconds, holds) in found {
-        let since = &mut world.checker.users.since;
+    for (rule, seconds, holds) in rule_states {
+        let forbidden_since = &mut world.checker.users.forbidden_since;
         if !holds {
-            since.remove(rule);
-        } else if world.now.since(*since.entry(rule).or_insert(world.now)).as_secs() >= seconds {
+            forbidden_since.remove(rule);
+        } else if world.now.since(*forbidden_since.entry(rule).or_insert(world.now)).as_secs()
+            >= seconds
+        {
             world.checker.fail(rule);
         }
     }
@@ -169,9 +177,9 @@ pub(super) fn check_action(
     service: &ServiceInstance,
     action: &ServiceAction,
 ) -> Result<(), String> {
-    let returns = *action == ServiceAction::Balance(BalancerInstruction::Up)
+    let returns_to_balancer = *action == ServiceAction::Balance(BalancerInstruction::Up)
         && service.agent_response == AgentResponse::Down;
-    match returns && !service.was_ready {
+    match returns_to_balancer && !service.was_ready {
         true => Err(format!(
             "rule Shared failure: host {host} asks for users, and has never been ready"
         )),
@@ -181,59 +189,61 @@ pub(super) fn check_action(
 
 /// Whether the failing release lets its requests hang. Hanging requests count only after 20 s,
 /// because a new instance may be cold.
-fn hangs(world: &World) -> bool {
+fn requests_hang(world: &World) -> bool {
     world.load().is_some_and(|it| it.hangs)
 }
 
 fn active_release_is(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
     group
-        .active()
+        .active_rollout()
         .and_then(|it| world.catalog.get(&it.release))
         .is_some_and(|it| it.behavior == behavior)
 }
 
+/// Whether the rollout has reached the last server although the release fails every request.
 /// Applies only to scenarios in which users arrived before the rollout, and none of their requests
 /// had failed.
 fn leaves_for_dead_release(world: &World, group: &Group) -> bool {
     let load = world.load();
-    let is_plain = load.is_some_and(|load| {
+    let is_clear_case = load.is_some_and(|load| {
         load.release_errors == 1_000 && load.errors == 0 && !load.before.is_zero()
     });
-    let is_last = world.checker.users.reached.len() == group.counted().count();
-    is_plain
+    let has_reached_all_servers =
+        world.checker.users.reached_servers.len() == group.counted_members().count();
+    is_clear_case
         && load.is_some_and(|load| load.breaks == BrokenPart::Everything && !load.is_late)
-        && is_last
+        && has_reached_all_servers
         && active_release_is(world, group, ReleaseBehavior::Errs)
-        && group.active().is_some_and(|it| !it.is_rolling_back() && !it.skips_guard)
+        && group.active_rollout().is_some_and(|it| !it.is_rolling_back() && !it.skips_error_guard)
 }
 
 /// Whether the group has completed a release that breaks this part of the site.
 fn completed_broken_release(world: &World, group: &Group, part: BrokenPart) -> bool {
     let stable = group.stable.and_then(|release| world.catalog.get(&release));
     world.load().is_some_and(|load| load.breaks == part)
-        && stable.is_some_and(|built| built.behavior == ReleaseBehavior::Errs)
+        && stable.is_some_and(|release_model| release_model.behavior == ReleaseBehavior::Errs)
 }
 
 fn pauses_without_old_server(world: &World, group: &Group) -> bool {
     world.load().is_some_and(|load| load.is_late)
         && group.policy.on_failure == OnFailure::Rollback
-        && group.active().is_some_and(|rollout| {
-            matches!(rollout.phase, RolloutPhase::Paused { ordered: false, .. })
+        && group.active_rollout().is_some_and(|rollout| {
+            matches!(rollout.phase, RolloutPhase::Paused { is_manual: false, .. })
         })
         && world.serves_only_failing_release()
 }
 
 fn serves_broken_page(world: &World, _: &Group) -> bool {
     let is_broken = |instance: &ServiceInstance| {
-        let built = instance.release().and_then(|release| world.catalog.get(&release));
+        let release_model = instance.release().and_then(|release| world.catalog.get(&release));
         instance.agent_response == AgentResponse::Up
-            && built.is_some_and(|it| it.behavior == ReleaseBehavior::Broken)
+            && release_model.is_some_and(|it| it.behavior == ReleaseBehavior::Broken)
     };
     world.hosts.iter().any(|host| host.slots().any(|slot| is_broken(host.instance(slot))))
 }
 
 fn blames_for_shared_page(world: &World, group: &Group) -> bool {
-    let reason = group.active().and_then(|it| it.rollback_reason());
+    let reason = group.active_rollout().and_then(|it| it.rollback_reason());
     world.now < world.conditions.burst.1
         && reason.is_some_and(|it| it.contains("/ answers 500"))
         && active_release_is(world, group, ReleaseBehavior::Good)
@@ -243,14 +253,14 @@ fn spreads_errors(world: &World, group: &Group) -> bool {
     let is_good = |release| {
         world.catalog.get(&release).is_some_and(|it| it.behavior != ReleaseBehavior::Errs)
     };
-    let is_guarded = group.active().is_some_and(|rollout| {
+    let is_guarded = group.active_rollout().is_some_and(|rollout| {
         rollout.phase == RolloutPhase::Forward
-            && !rollout.skips_guard
+            && !rollout.skips_error_guard
             && rollout.previous.is_some_and(is_good)
     });
     is_guarded
-        && !hangs(world)
-        && !rollback::is_rolling_back(&world.checker.newest)
+        && !requests_hang(world)
+        && !rollback::is_rolling_back(&world.checker.newest_state)
         && active_release_is(world, group, ReleaseBehavior::Errs)
         && world.checker.users.exceeds_one_in(10, |it| it == RequestResult::FailedByRelease)
 }
@@ -258,9 +268,9 @@ fn spreads_errors(world: &World, group: &Group) -> bool {
 /// Under faults, a good release may really fail on the servers that run it. This check therefore
 /// applies only during a burst that hits all servers.
 fn blames_good_release(world: &World, group: &Group) -> bool {
-    let is_blamed = group.active().is_some_and(|rollout| {
+    let is_blamed = group.active_rollout().is_some_and(|rollout| {
         rollout.is_rolling_back()
-            && rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed)
+            && rollout.observations.error_record.is_some_and(|it| it.result == GuardResult::Failed)
     });
     is_blamed
         && world.now < world.conditions.burst.1
@@ -271,24 +281,25 @@ fn takes_out_for_database(world: &World, _: &Group) -> bool {
     let is_out = |machine: &SimulatedHost| {
         machine.service.listens()
             && machine.service.agent_response == AgentResponse::Down
-            && super::site::service_permit(&world.checker.newest, machine.config.node).is_none()
+            && super::site::service_permit(&world.checker.newest_state, machine.config.node)
+                .is_none()
     };
     world.now < world.conditions.database_down_until && world.hosts.iter().any(is_out)
 }
 
 fn keeps_hanging_server_in_balancer(world: &World, group: &Group) -> bool {
-    let is_kept = |machine: &SimulatedHost| {
+    let is_unready_but_up = |machine: &SimulatedHost| {
         machine.service.listens()
             && !machine.service.is_ready()
             && machine.service.agent_response == AgentResponse::Up
     };
     active_release_is(world, group, ReleaseBehavior::Hangs)
-        && world.hosts.iter().any(is_kept)
+        && world.hosts.iter().any(is_unready_but_up)
         && world.hosts.iter().any(|host| host.service.serves())
 }
 
 fn empties_balancer(world: &World, group: &Group) -> bool {
-    let is_in = |service: &ServiceInstance| {
+    let is_in_balancer = |service: &ServiceInstance| {
         service.listens() && service.agent_response == AgentResponse::Up
     };
     let could_stay = |host: &SimulatedHost| {
@@ -296,9 +307,9 @@ fn empties_balancer(world: &World, group: &Group) -> bool {
             && group.counts(host.config.node)
             && host.service.listens()
             && !host.service.is_ready()
-            && super::site::service_permit(&world.checker.newest, host.config.node).is_none()
+            && super::site::service_permit(&world.checker.newest_state, host.config.node).is_none()
     };
-    !world.hosts.iter().any(|host| host.slots().any(|slot| is_in(host.instance(slot))))
+    !world.hosts.iter().any(|host| host.slots().any(|slot| is_in_balancer(host.instance(slot))))
         && world.hosts.iter().any(could_stay)
 }
 
@@ -311,7 +322,7 @@ fn overlooks_errors(world: &World, _: &Group) -> bool {
         let (cluster, group) = (daemon.cluster(), daemon.cluster().groups().get(&name)?);
         Some(daemon.coordinator()?.reports().trouble(now, cluster, (&name, group)).is_none())
     };
-    !hangs(world)
+    !requests_hang(world)
         && world.checker.users.exceeds_one_in(3, |it| it != RequestResult::Succeeded)
         && sees_no_trouble() == Some(true)
 }

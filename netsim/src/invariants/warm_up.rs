@@ -1,5 +1,5 @@
-//! Rule Warm-up: on a shared socket, the old instance does not leave while it is the only one that
-//! answers the probes.
+//! Invariant: when an old and a new instance share a socket, the old one is not stopped while it is
+//! the only one that answers the probes (rule Warm-up).
 
 use baton_rollout::agent::controller::ServiceAction;
 use baton_rollout::slot::Slot;
@@ -14,9 +14,13 @@ pub(super) fn check(
     (host, slot): (Host, Slot),
     action: &ServiceAction,
 ) -> Result<(), String> {
-    let (old, new) = (machine.instance(slot), machine.instance(slot.other()));
-    let leaves = *action == ServiceAction::Retire && old.serves() && !old.is_hidden;
-    if leaves && slot == machine.spare.slot && new.socket_start == SocketStart::Warming {
+    let (old_instance, new_instance) = (machine.instance(slot), machine.instance(slot.other()));
+    let retires_serving_instance =
+        *action == ServiceAction::Retire && old_instance.serves() && !old_instance.is_hidden;
+    if retires_serving_instance
+        && slot == machine.spare.slot
+        && new_instance.socket_start == SocketStart::Warming
+    {
         return Err(format!(
             "rule Warm-up: host {host} retires an instance, and the other accepts no connection yet"
         ));

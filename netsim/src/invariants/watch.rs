@@ -1,4 +1,6 @@
-//! Rule Watch: a new release is not done before it has been watched for as long as its group asks.
+//! Invariant: the rollout of a new release is not marked as done until its watch period is over
+//! (rule Watch). The watch period (`policy.watch`) is the time for which baton keeps observing the
+//! release after the last server has moved to it.
 
 use baton_base::time::Instant;
 use baton_rollout::cluster::ClusterState;
@@ -6,35 +8,47 @@ use baton_rollout::cluster::rollout::RolloutPhase;
 
 use crate::run::mesh::group;
 
-/// Last time at which the log had a server that was not on the release of the rollout yet.
+/// Start of the watch period: the last time at which the log showed a server that did not run the
+/// rollout's release yet.
 #[derive(Debug, Default)]
-pub(super) struct WatchStart(Option<Instant>);
+pub(super) struct WatchPeriodStart(Option<Instant>);
 
-impl WatchStart {
-    /// Checks a change of the log that has happened `now`.
-    pub(super) fn follow(
+impl WatchPeriodStart {
+    /// Checks the change of the cluster state from `before` to `after`, which happens at `now`.
+    pub(super) fn check_transition(
         &mut self,
         now: Instant,
         before: &ClusterState,
         after: &ClusterState,
     ) -> Result<(), String> {
-        let Some((old, new)) = before.groups().get(&group()).zip(after.groups().get(&group()))
+        let Some((group_before, group_after)) =
+            before.groups().get(&group()).zip(after.groups().get(&group()))
         else {
             return Ok(());
         };
-        let Some(rollout) = old.active() else { return Ok(()) };
-        if before.pending_members(old, rollout.release).next().is_some() {
+        let Some(rollout) = group_before.active_rollout() else { return Ok(()) };
+        if before.pending_members(group_before, rollout.release).next().is_some() {
             self.0 = Some(now);
         }
-        let is_done = new
-            .rollouts
-            .iter()
-            .any(|later| later.id == rollout.id && later.phase == RolloutPhase::Done);
-        let is_new = rollout.previous.is_some() && !old.completed.contains(&rollout.release);
-        let watched = self.0.map(|it| now.since(it)).unwrap_or_default();
-        // The leader's clock may be a little fast.
-        if is_done && is_new && !rollout.promoted && watched < old.policy.watch * 9 / 10 {
-            return Err(format!("rule Watch: rollout {} is done after {watched:?}", rollout.id));
+        let is_done = group_after.rollouts.iter().any(|rollout_after| {
+            rollout_after.id == rollout.id && rollout_after.phase == RolloutPhase::Done
+        });
+        // A group's first release, and a release that it has completed before, need no watch
+        // period.
+        let is_new_release =
+            rollout.previous.is_some() && !group_before.completed.contains(&rollout.release);
+        let watched_for = self.0.map(|start| now.since(start)).unwrap_or_default();
+        // An admin's promotion skips the watch period. Allow 10 % less time, because the leader's
+        // clock may be a little fast.
+        if is_done
+            && is_new_release
+            && !rollout.promoted
+            && watched_for < group_before.policy.watch_period * 9 / 10
+        {
+            return Err(format!(
+                "rule Watch: rollout {} is done after {watched_for:?}",
+                rollout.id
+            ));
         }
         Ok(())
     }

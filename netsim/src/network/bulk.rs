@@ -76,8 +76,8 @@ impl BulkTransfers {
     }
 
     pub(crate) fn cancel(&mut self, from: Host, to: Host, object: ObjectId, index: u32) {
-        if let Some(way) = self.queues.get_mut(&(from, to)) {
-            way.queue.retain(|it| (it.object, it.index) != (object, index));
+        if let Some(pair) = self.queues.get_mut(&(from, to)) {
+            pair.queue.retain(|it| (it.object, it.index) != (object, index));
         }
     }
 
@@ -100,26 +100,27 @@ impl BulkTransfers {
 
     /// Advances all transfers to `now`, and returns the chunks that were sent completely.
     pub(crate) fn advance(&mut self, now: Instant) -> Vec<(Host, Host, Transfer)> {
-        let passed = now.since(self.advanced_at);
-        if self.is_tick_scheduled && self.interval.is_some_and(|every| passed < every) {
+        let elapsed = now.since(self.advanced_at);
+        if self.is_tick_scheduled && self.interval.is_some_and(|interval| elapsed < interval) {
             return Vec::new();
         }
         self.is_tick_scheduled = false;
-        let micros = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         self.advanced_at = now;
         let mut sent = Vec::new();
-        for ((from, to), way) in &mut self.queues {
-            let mut moved = way.rate.saturating_mul(micros);
-            while let Some(first) = way.queue.front_mut() {
-                let step = first.remaining.min(moved);
-                (first.remaining, moved) = (first.remaining - step, moved - step);
+        for ((from, to), pair) in &mut self.queues {
+            // Bytes per millisecond times microseconds gives thousandths of a byte.
+            let mut budget = pair.rate.saturating_mul(micros);
+            while let Some(first) = pair.queue.front_mut() {
+                let step = first.remaining.min(budget);
+                (first.remaining, budget) = (first.remaining - step, budget - step);
                 if first.remaining > 0 {
                     break;
                 }
-                sent.extend(way.queue.pop_front().map(|transfer| (*from, *to, transfer)));
+                sent.extend(pair.queue.pop_front().map(|transfer| (*from, *to, transfer)));
             }
         }
-        self.queues.retain(|_, way| !way.queue.is_empty());
+        self.queues.retain(|_, pair| !pair.queue.is_empty());
         sent
     }
 
@@ -127,28 +128,32 @@ impl BulkTransfers {
     /// transfers next.
     pub(crate) fn reallocate(
         &mut self,
-        blocked: impl Fn(Host, Host) -> bool,
+        is_blocked: impl Fn(Host, Host) -> bool,
     ) -> Option<(u64, Duration)> {
         if self.interval.is_some() && self.is_tick_scheduled {
             return None;
         }
         self.version += 1;
-        for way in self.queues.values_mut() {
-            way.rate = 0;
+        for pair in self.queues.values_mut() {
+            pair.rate = 0;
         }
-        let open = self.queues.keys().copied().filter(|(from, to)| !blocked(*from, *to));
-        let open: Vec<_> = open.collect();
-        for (ends, rate) in open.iter().zip(max_min_rates(&open, |host| self.capacity(host))) {
-            if let Some(way) = self.queues.get_mut(ends) {
-                way.rate = rate;
+        let unblocked_pairs =
+            self.queues.keys().copied().filter(|(from, to)| !is_blocked(*from, *to));
+        let unblocked_pairs: Vec<_> = unblocked_pairs.collect();
+        for (ends, rate) in
+            unblocked_pairs.iter().zip(max_min_rates(&unblocked_pairs, |host| self.capacity(host)))
+        {
+            if let Some(pair) = self.queues.get_mut(ends) {
+                pair.rate = rate;
             }
         }
-        if let Some(every) = self.interval.filter(|_| !self.queues.is_empty()) {
+        if let Some(interval) = self.interval.filter(|_| !self.queues.is_empty()) {
             self.is_tick_scheduled = true;
-            return Some((self.version, every));
+            return Some((self.version, interval));
         }
-        let moving = self.queues.values().filter(|way| way.rate > 0);
-        let micros = moving.filter_map(|way| Some(way.queue.front()?.remaining.div_ceil(way.rate)));
+        let active_queues = self.queues.values().filter(|pair| pair.rate > 0);
+        let micros = active_queues
+            .filter_map(|pair| Some(pair.queue.front()?.remaining.div_ceil(pair.rate)));
         micros.min().map(|micros| (self.version, Duration::from_micros(micros)))
     }
 
@@ -157,9 +162,10 @@ impl BulkTransfers {
     }
 
     fn capacity(&self, host: Host) -> u64 {
-        let slower =
-            |of: &BTreeMap<Host, u64>| of.get(&host).copied().unwrap_or(self.default_capacity);
-        slower(&self.slow_links).min(slower(&self.lossy_links))
+        let capacity_in = |limits: &BTreeMap<Host, u64>| {
+            limits.get(&host).copied().unwrap_or(self.default_capacity)
+        };
+        capacity_in(&self.slow_links).min(capacity_in(&self.lossy_links))
     }
 }
 
@@ -173,56 +179,61 @@ fn throughput_under_loss(permille: u64) -> u64 {
 /// Direction of a host's link: capacity that is not assigned yet, and the flows that share it.
 #[derive(Clone, Copy, Debug, Default)]
 struct LinkDirection {
-    left: u64,
-    flows: u64,
+    remaining_capacity: u64,
+    flow_count: u64,
 }
 
 impl LinkDirection {
     fn share(&self) -> u64 {
-        self.left.checked_div(self.flows).unwrap_or(u64::MAX).max(1)
+        self.remaining_capacity.checked_div(self.flow_count).unwrap_or(u64::MAX).max(1)
     }
 }
 
 /// Returns the max-min fair rate of each of the `flows`, by progressive filling (Bertsekas and
 /// Gallager, Data Networks, 6.5.2). The link with the smallest share per flow fixes the rates of
 /// its flows. The step then repeats with the remaining capacity.
-fn max_min_rates(flows: &[(Host, Host)], link: impl Fn(Host) -> u64) -> Vec<u64> {
-    let hosts = flows.iter().map(|(from, to)| from.max(to) + 1).max().unwrap_or_default();
+fn max_min_rates(flows: &[(Host, Host)], link_capacity: impl Fn(Host) -> u64) -> Vec<u64> {
+    let host_count = flows.iter().map(|(from, to)| from.max(to) + 1).max().unwrap_or_default();
     // Even indexes are uplinks, odd ones are downlinks.
-    let ends =
+    let directions_of =
         |flow: usize| flows.get(flow).map(|(from, to)| [from * 2, to * 2 + 1]).unwrap_or_default();
-    let mut sides = vec![LinkDirection::default(); hosts * 2];
-    let mut members = vec![Vec::new(); hosts * 2];
+    let mut directions = vec![LinkDirection::default(); host_count * 2];
+    let mut flows_by_direction = vec![Vec::new(); host_count * 2];
     for flow in 0..flows.len() {
-        for side in ends(flow) {
-            sides[side].flows += 1;
-            members[side].push(flow);
+        for direction in directions_of(flow) {
+            directions[direction].flow_count += 1;
+            flows_by_direction[direction].push(flow);
         }
     }
-    for (at, side) in sides.iter_mut().enumerate().filter(|(_, side)| side.flows > 0) {
-        side.left = link(at / 2);
+    for (index, direction) in
+        directions.iter_mut().enumerate().filter(|(_, direction)| direction.flow_count > 0)
+    {
+        direction.remaining_capacity = link_capacity(index / 2);
     }
-    let used = (0..sides.len()).filter(|side| sides[*side].flows > 0);
-    let mut tightest: BinaryHeap<_> =
-        used.map(|side| Reverse((sides[side].share(), side))).collect();
+    let used_directions =
+        (0..directions.len()).filter(|direction| directions[*direction].flow_count > 0);
+    let mut by_smallest_share: BinaryHeap<_> = used_directions
+        .map(|direction| Reverse((directions[direction].share(), direction)))
+        .collect();
     let mut rates = vec![0; flows.len()];
-    while let Some(Reverse((rate, side))) = tightest.pop() {
-        if sides[side].flows == 0 {
+    while let Some(Reverse((rate, direction))) = by_smallest_share.pop() {
+        if directions[direction].flow_count == 0 {
             continue;
         }
         // The entry is outdated: a share grows when others are settled. Queue it again.
-        if sides[side].share() != rate {
-            tightest.push(Reverse((sides[side].share(), side)));
+        if directions[direction].share() != rate {
+            by_smallest_share.push(Reverse((directions[direction].share(), direction)));
             continue;
         }
-        for flow in core::mem::take(&mut members[side]) {
+        for flow in core::mem::take(&mut flows_by_direction[direction]) {
             if rates[flow] > 0 {
                 continue;
             }
             rates[flow] = rate;
-            for end in ends(flow) {
-                sides[end].left = sides[end].left.saturating_sub(rate);
-                sides[end].flows -= 1;
+            for flow_direction in directions_of(flow) {
+                directions[flow_direction].remaining_capacity =
+                    directions[flow_direction].remaining_capacity.saturating_sub(rate);
+                directions[flow_direction].flow_count -= 1;
             }
         }
     }

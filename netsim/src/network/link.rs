@@ -31,7 +31,7 @@ pub(crate) type Latency = [[u64; ZONES]; ZONES];
 struct Pipe {
     frames: VecDeque<Vec<u8>>,
     /// Deliveries that came due while the direction was blocked.
-    stalled: usize,
+    stalled_deliveries: usize,
     last_delivery_at: Instant,
 }
 
@@ -45,7 +45,7 @@ struct Conn {
 pub(crate) struct SimulatedNetwork {
     /// Connections by the lower host, and then by the higher one.
     conns: Vec<BTreeMap<Host, Conn>>,
-    ends: HashMap<ConnId, (Host, Host)>,
+    hosts_by_conn: HashMap<ConnId, (Host, Host)>,
     /// Blocked directions, with the number of faults that block each.
     blocked: BTreeMap<(Host, Host), u32>,
     latency: Latency,
@@ -54,7 +54,7 @@ pub(crate) struct SimulatedNetwork {
     last_conn_id: u64,
 }
 
-fn ends(a: Host, b: Host) -> (Host, Host) {
+fn ordered_pair(a: Host, b: Host) -> (Host, Host) {
     (a.min(b), a.max(b))
 }
 
@@ -78,12 +78,12 @@ impl SimulatedNetwork {
         }
         self.last_conn_id += 1;
         let id = ConnId(self.last_conn_id);
-        let (low, high) = ends(a, b);
+        let (low, high) = ordered_pair(a, b);
         if self.conns.len() <= low {
             self.conns.resize_with(low + 1, BTreeMap::new);
         }
         self.conns[low].insert(high, Conn { id, pipes: Default::default() });
-        self.ends.insert(id, (low, high));
+        self.hosts_by_conn.insert(id, (low, high));
         Some(id)
     }
 
@@ -92,24 +92,24 @@ impl SimulatedNetwork {
     }
 
     fn conn(&self, a: Host, b: Host) -> Option<&Conn> {
-        let (low, high) = ends(a, b);
+        let (low, high) = ordered_pair(a, b);
         self.conns.get(low)?.get(&high)
     }
 
     fn conn_mut(&mut self, a: Host, b: Host) -> Option<&mut Conn> {
-        let (low, high) = ends(a, b);
+        let (low, high) = ordered_pair(a, b);
         self.conns.get_mut(low)?.get_mut(&high)
     }
 
     pub(crate) fn ends_of(&self, id: ConnId) -> Option<(Host, Host)> {
-        self.ends.get(&id).copied()
+        self.hosts_by_conn.get(&id).copied()
     }
 
     /// Closes a connection, and drops the frames in transit.
     pub(crate) fn close(&mut self, a: Host, b: Host) -> bool {
-        let (low, high) = ends(a, b);
+        let (low, high) = ordered_pair(a, b);
         let conn = self.conns.get_mut(low).and_then(|conns| conns.remove(&high));
-        conn.is_some_and(|conn| self.ends.remove(&conn.id).is_some())
+        conn.is_some_and(|conn| self.hosts_by_conn.remove(&conn.id).is_some())
     }
 
     pub(crate) fn peers_of(&self, host: Host) -> Vec<Host> {
@@ -128,22 +128,22 @@ impl SimulatedNetwork {
         frame: Vec<u8>,
     ) -> Option<(ConnId, Instant)> {
         let conn = self.conn_mut(from, to)?;
-        let way = &mut conn.pipes[pipe_index(from, to)];
-        way.frames.push_back(frame);
-        way.last_delivery_at = way.last_delivery_at.max(now.after(delay));
-        Some((conn.id, way.last_delivery_at))
+        let pipe = &mut conn.pipes[pipe_index(from, to)];
+        pipe.frames.push_back(frame);
+        pipe.last_delivery_at = pipe.last_delivery_at.max(now.after(delay));
+        Some((conn.id, pipe.last_delivery_at))
     }
 
     /// Returns the next frame of one direction, unless that is blocked.
     pub(crate) fn deliver(&mut self, id: ConnId, from: Host, to: Host) -> Option<Vec<u8>> {
-        let blocked = self.is_blocked(from, to);
+        let is_blocked = self.is_blocked(from, to);
         let conn = self.conn_mut(from, to).filter(|conn| conn.id == id)?;
-        let way = &mut conn.pipes[pipe_index(from, to)];
-        if blocked {
-            way.stalled += 1;
+        let pipe = &mut conn.pipes[pipe_index(from, to)];
+        if is_blocked {
+            pipe.stalled_deliveries += 1;
             return None;
         }
-        way.frames.pop_front()
+        pipe.frames.pop_front()
     }
 
     pub(crate) fn is_blocked(&self, from: Host, to: Host) -> bool {
@@ -152,11 +152,11 @@ impl SimulatedNetwork {
 
     /// Blocks directions. Returns the connections that are affected.
     pub(crate) fn block(&mut self, directions: &[(Host, Host)]) -> Vec<ConnId> {
-        for way in directions {
-            *self.blocked.entry(*way).or_default() += 1;
+        for direction in directions {
+            *self.blocked.entry(*direction).or_default() += 1;
         }
-        let touched = directions.iter().map(|(a, b)| ends(*a, *b)).collect_set();
-        touched.into_iter().filter_map(|(a, b)| self.between(a, b)).collect()
+        let affected_pairs = directions.iter().map(|(a, b)| ordered_pair(*a, *b)).collect_set();
+        affected_pairs.into_iter().filter_map(|(a, b)| self.between(a, b)).collect()
     }
 
     pub(crate) fn connections(&self) -> Vec<ConnId> {
@@ -165,12 +165,12 @@ impl SimulatedNetwork {
 
     /// Returns whether either direction of a connection is blocked.
     pub(crate) fn is_conn_blocked(&self, id: ConnId) -> bool {
-        let held = |(a, b)| self.is_blocked(a, b) || self.is_blocked(b, a);
-        self.ends_of(id).is_some_and(held)
+        let is_either_blocked = |(a, b)| self.is_blocked(a, b) || self.is_blocked(b, a);
+        self.ends_of(id).is_some_and(is_either_blocked)
     }
 
-    /// Removes one fault from each direction. Returns the overdue deliveries of those that are free
-    /// now.
+    /// Removes one fault from each direction. For each direction that is free now, returns its
+    /// connection, its hosts as [from, to], and the number of overdue deliveries.
     pub(crate) fn unblock(
         &mut self,
         directions: &[(Host, Host)],
@@ -181,22 +181,27 @@ impl SimulatedNetwork {
                 continue;
             }
             let Some(conn) = self.conn_mut(*from, *to) else { continue };
-            let way = &mut conn.pipes[pipe_index(*from, *to)];
-            if way.stalled > 0 {
-                overdue.push((conn.id, [*from, *to], core::mem::take(&mut way.stalled)));
+            let pipe = &mut conn.pipes[pipe_index(*from, *to)];
+            if pipe.stalled_deliveries > 0 {
+                overdue.push((
+                    conn.id,
+                    [*from, *to],
+                    core::mem::take(&mut pipe.stalled_deliveries),
+                ));
             }
         }
         overdue
     }
 
+    /// Removes one fault from a direction. Returns whether the direction is free now.
     fn release_block(&mut self, from: Host, to: Host) -> bool {
-        let Some(faults) = self.blocked.get_mut(&(from, to)) else { return false };
-        *faults -= 1;
-        let free = *faults == 0;
-        if free {
+        let Some(fault_count) = self.blocked.get_mut(&(from, to)) else { return false };
+        *fault_count -= 1;
+        let is_free = *fault_count == 0;
+        if is_free {
             self.blocked.remove(&(from, to));
         }
-        free
+        is_free
     }
 
     pub(crate) fn is_fully_connected(&self) -> bool {
@@ -212,10 +217,10 @@ impl SimulatedNetwork {
     pub(crate) fn delay(&self, rng: &mut Rng, a: Host, b: Host) -> Duration {
         let base = self.latency[a % ZONES][b % ZONES].max(1);
         let mut delay = Duration::from_micros(base + rng.below(base));
-        let loss = |host| self.loss.get(&host).copied().unwrap_or_default();
-        let loss = loss(a) + loss(b);
+        let loss_of = |host| self.loss.get(&host).copied().unwrap_or_default();
+        let loss_permille = loss_of(a) + loss_of(b);
         let mut pause = RETRANSMIT_MIN;
-        while loss > 0 && delay < RETRANSMIT_MAX && rng.chance(loss, 1000) {
+        while loss_permille > 0 && delay < RETRANSMIT_MAX && rng.chance(loss_permille, 1000) {
             delay += pause;
             pause *= 2;
         }

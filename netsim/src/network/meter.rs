@@ -60,11 +60,11 @@ impl TrafficMeter {
         self.hosts.get(host).copied().unwrap_or_default()
     }
 
-    pub(crate) fn sent_by_all(&self) -> u64 {
+    pub(crate) fn total_frames_sent(&self) -> u64 {
         self.hosts.iter().map(|traffic| traffic.sent.frames).sum()
     }
 
-    pub(crate) fn received_by_all(&self) -> u64 {
+    pub(crate) fn total_frames_received(&self) -> u64 {
         self.hosts.iter().map(|traffic| traffic.received.frames).sum()
     }
 }

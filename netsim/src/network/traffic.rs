@@ -23,44 +23,53 @@ impl World {
         self.addresses.get(address).copied()
     }
 
-    pub(crate) fn dial(&mut self, host: Host, to: NodeAddress) {
+    pub(crate) fn dial(&mut self, host: Host, address: NodeAddress) {
         let daemon_run = self.hosts[host].daemon_run;
-        let target = self.host_at(&to);
-        let reached = target.filter(|it| !self.net.is_blocked(host, *it));
-        let delay = match reached {
+        let target = self.host_at(&address);
+        let reachable_target = target.filter(|it| !self.net.is_blocked(host, *it));
+        let delay = match reachable_target {
             Some(target) => self.net.delay(&mut self.rng, host, target) * 3,
             None => DIAL_TIMEOUT,
         };
-        self.schedule_in(delay, Event::DialFinished { host, daemon_run, address: to });
+        self.schedule_in(delay, Event::DialFinished { host, daemon_run, address });
     }
 
-    pub(crate) fn finish_dial(&mut self, host: Host, daemon_run: u64, to: NodeAddress) {
+    pub(crate) fn finish_dial(&mut self, host: Host, daemon_run: u64, address: NodeAddress) {
         if self.hosts[host].daemon_run != daemon_run {
             return;
         }
-        let target = self.host_at(&to).filter(|peer| {
-            let blocked = self.net.is_blocked(host, *peer) || self.net.is_blocked(*peer, host);
-            *peer != host && !blocked && self.hosts[*peer].daemon.is_some()
+        let target = self.host_at(&address).filter(|peer| {
+            let is_blocked = self.net.is_blocked(host, *peer) || self.net.is_blocked(*peer, host);
+            *peer != host && !is_blocked && self.hosts[*peer].daemon.is_some()
         });
-        let opened = target.and_then(|target| Some((target, self.net.open(host, target)?)));
-        let Some((target, _)) = opened else {
-            return self.feed(host, Input::Connection(ConnectionEvent::DialFailed { address: to }));
+        let new_connection = target.and_then(|target| Some((target, self.net.open(host, target)?)));
+        let Some((target, _)) = new_connection else {
+            return self.feed(host, Input::Connection(ConnectionEvent::DialFailed { address }));
         };
-        self.trace.step(self.now, 2, &[host as u8, target as u8]);
-        let (here, there) = (self.hosts[host].config.node, self.hosts[target].config.node);
+        self.trace.record_step(self.now, 2, &[host as u8, target as u8]);
+        let (dialing_node, target_node) =
+            (self.hosts[host].config.node, self.hosts[target].config.node);
         let mut level = self.hosts[host].config.level.min(self.hosts[target].config.level);
-        // An old daemon can only skip an entry that it receives, so with this mutant no peer
-        // rejects the old daemon.
+        // Normally peers reject a daemon that is too old. The mutant (a deliberate bug)
+        // `UnknownEntrySkipped` only shows if the old daemon receives entries, so let it connect.
         if mutant::active(Mutant::UnknownEntrySkipped) {
-            level = level.max(self.checker.newest().level());
+            level = level.max(self.checker.newest_state().level());
         }
         self.feed(
             target,
-            Input::Connection(ConnectionEvent::Connected { node: here, address: None, level }),
+            Input::Connection(ConnectionEvent::Connected {
+                node: dialing_node,
+                address: None,
+                level,
+            }),
         );
         self.feed(
             host,
-            Input::Connection(ConnectionEvent::Connected { node: there, address: Some(to), level }),
+            Input::Connection(ConnectionEvent::Connected {
+                node: target_node,
+                address: Some(address),
+                level,
+            }),
         );
     }
 
@@ -82,30 +91,30 @@ impl World {
     /// Returns the next frame in one direction, as an input for the daemon.
     pub(crate) fn next_frame(&mut self, conn: ConnId, from: Host, to: Host) -> Option<Input> {
         let frame = self.net.deliver(conn, from, to)?;
-        self.trace.step(self.now, 3, &[from as u8, to as u8]);
-        self.trace.content(self.now, 4, &frame);
+        self.trace.record_step(self.now, 3, &[from as u8, to as u8]);
+        self.trace.record_content(self.now, 4, &frame);
         self.meter.record_received(to, frame.len());
         let from_node = self.hosts[from].config.node;
-        let lied_to = self.intercept_chunk_request(to, from, &frame);
-        (!lied_to).then_some(Input::Control { from: from_node, frame })
+        let is_intercepted = self.intercept_chunk_request(to, from, &frame);
+        (!is_intercepted).then_some(Input::Control { from: from_node, frame })
     }
 
     pub(crate) fn cut(&mut self, conn: ConnId) {
         let Some((a, b)) = self.net.ends_of(conn) else { return };
         self.net.close(a, b);
-        self.trace.step(self.now, 5, &[a as u8, b as u8]);
-        let (first, second) = (self.hosts[a].config.node, self.hosts[b].config.node);
+        self.trace.record_step(self.now, 5, &[a as u8, b as u8]);
+        let (node_a, node_b) = (self.hosts[a].config.node, self.hosts[b].config.node);
         self.advance_transfers();
         self.bulk.forget(a, b);
         self.advance_transfers();
-        self.feed(a, Input::Connection(ConnectionEvent::Disconnected { node: second }));
-        self.feed(b, Input::Connection(ConnectionEvent::Disconnected { node: first }));
+        self.feed(a, Input::Connection(ConnectionEvent::Disconnected { node: node_b }));
+        self.feed(b, Input::Connection(ConnectionEvent::Disconnected { node: node_a }));
     }
 
     pub(crate) fn hang_up(&mut self, host: Host, node: NodeId, reason: &str) {
-        let Some(other) = self.host_by_node.get(&node).copied() else { return };
-        self.note(&format!("host {host} hangs up on {other}: {reason}"));
-        if let Some(conn) = self.net.between(host, other) {
+        let Some(peer) = self.host_by_node.get(&node).copied() else { return };
+        self.note(&format!("host {host} hangs up on {peer}: {reason}"));
+        if let Some(conn) = self.net.between(host, peer) {
             self.schedule_in(Duration::from_micros(1), Event::Cut { conn });
         }
     }
@@ -121,12 +130,12 @@ impl World {
 
     /// Removes one fault from each direction, and delivers what waited in those that are free now.
     pub(crate) fn heal(&mut self, directions: &[(Host, Host)]) {
-        let owed = self.net.unblock(directions);
+        let overdue_deliveries = self.net.unblock(directions);
         if self.net.is_fully_connected() {
             self.note("the network is whole");
         }
-        for (conn, [from, to], owed) in owed {
-            for _ in 0..owed {
+        for (conn, [from, to], delivery_count) in overdue_deliveries {
+            for _ in 0..delivery_count {
                 let delay = Duration::from_millis(1);
                 self.schedule_in(delay, Event::Daemon(to, DaemonEvent::Deliver { conn, from }));
             }
@@ -141,7 +150,7 @@ impl World {
         if self.sabotage_upload(from, to, object, index) {
             return;
         }
-        let chunks = self.catalog.get(&object.release).map(|built| built.chunks(object.part));
+        let chunks = self.catalog.get(&object.release).map(|release| release.chunks(object.part));
         let chunk = chunks
             .or_else(|| self.portions.get(&object.release))
             .and_then(|it| it.get(index as usize));
@@ -183,9 +192,9 @@ impl World {
     /// Handles a chunk that has left its sender. Returns the input for the sender.
     pub(crate) fn finish_upload(&mut self, from: Host, to: Host, transfer: Transfer) -> Input {
         let Transfer { conn, object, index, .. } = transfer;
-        let open = self.net.between(from, to) == Some(conn);
+        let is_open = self.net.between(from, to) == Some(conn);
         let node = self.hosts[to].config.node;
-        if !open || !self.hosts[from].store.has(object, index) {
+        if !is_open || !self.hosts[from].store.has(object, index) {
             return Input::Transfer(TransferEvent::UploadFailed { to: node, object, index });
         }
         if object.part == ReleasePart::Content {
@@ -208,9 +217,9 @@ impl World {
             return None;
         }
         let node = self.hosts[from].config.node;
-        self.trace.step(self.now, 6, &[from as u8, to as u8]);
-        let garbled = self.hosts[to].garbled_permille;
-        if garbled > 0 && self.rng.chance(garbled, 1000) {
+        self.trace.record_step(self.now, 6, &[from as u8, to as u8]);
+        let corrupt_permille = self.hosts[to].garbled_permille;
+        if corrupt_permille > 0 && self.rng.chance(corrupt_permille, 1000) {
             return Some(Input::Transfer(TransferEvent::Corrupt { from: node, object, index }));
         }
         let (daemon_run, delay) =
@@ -262,24 +271,31 @@ impl World {
 
     /// Breaks some random connections. Returns whether there are any.
     pub(crate) fn cut_random_connections(&mut self, count: usize) -> bool {
-        let mut all = self.net.connections();
-        self.rng.shuffle(&mut all);
-        all.truncate(count);
-        for conn in &all {
+        let mut connections = self.net.connections();
+        self.rng.shuffle(&mut connections);
+        connections.truncate(count);
+        for conn in &connections {
             let delay = self.random_up_to(Duration::from_millis(200));
             self.schedule_in(delay, Event::Cut { conn: *conn });
         }
-        !all.is_empty()
+        !connections.is_empty()
     }
 
-    /// Returns the directions to block in order to isolate `host`, together with `others` random
-    /// hosts, from the rest.
-    pub(crate) fn directions_to_isolate(&mut self, host: Host, others: usize) -> Vec<(Host, Host)> {
-        let mut all: Vec<Host> = (0..self.hosts.len()).filter(|it| *it != host).collect();
-        self.rng.shuffle(&mut all);
-        let rest = all.split_off(others.min(all.len()));
-        all.push(host);
-        let directions = all.iter().flat_map(|a| rest.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
+    /// Returns the directions to block in order to isolate `host`, together with `companion_count`
+    /// random hosts, from the rest.
+    pub(crate) fn directions_to_isolate(
+        &mut self,
+        host: Host,
+        companion_count: usize,
+    ) -> Vec<(Host, Host)> {
+        let mut isolated_hosts: Vec<Host> =
+            (0..self.hosts.len()).filter(|it| *it != host).collect();
+        self.rng.shuffle(&mut isolated_hosts);
+        let remaining_hosts = isolated_hosts.split_off(companion_count.min(isolated_hosts.len()));
+        isolated_hosts.push(host);
+        let directions = isolated_hosts
+            .iter()
+            .flat_map(|a| remaining_hosts.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
         directions.collect()
     }
 }

@@ -15,7 +15,7 @@ pub struct SimulationTally {
     /// Virtual time.
     #[serde(rename = "virtual_hours", serialize_with = "as_hours")]
     pub time: Duration,
-    /// Permits that were granted.
+    /// Permits (permissions for a server to go down) that were granted.
     pub permits: u64,
     /// Runs of the job that were started.
     pub runs_started: u64,
@@ -27,20 +27,25 @@ pub struct SimulationTally {
     pub faults: BTreeMap<&'static str, u64>,
     /// Faults and operator commands without effect, for example because their target was down or
     /// gone.
-    pub in_vain: BTreeMap<&'static str, u64>,
+    #[serde(rename = "in_vain")]
+    pub faults_without_effect: BTreeMap<&'static str, u64>,
     /// Problems that nodes should notice and do not yet, by kind.
-    pub unnoticed: BTreeMap<&'static str, u64>,
+    #[serde(rename = "unnoticed")]
+    pub unnoticed_problems: BTreeMap<&'static str, u64>,
     /// Triggered actions that were carried out, by their trigger.
     pub triggered_actions: BTreeMap<&'static str, u64>,
     /// For each notable event, such as a step of maintenance or of a task, the number of runs in
     /// which it happened.
-    pub steps: BTreeMap<&'static str, u64>,
+    #[serde(rename = "steps")]
+    pub notable_events: BTreeMap<&'static str, u64>,
     /// Responses to operators, by result.
-    pub answers: BTreeMap<&'static str, u64>,
+    #[serde(rename = "answers")]
+    pub responses: BTreeMap<&'static str, u64>,
 }
 
-fn as_hours<S: serde::Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_f64((time.as_secs_f64() / 36.0).round() / 100.0)
+/// Serializes a duration as hours, rounded to two decimals.
+fn as_hours<S: serde::Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64((time.as_secs_f64() / 36.0).round() / 100.0)
 }
 
 pub(crate) fn count(counts: &mut BTreeMap<&'static str, u64>, kind: &'static str) {
@@ -49,8 +54,8 @@ pub(crate) fn count(counts: &mut BTreeMap<&'static str, u64>, kind: &'static str
 
 impl SimulationTally {
     /// Records that a notable event has happened in this run. Repeats are counted once.
-    pub(crate) fn record(&mut self, step: &'static str) {
-        self.steps.insert(step, 1);
+    pub(crate) fn record(&mut self, event: &'static str) {
+        self.notable_events.insert(event, 1);
     }
 
     /// Adds the counters of another run.
@@ -61,18 +66,18 @@ impl SimulationTally {
         self.permits += other.permits;
         self.runs_started += other.runs_started;
         self.runs_left_out += other.runs_left_out;
-        let both = [
+        let counter_pairs = [
             (&mut self.rollouts, &other.rollouts),
             (&mut self.faults, &other.faults),
-            (&mut self.in_vain, &other.in_vain),
-            (&mut self.unnoticed, &other.unnoticed),
+            (&mut self.faults_without_effect, &other.faults_without_effect),
+            (&mut self.unnoticed_problems, &other.unnoticed_problems),
             (&mut self.triggered_actions, &other.triggered_actions),
-            (&mut self.steps, &other.steps),
-            (&mut self.answers, &other.answers),
+            (&mut self.notable_events, &other.notable_events),
+            (&mut self.responses, &other.responses),
         ];
-        for (mine, theirs) in both {
-            for (kind, count) in theirs {
-                *mine.entry(kind).or_default() += count;
+        for (totals, additions) in counter_pairs {
+            for (kind, count) in additions {
+                *totals.entry(kind).or_default() += count;
             }
         }
     }

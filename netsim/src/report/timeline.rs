@@ -16,9 +16,9 @@ use crate::invariants::cap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HostState {
     /// Release that the host serves.
-    pub(crate) serves: Option<ReleaseId>,
+    pub(crate) served_release: Option<ReleaseId>,
     /// Whether the service is down because its agent took it down.
-    pub(crate) taken: bool,
+    pub(crate) is_taken_down: bool,
     pub(crate) daemon: DaemonState,
     pub(crate) permit: PermitState,
 }
@@ -27,11 +27,13 @@ pub(crate) struct HostState {
 pub(crate) enum DaemonState {
     Up,
     Leads,
+    /// The daemon is suspended.
     StandsStill,
     Down,
     Lost,
 }
 
+/// State of the host's permit, which is the leader's permission to take its service down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PermitState {
     None,
@@ -49,9 +51,9 @@ pub(crate) struct Span {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Timeline {
     pub(crate) hosts: Vec<Vec<Span>>,
-    /// Number of open permits and the cap, at each change.
-    pub(crate) cap: Vec<(Duration, usize, u32)>,
-    /// Number of hosts on which each release is staged, at each change.
+    /// Time, number of open permits, and the cap that limits them, at each change.
+    pub(crate) permit_counts: Vec<(Duration, usize, u32)>,
+    /// Number of hosts that have each release complete on their disk, at each change.
     pub(crate) spread: BTreeMap<ReleaseId, Vec<(Duration, usize)>>,
     pub(crate) faults: Vec<(Duration, String)>,
     pub(crate) end: Duration,
@@ -68,42 +70,47 @@ impl Timeline {
                 spans.push(Span { since: now, state });
             }
         }
-        let cluster = world.checker.newest();
-        let open = cap::open_permits(cluster);
-        let cap = (open, world.checker.limit());
-        if self.cap.last().is_none_or(|(_, open, limit)| (*open, *limit) != cap) {
-            self.cap.push((now, cap.0, cap.1));
+        let cluster = world.checker.newest_state();
+        let open_count = cap::open_permits(cluster);
+        let counts = (open_count, world.checker.current_cap());
+        if self.permit_counts.last().is_none_or(|(_, open, limit)| (*open, *limit) != counts) {
+            self.permit_counts.push((now, counts.0, counts.1));
         }
         for release in world.catalog.keys() {
-            let staged =
+            let host_count =
                 world.hosts.iter().filter(|machine| machine.store.is_sealed(*release)).count();
             let steps = self.spread.entry(*release).or_default();
-            if steps.last().is_none_or(|(_, last)| *last != staged) {
-                steps.push((now, staged));
+            if steps.last().is_none_or(|(_, last_count)| *last_count != host_count) {
+                steps.push((now, host_count));
             }
         }
     }
 
-    pub(crate) fn fault(&mut self, now: Instant, text: &str) {
+    pub(crate) fn record_fault(&mut self, now: Instant, text: &str) {
         self.faults.push((now.since(Instant::ZERO), text.to_owned()));
     }
 }
 
 fn host_state(world: &World, host: Host) -> HostState {
     let machine = &world.hosts[host];
-    let permit = world.checker.newest().permit_of(machine.config.node);
+    let permit = world.checker.newest_state().permit_of(machine.config.node);
     let permit = match permit.map(Permit::has_begun) {
         None => PermitState::None,
         Some(false) => PermitState::Granted,
         Some(true) => PermitState::Begun,
     };
-    let serves = machine.service.release().filter(|_| machine.service.serves());
-    HostState { serves, taken: machine.service.taken_down, daemon: daemon_state(machine), permit }
+    let served_release = machine.service.release().filter(|_| machine.service.serves());
+    HostState {
+        served_release,
+        is_taken_down: machine.service.taken_down,
+        daemon: daemon_state(machine),
+        permit,
+    }
 }
 
 fn daemon_state(machine: &SimulatedHost) -> DaemonState {
     match &machine.daemon {
-        _ if machine.lost => DaemonState::Lost,
+        _ if machine.is_lost => DaemonState::Lost,
         None => DaemonState::Down,
         Some(_) if machine.suspended.is_some() => DaemonState::StandsStill,
         Some(daemon) if daemon.is_leader() => DaemonState::Leads,

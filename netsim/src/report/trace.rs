@@ -46,10 +46,10 @@ impl Digest {
 
 /// Trace of a run. Two runs with the same hashes did the same.
 pub(crate) struct Trace {
-    steps: Digest,
-    all: Digest,
+    structure_digest: Digest,
+    full_digest: Digest,
     lines: VecDeque<String>,
-    events: u64,
+    event_count: u64,
     verbose: bool,
     /// Whether only lines are kept, because nobody compares the hashes.
     pub(crate) skips_hashing: bool,
@@ -58,41 +58,42 @@ pub(crate) struct Trace {
 impl Trace {
     pub(crate) fn new(verbose: bool) -> Self {
         Self {
-            steps: Digest::default(),
-            all: Digest::default(),
+            structure_digest: Digest::default(),
+            full_digest: Digest::default(),
             lines: VecDeque::new(),
-            events: 0,
+            event_count: 0,
             verbose,
             skips_hashing: false,
         }
     }
 
-    /// Records an event on `hosts` that only the hashes need.
-    pub(crate) fn step(&mut self, now: Instant, kind: u8, hosts: &[u8]) {
+    /// Records an event on `hosts` in the hashes only, without a line of text. `kind` is an
+    /// arbitrary number that tells the kinds of events apart.
+    pub(crate) fn record_step(&mut self, now: Instant, kind: u8, hosts: &[u8]) {
         self.add(now, kind, hosts, &[]);
     }
 
     /// Records an event whose `content` may change with names and wording.
-    pub(crate) fn content(&mut self, now: Instant, kind: u8, content: &[u8]) {
+    pub(crate) fn record_content(&mut self, now: Instant, kind: u8, content: &[u8]) {
         self.add(now, kind, &[], content);
     }
 
     fn add(&mut self, now: Instant, kind: u8, hosts: &[u8], content: &[u8]) {
-        self.events += 1;
+        self.event_count += 1;
         if self.skips_hashing {
             return;
         }
         let time = now.as_micros().to_le_bytes();
         for part in [time.as_slice(), &[kind], hosts] {
-            self.steps.add(part);
-            self.all.add(part);
+            self.structure_digest.add(part);
+            self.full_digest.add(part);
         }
-        self.all.add(content);
+        self.full_digest.add(content);
     }
 
     /// Records an event as a line of text.
     pub(crate) fn note(&mut self, now: Instant, text: &str) {
-        self.content(now, 0, text.as_bytes());
+        self.record_content(now, 0, text.as_bytes());
         let line = format!("{now:?} {text}");
         if self.verbose {
             println!("{line}");
@@ -103,27 +104,32 @@ impl Trace {
         }
     }
 
-    pub(crate) fn events(&self) -> u64 {
-        self.events
+    pub(crate) fn event_count(&self) -> u64 {
+        self.event_count
     }
 
     /// Returns the hash of times, kinds and hosts, and the one that also covers texts and frames.
     pub(crate) fn hash(&self) -> String {
-        format!("{} {}", self.steps.hex(), self.all.hex())
+        format!("{} {}", self.structure_digest.hex(), self.full_digest.hex())
     }
 
     /// Returns the last lines about the hosts that `reason` names, followed by the last lines
     /// overall.
     pub(crate) fn tail(&self, reason: &str) -> Vec<String> {
-        let all = self.lines.len().saturating_sub(TAIL_LINES);
+        let tail_start = self.lines.len().saturating_sub(TAIL_LINES);
         let hosts = hosts_in(reason);
-        let concerned = self.lines.iter().take(all).filter(|line| {
-            let theirs = hosts_in(line);
-            hosts.iter().any(|host| theirs.contains(host))
+        let matching_lines = self.lines.iter().take(tail_start).filter(|line| {
+            let line_hosts = hosts_in(line);
+            hosts.iter().any(|host| line_hosts.contains(host))
         });
-        let concerned: Vec<_> = concerned.collect();
-        let last = concerned.len().saturating_sub(AFFECTED_HOST_LINES);
-        concerned[last..].iter().copied().chain(self.lines.iter().skip(all)).cloned().collect()
+        let affected_lines: Vec<_> = matching_lines.collect();
+        let first_shown = affected_lines.len().saturating_sub(AFFECTED_HOST_LINES);
+        affected_lines[first_shown..]
+            .iter()
+            .copied()
+            .chain(self.lines.iter().skip(tail_start))
+            .cloned()
+            .collect()
     }
 }
 

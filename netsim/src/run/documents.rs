@@ -1,5 +1,5 @@
-//! Simulated operators who edit the group document: they change its ports, and remove a server.
-//! Daemons restart to use the new ports.
+//! Simulated operators who edit the group document (the group's shared configuration): they change
+//! its ports, and remove a server. Daemons restart to use the new ports.
 
 use core::time::Duration;
 
@@ -26,26 +26,29 @@ impl RunDriver {
         }
         apply_new_ports(world);
         if world.now < self.plan.ends_at && world.rng.chance(1, POLLS_PER_CHANGE) {
-            let (mut document, step) =
-                (world.checker.newest().document(&group()), world.rng.below(3));
-            let next = |port: Option<u16>, first| Some(port.map_or(first, |port| port + 1));
-            let all = self.server_names(world);
-            if step == 0 && document.servers.len() >= all.len() {
+            let (mut document, choice) =
+                (world.checker.newest_state().document(&group()), world.rng.below(3));
+            let next_port =
+                |port: Option<u16>, first_port| Some(port.map_or(first_port, |port| port + 1));
+            let all_servers = self.server_names(world);
+            if choice == 0 && document.servers.len() >= all_servers.len() {
                 document.servers.pop_last();
             } else {
                 (document.servers, document.port) =
-                    (all.into_iter().collect_set(), next(document.port, 10_000));
+                    (all_servers.into_iter().collect_set(), next_port(document.port, 10_000));
                 document.second_port =
-                    next(document.second_port, 20_000).filter(|_| self.options.two_slots);
+                    next_port(document.second_port, 20_000).filter(|_| self.options.two_slots);
             }
             self.submit_document(world, &document);
         }
-        let cluster = world.checker.newest();
-        let idle = cluster
+        let cluster = world.checker.newest_state();
+        let idle_group = cluster
             .groups()
             .get(&group())
-            .filter(|group| group.active().is_none() && world.now < self.plan.ends_at);
-        if let Some(name) = idle.and_then(|group| {
+            .filter(|group| group.active_rollout().is_none() && world.now < self.plan.ends_at);
+        // A server leaves its group at its next restart, so sometimes restart one that is waiting
+        // to leave.
+        if let Some(name) = idle_group.and_then(|group| {
             Some(cluster.members().get(group.settings.edits.leaving.first()?)?.name.clone())
         }) && world.rng.chance(1, 10)
         {
@@ -60,7 +63,7 @@ impl RunDriver {
 
     /// Adds the removed servers to the document again.
     pub(super) fn restore_document(&self, world: &mut World) {
-        let cluster = world.checker.newest();
+        let cluster = world.checker.newest_state();
         let edits = cluster.groups().get(&group()).map(|group| &group.settings.edits);
         if edits.is_some_and(|edits| !edits.leaving.is_empty() || !edits.dismissed.is_empty()) {
             let document = GroupDocument {
@@ -72,23 +75,26 @@ impl RunDriver {
     }
 
     fn server_names(&self, world: &World) -> Vec<NodeName> {
-        let servers =
-            world.hosts.iter().filter(|machine| !machine.lost && !machine.config.groups.is_empty());
+        let servers = world
+            .hosts
+            .iter()
+            .filter(|machine| !machine.is_lost && !machine.config.groups.is_empty());
         servers
             .filter_map(|machine| {
-                Some(world.checker.newest().members().get(&machine.config.node)?.name.clone())
+                Some(world.checker.newest_state().members().get(&machine.config.node)?.name.clone())
             })
             .collect()
     }
 
     fn submit_document(&self, world: &mut World, document: &GroupDocument) {
-        let cluster = world.checker.newest();
-        let order = cluster.build_replacement(
+        let cluster = world.checker.newest_state();
+        let replacement = cluster.build_replacement(
             (document, cluster.document_generation(&group())),
             |name| Err(name.to_owned()),
             "ann".to_owned(),
         );
-        for command in order.and_then(|order| cluster.commands_for(&order)).unwrap_or_default() {
+        for command in replacement.and_then(|edit| cluster.commands_for(&edit)).unwrap_or_default()
+        {
             let host = self.random_operator_host(world);
             submit(world, host, Operation::EditGroup(Box::new(command)));
         }
@@ -103,34 +109,34 @@ fn apply_new_ports(world: &mut World) {
         let definition = daemon.and_then(|daemon| {
             daemon.definitions(machine.local_time(world.now), |_| true)?.remove(&group())
         });
-        let Some((definition, current)) =
+        let Some((definition, current_ports)) =
             definition.zip(machine.config.groups.get(&group()).copied())
         else {
             continue;
         };
-        let second = definition
+        let second_slot = definition
             .layout
             .second_port
-            .filter(|_| current.has_second_port())
+            .filter(|_| current_ports.has_second_port())
             .map(SideBySide::Port);
-        let next = Ports {
+        let new_ports = Ports {
             service: definition.layout.port,
-            side_by_side: second.or(current.side_by_side),
-            ..current
+            side_by_side: second_slot.or(current_ports.side_by_side),
+            ..current_ports
         };
-        if next == current {
+        if new_ports == current_ports {
             continue;
         }
         for slot in Slot::BOTH {
             if slot
-                .pick(slot_ports(current))
-                .is_some_and(|port| slot.pick(slot_ports(next)) != Some(port))
+                .pick(slot_ports(current_ports))
+                .is_some_and(|port| slot.pick(slot_ports(new_ports)) != Some(port))
             {
                 world.tally.record("slot changes its port");
                 world.checker.check_port_change(&world.hosts[host], host, slot);
             }
         }
-        world.hosts[host].config.groups.insert(group(), next);
+        world.hosts[host].config.groups.insert(group(), new_ports);
         world.crash_for(host, Duration::from_millis(100));
     }
 }

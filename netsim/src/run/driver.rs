@@ -44,11 +44,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Time limit for repairs after the last fault. This is [`JOIN_TIMEOUT`] and the time of a failed
-/// permit: drain (31 s), stop, start (20 s) and proof (10 s).
+/// restart: drain (31 s), stop, start (20 s) and proof of health (10 s).
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Time limit for one restart: drain 4 s, stop 2 s, start 5 s, proof 10 s, and a second for its
-/// permit and its `Begin`.
+/// Time limit for one restart: drain 4 s, stop 2 s, start 5 s, proof of health 10 s, and a second
+/// to get the leader's permit.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(22);
 
 /// Time limit after the last rollout for all nodes to have the whole log and to serve.
@@ -63,7 +63,9 @@ const LAST_ROUND_DEADLINE: Duration = Duration::from_secs(420);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunStage {
     Joining,
+    /// The first release is rolled out.
     First,
+    /// Further releases are rolled out, in rounds.
     Later,
     Settling,
     Over,
@@ -80,36 +82,39 @@ pub(crate) struct RunDriver {
     pub(crate) releases: Vec<ReleaseId>,
     sequence: u64,
     /// Rollout that had paused by itself, and how often operators have resumed it.
-    pub(crate) resumed: (RolloutId, u32),
-    /// Hosts that returned from quarantine since the last rollouts began. Below the fourth level,
-    /// they may keep an older release.
-    pub(crate) returned: BTreeSet<Host>,
-    joined: Duration,
-    rollouts: [Duration; 2],
+    pub(crate) resume_count: (RolloutId, u32),
+    /// Hosts that returned from quarantine since the last rollouts began. Below the fourth
+    /// compatibility level, they may keep an older release.
+    pub(crate) back_from_quarantine: BTreeSet<Host>,
+    join_duration: Duration,
+    rollout_durations: [Duration; 2],
     pub(crate) repaired_at: Instant,
     /// Time at which the maintenance work under each permit ends.
     pub(crate) work_ends_at: BTreeMap<PermitId, Instant>,
-    pub(super) owners: SiteOwners,
+    pub(super) site_owners: SiteOwners,
 }
 
 /// Describes running nodes that know no leader, with their position in the log.
 fn describe_leaderless(world: &World) -> String {
     let daemons =
         world.hosts.iter().enumerate().filter_map(|(host, it)| Some((host, it.daemon.as_ref()?)));
-    let alone = daemons.filter(|(_, daemon)| daemon.leader().is_none()).map(|(host, daemon)| {
-        let voter =
-            daemon.voter().map(|voter| (voter.id(), voter.role(), voter.membership().clone()));
-        format!("host {host} at {:?}, voter {voter:?}; ", daemon.cluster().applied())
-    });
-    alone.collect()
+    let descriptions =
+        daemons.filter(|(_, daemon)| daemon.leader().is_none()).map(|(host, daemon)| {
+            let voter =
+                daemon.voter().map(|voter| (voter.id(), voter.role(), voter.membership().clone()));
+            format!("host {host} at {:?}, voter {voter:?}; ", daemon.cluster().applied())
+        });
+    descriptions.collect()
 }
 
 /// Draws the tasks of a release. One in three releases has any.
 fn draw_tasks(rng: &mut Rng) -> Vec<TaskSummary> {
-    let all = [("migrate", TaskTime::Before), ("clean", TaskTime::After)];
+    let possible_tasks = [("migrate", TaskTime::Before), ("clean", TaskTime::After)];
     let has_any = rng.chance(1, 3);
-    let drawn = all.into_iter().filter(|_| has_any && rng.chance(3, 4));
-    drawn.map(|(title, when)| TaskSummary { name: name(title), when, each_server: false }).collect()
+    let drawn_tasks = possible_tasks.into_iter().filter(|_| has_any && rng.chance(3, 4));
+    drawn_tasks
+        .map(|(title, when)| TaskSummary { name: name(title), when, each_server: false })
+        .collect()
 }
 
 impl RunDriver {
@@ -122,30 +127,37 @@ impl RunDriver {
             stage_started_at: Instant::ZERO,
             releases: Vec::new(),
             sequence: 0,
-            resumed: (RolloutId::default(), 0),
-            returned: BTreeSet::new(),
-            joined: Duration::ZERO,
-            rollouts: [Duration::ZERO; 2],
+            resume_count: (RolloutId::default(), 0),
+            back_from_quarantine: BTreeSet::new(),
+            join_duration: Duration::ZERO,
+            rollout_durations: [Duration::ZERO; 2],
             repaired_at: Instant::ZERO,
             work_ends_at: BTreeMap::new(),
-            owners: SiteOwners::default(),
+            site_owners: SiteOwners::default(),
         }
     }
 
     pub(crate) fn summary(self, world: World) -> SimulationSummary {
         let tally = SimulationTally {
             seeds: 1,
-            events: world.trace.events(),
+            events: world.trace.event_count(),
             time: world.now.since(Instant::ZERO),
-            permits: world.checker.restarts.granted(),
+            permits: world.checker.restarts.granted_count(),
             runs_started: world.checker.job_runs().0 as u64,
             runs_left_out: world.checker.job_runs().1.len() as u64,
-            rollouts: count_outcomes(world.checker.newest()),
+            rollouts: count_outcomes(world.checker.newest_state()),
             ..world.tally
         };
         let (trace, restarts) = (world.trace.hash(), world.checker.restarts.into_closed());
-        let (joined, rollouts) = (self.joined, self.rollouts);
-        SimulationSummary { trace, joined, rollouts, restarts, tally, picture: None }
+        let (joined, rollouts) = (self.join_duration, self.rollout_durations);
+        SimulationSummary {
+            trace,
+            join_duration: joined,
+            rollout_durations: rollouts,
+            restarts,
+            tally,
+            picture: None,
+        }
     }
 
     pub(crate) fn start(&mut self, world: &mut World) {
@@ -155,7 +167,7 @@ impl RunDriver {
             let delay = if host == 0 { Duration::ZERO } else { delay };
             world.schedule_in(delay, Event::Restart { host });
         }
-        if self.shape.early_faults {
+        if self.shape.has_early_faults {
             self.plan.draw_early_faults(world, Duration::from_secs(25));
         }
         world.schedule_in(POLL_INTERVAL, Event::DriverPoll);
@@ -199,7 +211,7 @@ impl RunDriver {
         if world.now.since(self.plan.ends_at.max(self.stage_started_at)) <= timeout {
             return;
         }
-        let cluster = world.checker.newest();
+        let cluster = world.checker.newest_state();
         let group = cluster.groups().get(&group());
         let text = format!(
             "progress: {:?} is not over after {timeout:?}: {} members, {} in the group, {} counted, {} \
@@ -207,7 +219,7 @@ impl RunDriver {
             self.stage,
             cluster.members().len(),
             group.map_or(0, |it| it.members.len()),
-            group.map_or(0, |it| it.counted().count()),
+            group.map_or(0, |it| it.counted_members().count()),
             cluster.voters().voters.len(),
             cluster.permits().values().collect::<Vec<_>>(),
             group.and_then(|it| it.rollouts.last()),
@@ -217,53 +229,55 @@ impl RunDriver {
     }
 
     /// Returns the time limit for `count` rollouts: in each of them each member restarts twice,
-    /// forward and back, as many at once as the cap allows. A host with a stream waits for the
-    /// whole timeout of its drain each time.
+    /// forward and back, as many at once as may be down. A host with a long-lived connection waits
+    /// for the whole timeout of its drain each time.
     fn rollout_timeout(&self, world: &World, count: usize) -> Duration {
-        let rounds = self.options.hosts.div_ceil(world.checker.limit().max(1) as usize) * count;
+        let rounds =
+            self.options.hosts.div_ceil(world.checker.current_cap().max(1) as usize) * count;
         let twice = |times: usize| 2 * u32::try_from(times).unwrap_or(u32::MAX);
         REPAIR_TIMEOUT
             + RESTART_TIMEOUT * twice(rounds)
             + Duration::from_millis(self.shape.policy.watch_ms.unwrap_or(0))
-            + DRAIN_TIMEOUT * twice(self.shape.streams.len() * count)
+            + DRAIN_TIMEOUT * twice(self.shape.hosts_with_stream.len() * count)
     }
 
     fn poll_joining(&mut self, world: &mut World) {
         self.check_deadline(world, JOIN_TIMEOUT);
-        let cluster = world.checker.newest();
-        let in_group = cluster.groups().get(&group()).map_or(0, |it| it.members.len());
-        let desired = if self.shape.hosts >= 7 { 5 } else { 3.min(self.shape.hosts) };
+        let cluster = world.checker.newest_state();
+        let group_size = cluster.groups().get(&group()).map_or(0, |it| it.members.len());
+        let desired_voters = if self.shape.hosts >= 7 { 5 } else { 3.min(self.shape.hosts) };
         let voters = cluster.voters();
-        let settled = voters.voters.len() >= desired && !voters.is_joint();
-        let all = cluster.members().len() >= self.shape.hosts && in_group >= self.shape.servers();
-        if !all || !settled {
+        let are_voters_settled = voters.voters.len() >= desired_voters && !voters.is_joint();
+        let have_all_joined =
+            cluster.members().len() >= self.shape.hosts && group_size >= self.shape.server_count();
+        if !have_all_joined || !are_voters_settled {
             return;
         }
-        self.joined = world.now.since(Instant::ZERO);
+        self.join_duration = world.now.since(Instant::ZERO);
         world.note("all are in");
         submit(world, 0, set_group(self.shape.policy.clone()));
         self.set_first_secret(world);
         self.deploy(world, ReleaseBehavior::Good);
         self.enter_stage(world, RunStage::First);
-        if self.shape.early_faults {
+        if self.shape.has_early_faults {
             self.plan.draw_early_faults(world, Duration::from_secs(20));
         }
-        if self.shape.restarted_first {
-            self.restart_first(world);
+        if self.shape.replaces_first_release {
+            self.replace_first_release(world);
         }
     }
 
     /// Replaces the first release by another one halfway through its rollout.
-    fn restart_first(&mut self, world: &mut World) {
-        let at = Duration::from_secs(3) + world.random_up_to(Duration::from_secs(14));
+    fn replace_first_release(&mut self, world: &mut World) {
+        let abort_delay = Duration::from_secs(3) + world.random_up_to(Duration::from_secs(14));
         let (host, group, person) = (self.random_operator_host(world), group(), "ann".to_owned());
         let operation =
-            Box::new(Operation::Steer { group, order: RolloutOperation::Abort, person });
-        world.schedule_in(at, Event::Operate { host, operation, tries: 0 });
+            Box::new(Operation::Steer { group, operation: RolloutOperation::Abort, person });
+        world.schedule_in(abort_delay, Event::OperatorRequest { host, operation, tries: 0 });
         let release = self.deploy(world, ReleaseBehavior::Good);
-        let at = at + world.random_up_to(Duration::from_secs(2));
+        let deploy_delay = abort_delay + world.random_up_to(Duration::from_secs(2));
         let operation = Box::new(deploy_forward(release));
-        world.schedule_in(at, Event::Operate { host, operation, tries: 0 });
+        world.schedule_in(deploy_delay, Event::OperatorRequest { host, operation, tries: 0 });
         self.releases.remove(0);
     }
 
@@ -274,7 +288,7 @@ impl RunDriver {
 
     /// Seeds the next release somewhere, and orders its rollout a little later.
     fn deploy(&mut self, world: &mut World, behavior: ReleaseBehavior) -> ReleaseId {
-        let origin = self.options.scenario.as_ref().and_then(|scenario| scenario.origin);
+        let origin = self.options.scenario.as_ref().and_then(|scenario| scenario.seed_host);
         let host = origin.unwrap_or_else(|| self.random_operator_host(world));
         let mut rng = world.rng.fork();
         self.sequence += 1;
@@ -283,38 +297,41 @@ impl RunDriver {
         } else {
             Vec::new()
         };
-        let built = world.mesh.release(self.sequence, behavior, tasks, &mut rng);
-        let (release, header) = (built.signed.id(), built.signed.clone());
+        let simulated_release = world.mesh.release(self.sequence, behavior, tasks, &mut rng);
+        let (release, header) = (simulated_release.signed.id(), simulated_release.signed.clone());
         if self.options.portions {
-            world.seed_slowly(host, built);
+            world.seed_slowly(host, simulated_release);
         } else {
-            world.seed(host, built);
+            world.seed(host, simulated_release);
             submit(world, host, Operation::Register { header });
         }
         let operation = Box::new(deploy_forward(release));
-        world.schedule_in(Duration::from_secs(3), Event::Operate { host, operation, tries: 0 });
+        world.schedule_in(
+            Duration::from_secs(3),
+            Event::OperatorRequest { host, operation, tries: 0 },
+        );
         self.releases.push(release);
         release
     }
 
     fn poll_first_rollout(&mut self, world: &mut World) {
         self.check_deadline(world, self.rollout_timeout(world, 1));
-        let desired = self.releases.last().copied();
-        let cluster = world.checker.newest();
+        let desired_release = self.releases.last().copied();
+        let cluster = world.checker.newest_state();
         let Some(group) = cluster.groups().get(&group()) else { return };
-        let done = group.rollouts.last().is_some_and(|it| it.phase == RolloutPhase::Done)
-            && group.stable == desired;
-        if !done {
-            return self.push_newest_release(world);
+        let is_done = group.rollouts.last().is_some_and(|it| it.phase == RolloutPhase::Done)
+            && group.stable == desired_release;
+        if !is_done {
+            return self.drive_newest_release(world);
         }
-        let before =
+        let serving_time_min =
             self.options.scenario.as_ref().and_then(|it| it.users.as_ref()).map(|it| it.before);
-        if group.counted().count() < self.shape.servers()
-            || Some(world.now.since(self.stage_started_at)) < before
+        if group.counted_members().count() < self.shape.server_count()
+            || Some(world.now.since(self.stage_started_at)) < serving_time_min
         {
             return;
         }
-        self.rollouts[0] = world.now.since(self.stage_started_at);
+        self.rollout_durations[0] = world.now.since(self.stage_started_at);
         world.note("the first release runs everywhere");
         self.plan.ends_at = self.plan.ends_at.max(world.now);
         self.start_round(world);
@@ -322,24 +339,25 @@ impl RunDriver {
 
     /// Begins a round: one or two releases, with faults while they are rolled out.
     fn start_round(&mut self, world: &mut World) {
-        let is_first = self.stage == RunStage::First;
+        let is_first_round = self.stage == RunStage::First;
         self.releases.clear();
-        self.returned.clear();
+        self.back_from_quarantine.clear();
         self.enter_stage(world, RunStage::Later);
         if let Some(scenario) = self.options.scenario.clone() {
             return self.start_scenario(world, &scenario);
         }
-        let calm = || vec![ReleaseBehavior::Good];
-        let releases = if self.options.faults { self.plan.draw_releases() } else { calm() };
+        let good_release_only = || vec![ReleaseBehavior::Good];
+        let releases =
+            if self.options.faults { self.plan.draw_releases() } else { good_release_only() };
         // Errors on the last servers pause a rollout until an admin decides.
-        let pauses = |it| it == ReleaseBehavior::Errs;
+        let pauses_rollout = |it| it == ReleaseBehavior::Errs;
         for behavior in releases {
-            let is_replaced = self.shape.is_unattended() && pauses(behavior);
+            let is_replaced = self.shape.is_unattended() && pauses_rollout(behavior);
             self.deploy(world, if is_replaced { ReleaseBehavior::Dies } else { behavior });
         }
         self.change_secrets(world);
         if self.shape.churn.is_some() && self.options.faults {
-            self.plan.draw_churn(world, is_first);
+            self.plan.draw_churn(world, is_first_round);
         }
         if self.options.faults && !self.shape.is_unattended() {
             let deploys = self.releases.iter().map(|release| Fault::Deploy { release: *release });
@@ -369,8 +387,8 @@ impl RunDriver {
             Fault::Hurry { count },
         ] {
             if world.rng.chance(1, 4) {
-                let at = world.random_up_to(Duration::from_secs(90));
-                self.plan.add(world, at, fault);
+                let delay = world.random_up_to(Duration::from_secs(90));
+                self.plan.add(world, delay, fault);
             }
         }
     }
@@ -392,19 +410,22 @@ impl RunDriver {
 
     fn poll_later_rollouts(&mut self, world: &mut World) {
         // Allow time for one more rollout, because operators may restart all services.
-        let pushes = self.options.scenario.as_ref().map_or(0, |scenario| scenario.pushes.len());
-        self.check_deadline(world, self.rollout_timeout(world, self.releases.len() + pushes + 1));
+        let push_count = self.options.scenario.as_ref().map_or(0, |scenario| scenario.pushes.len());
+        self.check_deadline(
+            world,
+            self.rollout_timeout(world, self.releases.len() + push_count + 1),
+        );
         if world.now <= self.plan.ends_at || !self.is_repaired(world) {
             return world.source.record_blocked(world.now);
         }
-        if let Some(desired) = self.outstanding_release(world) {
+        if let Some(release) = self.outstanding_release(world) {
             world.source.record_blocked(world.now);
-            return self.push_release(world, desired);
+            return self.drive_rollout(world, release);
         }
         if world.awaits_push() {
             return;
         }
-        self.rollouts[1] += world.now.since(self.stage_started_at);
+        self.rollout_durations[1] += world.now.since(self.stage_started_at);
         world.note("all rollouts are over");
         if self.has_random_faults() && world.now.since(Instant::ZERO) < LAST_ROUND_DEADLINE {
             return self.start_round(world);
@@ -415,18 +436,19 @@ impl RunDriver {
     /// Returns the release of the active rollout, or else the oldest release that was neither
     /// rolled out nor superseded by a newer one.
     pub(crate) fn outstanding_release(&self, world: &World) -> Option<ReleaseId> {
-        let group = world.checker.newest().groups().get(&group())?;
-        if let Some(active) = group.active() {
-            return Some(active.release);
+        let group = world.checker.newest_state().groups().get(&group())?;
+        if let Some(rollout) = group.active_rollout() {
+            return Some(rollout.release);
         }
-        let over = |id: &ReleaseId| {
-            let tried = group.rollouts.iter().any(|it| it.release == *id);
+        let is_finished = |id: &ReleaseId| {
+            let had_rollout = group.rollouts.iter().any(|it| it.release == *id);
             let header = world.catalog.get(id).and_then(|built| built.signed.header().ok());
-            tried
-                || header
-                    .is_none_or(|header| group.sequence.is_some_and(|last| header.sequence <= last))
+            had_rollout
+                || header.is_none_or(|header| {
+                    group.sequence.is_some_and(|last_sequence| header.sequence <= last_sequence)
+                })
         };
-        self.releases.iter().copied().find(|id| !over(id))
+        self.releases.iter().copied().find(|id| !is_finished(id))
     }
 
     /// Returns whether the seed decides what fails.

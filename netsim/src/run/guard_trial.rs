@@ -1,5 +1,6 @@
-//! Generated scenarios that measure the error guard: how often it blames a good release, and which
-//! increase of the error rate it notices.
+//! Generated scenarios that measure the error guard, which stops a release that fails more requests
+//! than the old one: how often it blames a good release, and which increase of the error rate it
+//! notices.
 
 use baton_base::rng::Rng;
 
@@ -22,9 +23,9 @@ pub enum GuardTrial {
         /// Requests in a second.
         rate: u64,
         /// Share that fails with any release.
-        errors: u64,
+        baseline_errors: u64,
         /// Additional share that fails with the bad release.
-        rise: u64,
+        added_errors: u64,
     },
 }
 
@@ -41,26 +42,28 @@ pub enum GuardTrialOutcome {
 impl GuardTrial {
     /// Returns the text of the scenario that a seed draws.
     pub fn scenario(self, seed: u64) -> String {
-        let head = |servers: u64, release| {
+        let common_settings = |servers: u64, release| {
             let hosts = servers + 1;
             format!(
                 "about = \"\"\nhosts = {hosts}\nwitness = true\nbalancer = {servers}\ncap = 1\nreleases = [\"{release}\"]\n[users]\nbefore = 75.0\n"
             )
         };
-        if let Self::Bad { rate, errors, rise } = self {
-            return head(8, "errs")
+        if let Self::Bad { rate, baseline_errors: errors, added_errors: rise } = self {
+            return common_settings(8, "errs")
                 + &format!("rate = {rate}\nerrors = {errors}\nrelease_errors = {rise}\n");
         }
         let mut rng = Rng::new(seed);
         let servers = rng.pick(&[2, 2, 3, 4, 8]).copied().unwrap_or_default();
         let rate = rng.pick(&[1, 10, 50, 100, 200]).copied().unwrap_or_default();
+        // From 0 to 100 thousandths, and 0 for a fifth of the seeds.
         let errors = rng.below(125).saturating_sub(24);
-        let mut text = head(servers, "good") + &format!("rate = {rate}\nerrors = {errors}\n");
+        let mut text =
+            common_settings(servers, "good") + &format!("rate = {rate}\nerrors = {errors}\n");
         if rng.chance(1, 2) {
             text += &format!("bad_server = [{}, {}]\n", rng.below(servers), 50 + rng.below(951));
         }
-        let bursts = if rng.chance(1, 2) { 1 + rng.below(3) } else { 0 };
-        let mut faults: Vec<_> = (0..bursts)
+        let burst_count = if rng.chance(1, 2) { 1 + rng.below(3) } else { 0 };
+        let mut faults: Vec<_> = (0..burst_count)
             .map(|_| {
                 format!(
                     "\"burst\"\npermille = {}\nwait = {}.0",
@@ -96,7 +99,7 @@ impl GuardTrial {
         Ok(
             match (
                 tally.rollouts.contains_key(RolloutOutcome::RolledBack.name()),
-                tally.steps.contains_key(PAUSED),
+                tally.notable_events.contains_key(PAUSED),
             ) {
                 (true, _) => GuardTrialOutcome::RolledBack,
                 (false, true) => GuardTrialOutcome::Paused,

@@ -63,20 +63,20 @@ pub(crate) struct TokenVoters {
 }
 
 impl TokenVoters {
-    pub(crate) fn known(&self) -> KnownVoters {
+    pub(crate) fn to_known_voters(&self) -> KnownVoters {
         KnownVoters { as_of: self.as_of, nodes: self.hosts.keys().copied().collect() }
     }
 
-    pub(crate) fn bootstrap(&self) -> Vec<NodeAddress> {
+    pub(crate) fn bootstrap_addresses(&self) -> Vec<NodeAddress> {
         self.hosts.values().copied().chain(0..BOOTSTRAP_HOSTS).map(address).collect()
     }
 }
 
 pub(crate) struct MeshFixture {
-    root: SecretKey,
+    root_key: SecretKey,
     pub(crate) signer: Signer,
     /// Whether releases have static files.
-    pub(crate) assets: bool,
+    pub(crate) has_assets: bool,
     /// Reaction of the releases to connections that outlast a drain.
     pub(crate) on_timeout: OnTimeout,
     /// Timeout of the job that releases have, which is due each minute; `None` if they have none.
@@ -91,7 +91,7 @@ pub(crate) fn name<T: core::str::FromStr>(text: &str) -> T {
     text.parse().ok().expect("Invariant: the simulator's own names are names")
 }
 
-pub(crate) fn secret(rng: &mut Rng) -> [u8; 32] {
+pub(crate) fn random_secret(rng: &mut Rng) -> [u8; 32] {
     let mut bytes = [0; 32];
     for part in bytes.chunks_mut(8) {
         part.copy_from_slice(&rng.next_u64().to_le_bytes());
@@ -106,26 +106,26 @@ pub(crate) fn address(host: Host) -> NodeAddress {
 
 impl MeshFixture {
     pub(crate) fn new(rng: &mut Rng) -> Self {
-        let root = SecretKey::from_seed(secret(rng));
-        let signer = SecretKey::from_seed(secret(rng));
+        let root = SecretKey::from_seed(random_secret(rng));
+        let signer = SecretKey::from_seed(random_secret(rng));
         let signer = Signer::issue(&root, signer, name("ann"), Rights::all(), None);
         Self {
-            root,
+            root_key: root,
             signer,
-            assets: false,
+            has_assets: false,
             job_timeout: None,
             has_once: false,
             on_timeout: OnTimeout::Stop,
         }
     }
 
-    pub(crate) fn root(&self) -> &SecretKey {
-        &self.root
+    pub(crate) fn root_key(&self) -> &SecretKey {
+        &self.root_key
     }
 
     pub(crate) fn operator_without_releases(&self) -> Signer {
         Signer::issue(
-            &self.root,
+            &self.root_key,
             SecretKey::from_seed([2; 32]),
             name("bob"),
             Rights::for_commands(Scope::All),
@@ -136,18 +136,21 @@ impl MeshFixture {
     pub(crate) fn ci_key(&self) -> Signer {
         let permissions = [Permission::Rollback, Permission::Promote].into();
         let rights = Rights { permissions, ..Rights::deployer(Scope::All, Scope::All) };
-        Signer::issue(&self.root, SecretKey::from_seed([3; 32]), name("ci"), rights, None)
+        Signer::issue(&self.root_key, SecretKey::from_seed([3; 32]), name("ci"), rights, None)
     }
 
     /// Returns a new token for each host, because removing a node revokes its token. The token
     /// names no voters: `config` adds them. In a very large mesh, the remaining hosts share one
     /// token, because the number of tokens is limited.
     fn token(&self, host: Host, rng: &mut Rng) -> JoinToken {
-        let (secret, uses) =
-            if host < INDIVIDUAL_TOKENS_MAX { (secret(rng), 1) } else { ([1; 32], u32::MAX) };
+        let (secret, uses) = if host < INDIVIDUAL_TOKENS_MAX {
+            (random_secret(rng), 1)
+        } else {
+            ([1; 32], u32::MAX)
+        };
         let (expires, role) = (UnixTime(EPOCH + TTL_SECONDS), MemberRole::Member);
-        let terms = TokenTerms { expires, uses, role, rights: ServerRights::all() };
-        JoinToken::issue(&self.root, mesh_name(), secret, terms, MeshContacts::default())
+        let terms = TokenTerms { expires, uses_max: uses, role, rights: ServerRights::all() };
+        JoinToken::issue(&self.root_key, mesh_name(), secret, terms, MeshContacts::default())
     }
 
     /// Returns the configuration of the node on `host`. Without `voters` it founds the mesh, else
@@ -161,22 +164,22 @@ impl MeshFixture {
         rng: &mut Rng,
     ) -> NodeConfig {
         let role = if shape.is_witness(host) { MemberRole::Witness } else { MemberRole::Member };
-        let key = SecretKey::from_seed(secret(rng));
+        let key = SecretKey::from_seed(random_secret(rng));
         let node = NodeId(key.public());
         let certificate = match voters.hosts.is_empty() {
-            true => founder_certificate(&self.root, secret(rng), node),
+            true => founder_certificate(&self.root_key, random_secret(rng), node),
             false => {
                 self.token(host, rng).certify(node, role).expect("Invariant: the token is whole")
             }
         };
-        let mut bootstrap = voters.bootstrap();
+        let mut bootstrap = voters.bootstrap_addresses();
         bootstrap.extend(shape.churn.map(|_| address(shape.hosts - 1)));
         NodeConfig {
             node,
             key,
             operator: Some(self.signer.clone()),
-            recovery: None,
-            mesh: MeshId(self.root.public()),
+            recovery_key: None,
+            mesh: MeshId(self.root_key.public()),
             certificate,
             boot: BootId(1),
             level: shape.level,
@@ -184,8 +187,8 @@ impl MeshFixture {
             name: name(&format!("web-{:02}", host + 1)),
             zone: Some(name(["a", "b", "c"][host % ZONES])),
             addresses: vec![address(host)],
-            voters: voters.known(),
-            bootstrap,
+            token_voters: voters.to_known_voters(),
+            bootstrap_addresses: bootstrap,
             groups: if role == MemberRole::Witness {
                 BTreeMap::new()
             } else {
@@ -200,14 +203,14 @@ impl MeshFixture {
                 .chain(shape.has_site.then(|| (site(), Ports::default())))
                 .collect_map()
             },
-            watches: if shape.watches(host) { vec![group()] } else { Vec::new() },
+            watched_groups: if shape.runs_balancer(host) { vec![group()] } else { Vec::new() },
             gates: [gate()].into(),
-            hooks: shape.hooks.then(group).into_iter().collect_set(),
-            persist: BTreeMap::new(),
+            groups_with_hooks: shape.has_hooks.then(group).into_iter().collect_set(),
+            persist_paths: BTreeMap::new(),
             fixed_ports: BTreeMap::new(),
             seed: rng.next_u64(),
             log_tail: shape.log_tail,
-            pace: shape.pace,
+            announce_timing: shape.announce_timing,
             bandwidth: Bandwidth::default(),
         }
     }
@@ -246,20 +249,27 @@ impl MeshFixture {
         tasks: Vec<TaskSummary>,
         rng: &mut Rng,
     ) -> SimulatedRelease {
-        let shared = (0..8).map(|at| chunk(format!("shared {at}"), 65_536));
-        let own = 8 + rng.below(24);
-        let own = (0..own).map(|at| chunk(format!("chunk {sequence}.{at}"), 65_536));
-        let chunks: Vec<_> = shared.chain(own).collect();
+        let shared_chunks = (0..8).map(|index| chunk(format!("shared {index}"), 65_536));
+        let unique_count = 8 + rng.below(24);
+        let unique_chunks =
+            (0..unique_count).map(|index| chunk(format!("chunk {sequence}.{index}"), 65_536));
+        let chunks: Vec<_> = shared_chunks.chain(unique_chunks).collect();
         let expires = rng.chance(1, 2).then_some(UnixTime(EPOCH + TTL_SECONDS));
-        self.sign(sequence, behavior, chunks, (expires, tasks, origin), BALANCER_DELAY)
+        self.signed_release(sequence, behavior, chunks, (expires, tasks, origin), BALANCER_DELAY)
     }
 
     /// Creates a signed release of `count` chunks of `len` bytes, which no other release shares.
     /// Its service has no balancer delay.
     pub(crate) fn plain_release(&self, sequence: u64, count: usize, len: u32) -> SimulatedRelease {
-        let own = (0..count).map(|at| chunk(format!("chunk {sequence}.{at}"), len));
-        let nothing = (None, Vec::new(), None);
-        self.sign(sequence, ReleaseBehavior::Good, own.collect(), nothing, Duration::ZERO)
+        let unique_chunks = (0..count).map(|index| chunk(format!("chunk {sequence}.{index}"), len));
+        let no_extras = (None, Vec::new(), None);
+        self.signed_release(
+            sequence,
+            ReleaseBehavior::Good,
+            unique_chunks.collect(),
+            no_extras,
+            Duration::ZERO,
+        )
     }
 
     /// Creates a signed release of the site.
@@ -276,14 +286,14 @@ impl MeshFixture {
             version: name(&format!("s{sequence}")),
             sequence: Sequence(sequence),
             expires: None,
-            manifest: manifest.clone(),
+            manifest_pieces: manifest.clone(),
             size_bytes: 4096,
-            files: 1,
+            file_count: 1,
             ready_path: None,
             is_grpc: false,
-            has_once: false,
-            closed: Vec::new(),
-            intended: Default::default(),
+            has_once_worker: false,
+            blocked_paths: Vec::new(),
+            intended_responses: Default::default(),
             build: None,
             has_assets: false,
             tasks,
@@ -292,8 +302,8 @@ impl MeshFixture {
         };
         let mut service = ServiceSpec {
             run: ProcessSpec::for_custom_unit(),
-            is_files: true,
-            ..spec(Duration::ZERO, OnTimeout::Stop)
+            is_files_only: true,
+            ..service_spec(Duration::ZERO, OnTimeout::Stop)
         };
         (service.drain.listen, service.ready.deadline) = (None, Duration::from_secs(10));
         let contents = ManifestContents { chunks: chunks.into(), service: Some(service) };
@@ -305,7 +315,7 @@ impl MeshFixture {
         }
     }
 
-    fn sign(
+    fn signed_release(
         &self,
         sequence: u64,
         behavior: ReleaseBehavior,
@@ -323,16 +333,16 @@ impl MeshFixture {
             version,
             sequence,
             expires,
-            manifest: manifest.clone(),
+            manifest_pieces: manifest.clone(),
             size_bytes: chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
-            files: 3,
+            file_count: 3,
             ready_path: None,
             is_grpc: false,
-            has_once: self.has_once,
-            closed: Vec::new(),
-            intended: Default::default(),
+            has_once_worker: self.has_once,
+            blocked_paths: Vec::new(),
+            intended_responses: Default::default(),
             build: None,
-            has_assets: self.assets,
+            has_assets: self.has_assets,
             tasks,
             origin,
             jobs: self.job_timeout.map(job).into_iter().collect(),
@@ -340,7 +350,7 @@ impl MeshFixture {
         let signed = self.signer.sign(&header);
         let contents = ManifestContents {
             chunks: chunks.into(),
-            service: Some(spec(balancer_delay, self.on_timeout)),
+            service: Some(service_spec(balancer_delay, self.on_timeout)),
         };
         SimulatedRelease { signed, manifest: manifest.into(), contents, behavior }
     }
@@ -379,7 +389,7 @@ pub(crate) fn gate() -> GateName {
     name("errors")
 }
 
-fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
+fn service_spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
     ServiceSpec {
         run: ProcessSpec {
             command: vec!["./web".to_owned()],
@@ -392,7 +402,7 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
             interval: Duration::from_millis(500),
             timeout: Duration::from_secs(1),
             deadline: Duration::from_secs(20),
-            question: Default::default(),
+            http_options: Default::default(),
             pages: None,
             intended: Default::default(),
         },
@@ -407,12 +417,12 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
         assets: Vec::new(),
         workers: [].into(),
         container: None,
-        is_files: false,
+        is_files_only: false,
         jobs: Vec::new(),
         writable: Vec::new(),
         has_workers_beside_files: false,
         has_runtime: false,
-        once: Vec::new(),
+        once_workers: Vec::new(),
         site: Default::default(),
     }
 }

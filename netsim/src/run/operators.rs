@@ -30,26 +30,28 @@ const RESUMES_MAX: u32 = 5;
 
 impl RunDriver {
     /// Requests the newest release once the faults are over.
-    pub(crate) fn push_newest_release(&mut self, world: &mut World) {
+    pub(crate) fn drive_newest_release(&mut self, world: &mut World) {
         if world.now > self.plan.ends_at
             && let Some(release) = self.releases.last().copied()
         {
-            self.push_release(world, release);
+            self.drive_rollout(world, release);
         }
     }
 
     /// Keeps the rollout of `release` going: repeats a request that was rejected because of a
     /// conflict, or resumes a paused rollout.
-    pub(crate) fn push_release(&mut self, world: &mut World, release: ReleaseId) {
+    pub(crate) fn drive_rollout(&mut self, world: &mut World, release: ReleaseId) {
+        // Act only right after a repair, so at most once in `REPAIR_INTERVAL`.
         if world.now != self.repaired_at {
             return;
         }
         let host = self.random_operator_host(world);
-        let active = world.checker.newest().groups().get(&group()).and_then(|it| it.active());
+        let active =
+            world.checker.newest_state().groups().get(&group()).and_then(|it| it.active_rollout());
         match active.map(|active| (active.id, active.phase.clone())) {
             None => {
-                let built = world.catalog.get(&release).map(|built| built.signed.clone());
-                if let Some(header) = built {
+                let signed_header = world.catalog.get(&release).map(|built| built.signed.clone());
+                if let Some(header) = signed_header {
                     submit(world, host, Operation::Register { header });
                 }
                 submit(world, host, deploy_forward(release));
@@ -57,7 +59,7 @@ impl RunDriver {
             Some(_) if self.shape.is_unattended() => {}
             Some((_, RolloutPhase::Paused { reason, .. })) if reason.contains(freeze::WINDOW) => {
                 world.tally.record("stage held by a freeze window");
-                let order = if world.rng.chance(1, 3) {
+                let operation = if world.rng.chance(1, 3) {
                     RolloutOperation::Promote
                 } else {
                     RolloutOperation::Resume
@@ -65,25 +67,26 @@ impl RunDriver {
                 submit(
                     world,
                     host,
-                    Operation::Steer { group: group(), order, person: "ann".to_owned() },
+                    Operation::Steer { group: group(), operation, person: "ann".to_owned() },
                 );
             }
-            Some((id, RolloutPhase::Paused { back, .. })) => {
-                if back.is_none() && self.settle_task(world, host) {
+            Some((id, RolloutPhase::Paused { rollback_reason, .. })) => {
+                if rollback_reason.is_none() && self.settle_task(world, host) {
                     return;
                 }
-                let order = self.resume_or_abort(world, id, release);
+                let operation = self.resume_or_abort(world, id, release);
                 // An incomplete stage rejects a promotion, so the last attempt before an abort is
                 // always to resume.
-                let may_promote = back.is_none() && self.resumed.1 % RESUMES_MAX != RESUMES_MAX - 1;
-                let order = match order {
+                let may_promote = rollback_reason.is_none()
+                    && self.resume_count.1 % RESUMES_MAX != RESUMES_MAX - 1;
+                let operation = match operation {
                     RolloutOperation::Resume if may_promote && world.rng.chance(1, 5) => {
                         RolloutOperation::Promote
                     }
-                    order => order,
+                    operation => operation,
                 };
-                let (group, person) = (group(), "ann".to_owned());
-                submit(world, host, Operation::Steer { group, order, person });
+                let (group, admin) = (group(), "ann".to_owned());
+                submit(world, host, Operation::Steer { group, operation, person: admin });
             }
             // The operator brings the unreachable server back, or removes it.
             Some((_, RolloutPhase::Blocked { reason, .. }))
@@ -104,14 +107,15 @@ impl RunDriver {
 
     /// Settles a task that has failed or was interrupted, and returns whether there is one.
     fn settle_task(&self, world: &mut World, host: Host) -> bool {
-        let active = world.checker.newest().groups().get(&group()).and_then(|it| it.active());
-        let unsettled =
+        let active =
+            world.checker.newest_state().groups().get(&group()).and_then(|it| it.active_rollout());
+        let unsettled_task =
             active.and_then(|rollout| rollout.tasks.iter().find(|task| task.is_unsettled()));
-        let Some(task) = unsettled.map(|task| task.title.name.clone()) else { return false };
+        let Some(task) = unsettled_task.map(|task| task.summary.name.clone()) else { return false };
         let is_done = world.rng.chance(1, 3);
         world.tally.record(if is_done { "task said to be done" } else { "task ordered again" });
-        let (group, person) = (group(), "ann".to_owned());
-        submit(world, host, Operation::SettleTask { group, task, is_done, person });
+        let (group, admin) = (group(), "ann".to_owned());
+        submit(world, host, Operation::SettleTask { group, task, is_done, person: admin });
         true
     }
 
@@ -123,18 +127,23 @@ impl RunDriver {
         id: RolloutId,
         release: ReleaseId,
     ) -> RolloutOperation {
-        if self.resumed.0 != id {
-            self.resumed = (id, 0);
+        if self.resume_count.0 != id {
+            self.resume_count = (id, 0);
         }
-        self.resumed.1 += 1;
-        if !self.resumed.1.is_multiple_of(RESUMES_MAX) {
+        self.resume_count.1 += 1;
+        if !self.resume_count.1.is_multiple_of(RESUMES_MAX) {
             return RolloutOperation::Resume;
         }
         let built = world.catalog.get(&release);
         if built.is_some_and(|built| built.behavior == ReleaseBehavior::Good)
             && !super::settings::has_fatal_value(world)
         {
-            let rollout = world.checker.newest().groups().get(&group()).and_then(|it| it.active());
+            let rollout = world
+                .checker
+                .newest_state()
+                .groups()
+                .get(&group())
+                .and_then(|it| it.active_rollout());
             let text = format!("progress: a good release pauses time and again: {rollout:?}");
             world.checker.fail(&text);
         }
@@ -175,35 +184,41 @@ impl RunDriver {
     /// The mesh itself must preserve a release that no fault has touched.
     fn seed_again(&self, world: &mut World) {
         let stores = world.alive().into_iter().map(|host| &world.hosts[host].store);
-        let (waiting, whole): (Vec<_>, Vec<_>) =
+        let (incomplete_by_host, intact_by_host): (Vec<_>, Vec<_>) =
             stores.map(|store| (store.unsealed(), store.intact())).unzip();
-        let whole: BTreeSet<ReleaseId> = whole.into_iter().flatten().collect_set();
-        let waiting: BTreeSet<ReleaseId> = waiting.into_iter().flatten().collect_set();
-        let lost = waiting.difference(&whole).filter(|it| world.damaged_releases.contains(it));
-        for release in lost.copied().collect::<Vec<_>>() {
-            if let Some(built) = world.catalog.get(&release).cloned() {
+        let intact_releases: BTreeSet<ReleaseId> =
+            intact_by_host.into_iter().flatten().collect_set();
+        let awaited_releases: BTreeSet<ReleaseId> =
+            incomplete_by_host.into_iter().flatten().collect_set();
+        let lost_releases = awaited_releases
+            .difference(&intact_releases)
+            .filter(|it| world.damaged_releases.contains(it));
+        for release in lost_releases.copied().collect::<Vec<_>>() {
+            if let Some(simulated_release) = world.catalog.get(&release).cloned() {
                 let host = self.random_operator_host(world);
-                world.seed(host, built);
+                world.seed(host, simulated_release);
             }
         }
     }
 
-    /// Rolls back if an aborted rollout has left holders on a bad release, where they would stay
+    /// Rolls back if an aborted rollout has left servers on a bad release, where they would stay
     /// until the next rollout. A good release must get ready without help.
     fn roll_back_if_stuck(&self, world: &mut World) {
-        let cluster = world.checker.newest();
-        let Some(group_now) = cluster.groups().get(&group()) else { return };
-        let bad = |release: &ReleaseId| {
+        let cluster = world.checker.newest_state();
+        let Some(group_state) = cluster.groups().get(&group()) else { return };
+        let is_bad = |release: &ReleaseId| {
             world.catalog.get(release).is_none_or(|it| it.behavior != ReleaseBehavior::Good)
         };
-        let stuck = |step: &RolloutStep| {
-            step.group == group() && step.failure.is_some() && bad(&step.release)
+        let is_stuck_step = |step: &RolloutStep| {
+            step.group == group() && step.failure.is_some() && is_bad(&step.release)
         };
-        let stuck = cluster.permits().values().filter_map(Permit::step).any(stuck);
-        let (Some(release), None, true) = (group_now.stable, group_now.active(), stuck) else {
+        let is_stuck = cluster.permits().values().filter_map(Permit::step).any(is_stuck_step);
+        let (Some(release), None, true) =
+            (group_state.stable, group_state.active_rollout(), is_stuck)
+        else {
             return;
         };
-        let (host, person) = (self.random_operator_host(world), "ann".to_owned());
+        let (host, admin) = (self.random_operator_host(world), "ann".to_owned());
         submit(
             world,
             host,
@@ -211,20 +226,21 @@ impl RunDriver {
                 group: group(),
                 release,
                 direction: RolloutDirection::Back,
-                after: None,
-                person,
+                expected_last_rollout: None,
+                person: admin,
                 skips_guard: false,
                 allow_downtime: false,
             },
         );
     }
 
-    /// Raises a cap that allows no restart because members have left, and so blocks the rollout. If
-    /// only one member is left, the operator accepts the downtime.
+    /// Raises the cap (the number of servers that may be down at once) if it allows no restart
+    /// because members have left, and so blocks the rollout. If only one member is left, the
+    /// operator accepts the downtime.
     fn raise_cap(&self, world: &mut World) {
-        let cluster = world.checker.newest();
-        let group_now = cluster.groups().get(&group());
-        let limit = group_now.map(|group| group.planned_limit(cluster.level()));
+        let cluster = world.checker.newest_state();
+        let group_state = cluster.groups().get(&group());
+        let limit = group_state.map(|group| group.planned_limit(cluster.level()));
         if let Some(Err(_)) = limit {
             let cap = Cap { count: Some(1), allow_half: true, ..Cap::default() };
             let max_unavailable = Some(cap);
@@ -244,8 +260,8 @@ impl RunDriver {
     /// Switches to a rolling strategy if the node on the balancer's host is gone, or only one
     /// server is left.
     fn give_up_canaries(&self, world: &mut World) {
-        let Some(group) = world.checker.newest().groups().get(&group()) else { return };
-        let is_impossible = group.watchers.is_empty() || group.counted().count() < 2;
+        let Some(group) = world.checker.newest_state().groups().get(&group()) else { return };
+        let is_impossible = group.watchers.is_empty() || group.counted_members().count() < 2;
         if is_impossible && group.canary_stage().is_some() {
             let change = PolicyChange {
                 strategy: Some(RolloutStrategy::Rolling),
@@ -256,19 +272,21 @@ impl RunDriver {
         }
     }
 
-    /// Powers off nodes that are lost or were removed, overrides their permits as fenced, and
-    /// removes them from the mesh. Some machines return as new nodes.
+    /// Powers off nodes that are lost or were removed, overrides their permits to go down with the
+    /// statement that they are fenced, and removes them from the mesh. Some machines return as new
+    /// nodes.
     fn remove_lost_nodes(&self, world: &mut World) {
         if self.shape.churn.is_some() {
             world.repoint_bootstrap_name();
         }
         for host in 0..self.options.hosts {
             let node = world.hosts[host].config.node;
-            let removed = world.checker.newest().removed().contains_key(&node);
-            let (odd, known) = (host % 2 == 1, world.lost_nodes.contains_key(&node));
-            if removed && !known && odd {
+            let is_removed = world.checker.newest_state().removed().contains_key(&node);
+            let (returns_as_new_node, is_already_lost) =
+                (host % 2 == 1, world.lost_nodes.contains_key(&node));
+            if is_removed && !is_already_lost && returns_as_new_node {
                 world.wipe(host, Duration::from_secs(1));
-            } else if removed && !known {
+            } else if is_removed && !is_already_lost {
                 world.lose(host);
             }
         }
@@ -281,61 +299,69 @@ impl RunDriver {
     /// Adds a new machine if a voter is lost and all members already vote, because only another
     /// member can replace a voter.
     fn replace_voter(&self, world: &mut World, node: NodeId) {
-        let cluster = world.checker.newest();
-        let votes = cluster.is_voter(node);
-        let spare = |host: &Host| {
+        let cluster = world.checker.newest_state();
+        let is_voter = cluster.is_voter(node);
+        let is_non_voting_member = |host: &Host| {
             let node = world.hosts[*host].config.node;
             cluster.members().contains_key(&node) && !cluster.is_voter(node)
         };
-        let spare = world.alive().iter().any(spare);
-        let position =
-            world.hosts.iter().position(|machine| machine.lost && machine.config.node == node);
-        if let Some(host) = position.filter(|_| votes && !spare) {
+        let has_replacement = world.alive().iter().any(is_non_voting_member);
+        let lost_host =
+            world.hosts.iter().position(|machine| machine.is_lost && machine.config.node == node);
+        if let Some(host) = lost_host.filter(|_| is_voter && !has_replacement) {
             world.schedule_in(Duration::from_secs(1), Event::RejoinAsNewNode { host });
         }
     }
 
     fn fence(&self, world: &mut World, node: NodeId, name: NodeName) {
-        let via = self.random_operator_host(world);
-        let person = "ann".to_owned();
-        let cluster = world.checker.newest();
+        let operator_host = self.random_operator_host(world);
+        let admin = "ann".to_owned();
+        let cluster = world.checker.newest_state();
         let permit = cluster.permit_of(node).map(|permit| permit.id);
-        let member = cluster.members().contains_key(&node) && !self.shape.is_unattended();
+        let should_remove = cluster.members().contains_key(&node) && !self.shape.is_unattended();
         // Some operators remove the node first, others override its permit first.
         let remove_first = node.0[0].is_multiple_of(2);
-        if member && (permit.is_none() || remove_first) {
-            submit(world, via, Operation::Remove { node: name, person: person.clone() });
+        if should_remove && (permit.is_none() || remove_first) {
+            submit(world, operator_host, Operation::Remove { node: name, person: admin.clone() });
         }
-        if let Some(permit) = permit.filter(|_| !member || !remove_first) {
+        if let Some(permit) = permit.filter(|_| !should_remove || !remove_first) {
             let reason = "powered off".to_owned();
-            submit(world, via, Operation::Override { permit, fenced: true, reason, person });
+            submit(
+                world,
+                operator_host,
+                Operation::Override { permit, fenced: true, reason, person: admin },
+            );
         }
     }
 
     fn end_quarantine(&mut self, world: &mut World, host: Host) {
         let node = world.hosts[host].config.node;
-        let group_now = world.checker.newest().groups().get(&group());
-        let member = group_now.and_then(|it| it.members.get(&node));
-        if member.is_some_and(|it| it.standing == MemberState::Quarantined) {
-            self.returned.insert(host);
-            let (node, via) =
+        let group_state = world.checker.newest_state().groups().get(&group());
+        let member = group_state.and_then(|it| it.members.get(&node));
+        if member.is_some_and(|it| it.state == MemberState::Quarantined) {
+            self.back_from_quarantine.insert(host);
+            let (node, operator_host) =
                 (world.hosts[host].config.name.clone(), self.random_operator_host(world));
-            let (group, person) = (group(), "ann".to_owned());
-            submit(world, via, Operation::Quarantine { group, node, on: false, person });
+            let (group, admin) = (group(), "ann".to_owned());
+            submit(
+                world,
+                operator_host,
+                Operation::Quarantine { group, node, is_quarantined: false, person: admin },
+            );
         }
     }
 
     pub(crate) fn is_repaired(&self, world: &World) -> bool {
-        let cluster = world.checker.newest();
+        let cluster = world.checker.newest_state();
         let is_to_remove =
             |node| cluster.members().contains_key(node) && !self.shape.is_unattended();
-        let left = |node| is_to_remove(node) || cluster.permit_of(*node).is_some();
-        !world.lost_nodes.keys().any(left)
+        let needs_repair = |node| is_to_remove(node) || cluster.permit_of(*node).is_some();
+        !world.lost_nodes.keys().any(needs_repair)
     }
 }
 
 pub(crate) fn submit(world: &mut World, host: Host, operation: Operation) {
-    let event = Event::Operate { host, operation: Box::new(operation), tries: 0 };
+    let event = Event::OperatorRequest { host, operation: Box::new(operation), tries: 0 };
     world.schedule_in(Duration::from_millis(1), event);
 }
 
@@ -352,13 +378,13 @@ pub(crate) fn deployment(
     direction: RolloutDirection,
     allow_downtime: bool,
 ) -> Operation {
-    let (group, person) = (group(), "ann".to_owned());
+    let (group, admin) = (group(), "ann".to_owned());
     Operation::Deploy {
         group,
         release,
         direction,
-        after: None,
-        person,
+        expected_last_rollout: None,
+        person: admin,
         skips_guard: false,
         allow_downtime,
     }

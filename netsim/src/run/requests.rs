@@ -16,10 +16,10 @@ const TRIES_MAX: u32 = 40;
 
 impl World {
     /// Stores a release on a host, as `baton seed` does.
-    pub(crate) fn seed(&mut self, host: Host, built: SimulatedRelease) {
-        self.note(&format!("host {host} seeds {:?}", built.signed.id()));
-        let event = self.hosts[host].store.seed(&built);
-        self.catalog.insert(built.signed.id(), built);
+    pub(crate) fn seed(&mut self, host: Host, release: SimulatedRelease) {
+        self.note(&format!("host {host} seeds {:?}", release.signed.id()));
+        let event = self.hosts[host].store.seed(&release);
+        self.catalog.insert(release.signed.id(), release);
         let daemon_run = self.hosts[host].daemon_run;
         self.feed_if_current(host, daemon_run, Input::Store(event));
     }
@@ -36,9 +36,10 @@ impl World {
         let machine = &mut self.hosts[host];
         machine.request_count += 1;
         let id = RequestId(machine.request_count);
-        let since = self.checker.log_end();
-        let asked = OpenRequest { operation: operation.clone(), requester, since };
-        self.hosts[host].requests.insert(id, asked);
+        let log_end_at_request = self.checker.log_end();
+        let open_request =
+            OpenRequest { operation: operation.clone(), requester, log_end_at_request };
+        self.hosts[host].requests.insert(id, open_request);
         self.note(&format!("host {host} is asked for {}", describe_operation(&operation)));
         self.feed(host, Input::Operate(id, operation));
     }
@@ -49,37 +50,38 @@ impl World {
         id: RequestId,
         response: Result<OperationResponse, OperationError>,
     ) {
-        let Some(asked) = self.hosts[host].requests.remove(&id) else { return };
-        let OpenRequest { operation, requester: asker, since } = asked;
-        self.checker.on_response(&self.hosts[host], since, &operation, &response);
+        let Some(open_request) = self.hosts[host].requests.remove(&id) else { return };
+        let OpenRequest { operation, requester, log_end_at_request } = open_request;
+        self.checker.on_response(&self.hosts[host], log_end_at_request, &operation, &response);
         self.note(&format!("host {host} answers {}: {response:?}", describe_operation(&operation)));
-        count(&mut self.tally.answers, response_kind(&response));
-        let is_open = matches!(response, Err(OperationError::NoQuorum(_) | OperationError::Busy));
-        match asker {
-            Requester::Operator { tries } if is_open && tries < TRIES_MAX => {
+        count(&mut self.tally.responses, response_kind(&response));
+        let is_retryable =
+            matches!(response, Err(OperationError::NoQuorum(_) | OperationError::Busy));
+        match requester {
+            Requester::Operator { tries } if is_retryable && tries < TRIES_MAX => {
                 self.retry_request(host, operation, tries)
             }
             Requester::Operator { .. } => {}
             Requester::Follower { run } => {
                 self.schedule_at(
                     self.now,
-                    Event::Follower { host, run, answer: Box::new(response) },
+                    Event::Follower { host, follower_run: run, response: Box::new(response) },
                 );
             }
         }
     }
 
-    /// Retries an operator's request later, on a random running node. A request about the `asked`
-    /// node itself is retried on that node.
-    pub(crate) fn retry_request(&mut self, asked: Host, operation: Operation, tries: u32) {
-        let other = self.rng.pick(&self.alive()).copied().unwrap_or_default();
+    /// Retries an operator's request later, on a random running node. A request about the node on
+    /// `original_host` itself is retried on that node.
+    pub(crate) fn retry_request(&mut self, original_host: Host, operation: Operation, tries: u32) {
+        let random_host = self.rng.pick(&self.alive()).copied().unwrap_or_default();
         let host = match is_about_itself(&operation) {
             true if tries >= TRIES_MAX => return,
-            true => asked,
-            false => other,
+            true => original_host,
+            false => random_host,
         };
         let operation = Box::new(operation);
-        let event = Event::Operate { host, operation, tries: tries + 1 };
+        let event = Event::OperatorRequest { host, operation, tries: tries + 1 };
         self.schedule_in(Duration::from_secs(2), event);
     }
 }

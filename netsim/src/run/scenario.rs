@@ -36,9 +36,10 @@ pub struct Scenario {
     pub about: String,
     /// Number of hosts. The first one founds the mesh.
     pub hosts: usize,
+    /// Whether the last host is a voter without services.
     #[serde(default)]
     witness: bool,
-    /// Whether the hosts begin with the daemon of the lowest level.
+    /// Whether the hosts begin with the oldest daemon, which has the lowest compatibility level.
     #[serde(default)]
     upgrades: bool,
     /// Host that runs a balancer with the defaults of HAProxy.
@@ -51,8 +52,9 @@ pub struct Scenario {
     /// Time after which an unreachable server becomes absent, instead of the default.
     #[serde(default, with = "seconds")]
     absent_after: Duration,
-    /// Highest number of servers that may get a permit for any release but the first.
-    pub(crate) reaches: Option<usize>,
+    /// Highest number of servers that any release but the first may reach.
+    #[serde(rename = "reaches")]
+    pub(crate) reached_servers_max: Option<usize>,
     /// Whether hooks take the services out of use and put them back.
     #[serde(default)]
     hooks: bool,
@@ -73,12 +75,13 @@ pub struct Scenario {
     #[serde(default, with = "seconds")]
     job_timeout: Duration,
     /// Whether each run of that job must happen.
-    #[serde(default)]
-    pub(crate) every_run: bool,
+    #[serde(rename = "every_run", default)]
+    pub(crate) requires_every_run: bool,
     /// Number of nodes that may be out of service at once.
     cap: u32,
     /// Host on which the releases are seeded; any one by default.
-    pub(crate) origin: Option<Host>,
+    #[serde(rename = "origin")]
+    pub(crate) seed_host: Option<Host>,
     /// Whether that host has only the key of a CI system, and the first stage of a rollout awaits
     /// an approval.
     #[serde(default)]
@@ -97,10 +100,11 @@ pub struct Scenario {
     pub(crate) followers: Vec<Host>,
     /// Time after each push from which a preceding group runs it. If set, the followers wait for
     /// that group.
-    #[serde(default, with = "seconds")]
-    pub(crate) after: Duration,
+    #[serde(rename = "after", default, with = "seconds")]
+    pub(crate) predecessor_delay: Duration,
     /// Required outcome of the last rollout, if any.
-    pub(crate) ends: Option<RolloutOutcome>,
+    #[serde(rename = "ends")]
+    pub(crate) required_outcome: Option<RolloutOutcome>,
     #[serde(default, rename = "fault")]
     pub(crate) faults: Vec<ScheduledFault>,
     #[serde(default, rename = "trap")]
@@ -242,14 +246,15 @@ impl Scenario {
         if self.releases.is_empty() && self.pushes.is_empty() {
             return Err(ScenarioError::NoReleases);
         }
-        let is_misplaced = self.followers.is_empty() || !self.releases.is_empty();
-        if self.pushes.iter().any(|push| is_misplaced || !push.is_complete()) {
+        let are_pushes_forbidden = self.followers.is_empty() || !self.releases.is_empty();
+        if self.pushes.iter().any(|push| are_pushes_forbidden || !push.is_complete()) {
             return Err(ScenarioError::Pushes);
         }
         let followers = self.followers.iter().map(|host| ("followers", Some(*host)));
         let streams = self.streams.iter().map(|host| ("streams", Some(*host)));
-        for (key, host) in
-            followers.chain(streams).chain([("origin", self.origin), ("balancer", self.balancer)])
+        for (key, host) in followers
+            .chain(streams)
+            .chain([("origin", self.seed_host), ("balancer", self.balancer)])
         {
             if let Some(host) = host.filter(|host| *host >= self.hosts) {
                 return Err(ScenarioError::NoHost(key, host, self.hosts));
@@ -263,6 +268,7 @@ impl Scenario {
         Ok(())
     }
 
+    /// Returns the parameters of the mesh that this scenario describes.
     pub(crate) fn shape(&self, seed: u64) -> MeshShape {
         let cap = Cap { count: Some(self.cap), ..Cap::default() };
         let watch_ms = Some(self.watch.as_millis() as u64).filter(|it| *it > 0);
@@ -288,17 +294,20 @@ impl Scenario {
             false => Vec::new(),
         };
         let job_timeout = Some(self.job_timeout).filter(|it| !it.is_zero());
-        let calm =
-            MeshShape { job_timeout, streams: self.streams.clone(), ..MeshShape::calm(self.hosts) };
+        let base_shape = MeshShape {
+            job_timeout,
+            hosts_with_stream: self.streams.clone(),
+            ..MeshShape::calm(self.hosts)
+        };
         MeshShape {
-            witness,
+            has_witness: witness,
             policy,
             level,
             balancer,
-            hooks,
+            has_hooks: hooks,
             side_by_side,
             has_uniform_timing: false,
-            ..calm
+            ..base_shape
         }
     }
 }
@@ -317,7 +326,10 @@ mod tests {
 
     #[test]
     fn invalid_scenario_is_rejected_with_the_reason() {
-        assert_eq!(Scenario::parse(GOOD).unwrap().ends, Some(RolloutOutcome::RolledBack));
+        assert_eq!(
+            Scenario::parse(GOOD).unwrap().required_outcome,
+            Some(RolloutOutcome::RolledBack)
+        );
         let text = parse_error("[0, 2]", "[0, 3]");
         assert_eq!(text, "partition: no host 3; they are 0 to 2");
         assert!(parse_error("[\"good\"]", "[]").starts_with("releases = []"));

@@ -37,7 +37,8 @@ pub struct SimulationOptions {
     pub faults: bool,
     /// Whether hosts run two instances side by side.
     pub two_slots: bool,
-    /// Whether the mesh begins at the lowest level, and its daemons are upgraded and downgraded.
+    /// Whether the mesh begins at the lowest compatibility level, and its daemons are upgraded and
+    /// downgraded.
     pub upgrades: bool,
     /// Whether releases have a job that is due each minute.
     pub jobs: bool,
@@ -51,12 +52,12 @@ pub struct SimulationOptions {
     pub once: bool,
     /// Whether servers come and go. Odd seeds then have no operators.
     pub churn: bool,
-    /// Whether seed servers send portions before they announce a release.
+    /// Whether seed servers send portions (early batches of chunks) before they announce a release.
     pub portions: bool,
     /// Deliberate bug to enable.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
-    pub without: BTreeSet<PlanItemId>,
+    pub omitted_items: BTreeSet<PlanItemId>,
     /// Scenario to run instead of what the seed would draw.
     pub scenario: Option<Arc<Scenario>>,
     /// Whether to draw a picture.
@@ -80,7 +81,7 @@ impl Default for SimulationOptions {
             churn: false,
             portions: false,
             mutant: None,
-            without: BTreeSet::new(),
+            omitted_items: BTreeSet::new(),
             scenario: None,
             picture: false,
             verbose: false,
@@ -106,10 +107,10 @@ pub struct SimulationSummary {
     /// Hashes of everything that happened.
     pub trace: String,
     /// Virtual time until all nodes had joined.
-    pub joined: Duration,
+    pub join_duration: Duration,
     /// Virtual time of the first rollout, and of all later ones together.
-    pub rollouts: [Duration; 2],
-    /// Permits that were granted and closed, in the order in which they closed.
+    pub rollout_durations: [Duration; 2],
+    /// Times of the restarts, in the order in which they ended.
     pub restarts: Vec<RestartTimes>,
     /// Statistics of the run.
     pub tally: SimulationTally,
@@ -154,7 +155,7 @@ fn run_to_end(
     options: &SimulationOptions,
 ) -> Result<SimulationSummary, SimulationFailure> {
     let mut rng = Rng::new(seed);
-    let plan = FaultPlan::new(rng.fork(), options.hosts, options.without.clone());
+    let plan = FaultPlan::new(rng.fork(), options.hosts, options.omitted_items.clone());
     let mut shape = match &options.scenario {
         Some(scenario) => scenario.shape(seed),
         None if options.faults => MeshShape::random(options.hosts, &mut rng),
@@ -171,21 +172,21 @@ fn run_to_end(
         shape.draw_slots(seed);
     }
     if options.upgrades {
-        (shape.level, shape.has_short_week) = (Level::LOWEST, seed.is_multiple_of(2));
+        (shape.level, shape.has_quick_level_rise) = (Level::LOWEST, seed.is_multiple_of(2));
     }
     if options.jobs {
         shape.job_timeout = Some(JOB_TIMEOUT);
     }
     shape.has_site = options.site;
     let mut world = World::new(rng, &shape, options.verbose);
-    world.mesh.assets = shape.assets;
+    world.mesh.has_assets = shape.has_assets;
     world.mesh.job_timeout = shape.job_timeout;
     world.mesh.has_once = options.once;
     world.mesh.on_timeout = options.scenario.as_ref().map(|it| it.on_timeout).unwrap_or_default();
     world.timeline = options.picture.then(Timeline::default);
     world.note(&format!("seed {seed}: {shape:?}"));
     let mut driver = RunDriver::new(options.clone(), shape, plan);
-    driver.owners.are_negligent = seed % 3 == 1;
+    driver.site_owners.are_negligent = seed % 3 == 1;
     driver.start(&mut world);
     while driver.stage != RunStage::Over && world.checker.violation().is_none() {
         let Some(event) = world.pop() else { break };
@@ -194,7 +195,7 @@ fn run_to_end(
         } else {
             world.handle_event(event);
         }
-        if world.trace.events() > EVENTS_MAX {
+        if world.trace.event_count() > EVENTS_MAX {
             world.checker.fail("progress: the run does not end");
         }
     }

@@ -18,11 +18,12 @@ use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::run::driver::RunDriver;
-use crate::run::mesh::{group, secret};
+use crate::run::mesh::{group, random_secret};
 use crate::run::operators::submit;
 
-/// Name of the variable, and the value with which a service dies.
+/// Name of the secret variable.
 const VARIABLE_NAME: &str = "KEY";
+/// Value with which a service dies.
 const FATAL_VALUE: &str = "fatal";
 
 /// Host whose key may submit operator commands, but may release nothing.
@@ -35,14 +36,14 @@ pub(crate) fn is_fatal(revision: &DecryptedRevision) -> bool {
 
 /// Returns whether the group has a fatal value, in force or pending.
 pub(crate) fn has_fatal_value(world: &World) -> bool {
-    let (cluster, name) = (world.checker.newest(), group());
+    let (cluster, name) = (world.checker.newest_state(), group());
     let Some((vault, state)) = cluster.vault(&name).zip(cluster.groups().get(&name)) else {
         return false;
     };
     let values = vault.open(
         state.settings.keys(),
         &state.settings.revision(state.settings.newest),
-        &[world.mesh.root()],
+        &[world.mesh.root_key()],
     );
     values.values().any(|it| it.0 == FATAL_VALUE)
 }
@@ -63,11 +64,11 @@ fn submit_secret(
         activation,
         person: "ann".to_owned(),
     };
-    let key = SecretKey::from_seed(secret(&mut world.rng));
-    if let Ok(change) = world.checker.newest().seal(&edit, &key) {
+    let key = SecretKey::from_seed(random_secret(&mut world.rng));
+    if let Ok(change) = world.checker.newest_state().seal(&edit, &key) {
         world.schedule_in(
             delay,
-            Event::Operate {
+            Event::OperatorRequest {
                 host,
                 operation: Box::new(Operation::ChangeSettings(change)),
                 tries: 0,
@@ -83,13 +84,16 @@ fn good_value(world: &mut World) -> String {
 impl RunDriver {
     /// Hands out the keys, before any daemon starts.
     pub(super) fn hand_out_keys(&self, world: &mut World) {
-        if let Some(host) =
-            self.options.scenario.as_ref().and_then(|story| story.origin.filter(|_| story.ci_key))
+        if let Some(host) = self
+            .options
+            .scenario
+            .as_ref()
+            .and_then(|scenario_file| scenario_file.seed_host.filter(|_| scenario_file.ci_key))
         {
             world.hosts[host].config.operator = Some(world.mesh.ci_key());
         }
         if self.options.settings {
-            world.hosts[0].config.recovery = Some(world.mesh.root().clone());
+            world.hosts[0].config.recovery_key = Some(world.mesh.root_key().clone());
             world.hosts[RESTRICTED_HOST].config.operator =
                 Some(world.mesh.operator_without_releases());
         }
@@ -100,21 +104,21 @@ impl RunDriver {
         for host in [RESTRICTED_HOST, 0].into_iter().filter(|_| self.options.settings) {
             let value = good_value(world);
             submit_secret(world, (Duration::ZERO, host), value, SettingsActivation::Now);
-            let lines = ConfigSnippets(
+            let snippets = ConfigSnippets(
                 [("site/own.conf".to_owned(), Secret("deny all;".to_owned()))].into(),
             );
-            let key = SecretKey::from_seed(secret(&mut world.rng));
-            if let Ok(order) = world.checker.newest().seal_snippets(
+            let key = SecretKey::from_seed(random_secret(&mut world.rng));
+            if let Ok(change) = world.checker.newest_state().seal_snippets(
                 &group(),
-                &lines,
+                &snippets,
                 (&key, world.hosts[host].config.node),
                 "ann".to_owned(),
             ) {
                 world.schedule_in(
                     Duration::ZERO,
-                    Event::Operate {
+                    Event::OperatorRequest {
                         host,
-                        operation: Box::new(Operation::SetSnippets(order)),
+                        operation: Box::new(Operation::SetSnippets(change)),
                         tries: 0,
                     },
                 );
@@ -153,35 +157,43 @@ impl RunDriver {
         if !self.options.settings {
             return;
         }
-        let cluster = world.checker.newest();
-        let Some(current) = cluster.groups().get(&group()).filter(|it| !it.rollouts.is_empty())
+        let cluster = world.checker.newest_state();
+        let Some(group_state) = cluster.groups().get(&group()).filter(|it| !it.rollouts.is_empty())
         else {
             return;
         };
-        let unadmitted = cluster.members().iter().filter(|(node, member)| {
-            current.members.contains_key(node) && !member.is_admitted_to(&group())
+        let unadmitted_members = cluster.members().iter().filter(|(node, member)| {
+            group_state.members.contains_key(node) && !member.is_admitted_to(&group())
         });
-        let unadmitted = Vec::from_iter(unadmitted.map(|(node, it)| (*node, it.name.clone())));
-        let may_correct = current.active().is_none() || cluster.awaits_fix(current);
+        let servers_to_admit =
+            Vec::from_iter(unadmitted_members.map(|(node, it)| (*node, it.name.clone())));
+        let may_correct = group_state.active_rollout().is_none() || cluster.awaits_fix(group_state);
         let is_stuck = cluster.permits().values().any(|it| it.failure().is_some())
-            && current.active().is_none();
-        let lines = current.settings.lines.as_ref().map(|lines| lines.key);
+            && group_state.active_rollout().is_none();
+        let snippets_key = group_state.settings.snippets.as_ref().map(|lines| lines.key);
         let nodes = world.hosts.iter().map(|machine| machine.config.node).enumerate();
-        for (own, node) in Vec::from_iter(
-            nodes.filter(|(_, node)| cluster.inconsistency(current, *node).is_some()),
+        for (server_host, node) in Vec::from_iter(
+            nodes.filter(|(_, node)| cluster.inconsistency(group_state, *node).is_some()),
         ) {
-            world.checker.provisioned.insert(node);
-            let (host, parity) = if own % 2 == 0 {
-                (own, Consistency::Equal)
+            world.checker.provisioned_nodes.insert(node);
+            // Half of the servers report that they match the group. For the others, an operator
+            // waives the check.
+            let (host, consistency) = if server_host % 2 == 0 {
+                (server_host, Consistency::Equal)
             } else {
                 (self.random_operator_host(world), Consistency::Waived)
             };
-            let report =
-                ConsistencyReport { group: group(), node, lines, parity, person: "ann".to_owned() };
+            let report = ConsistencyReport {
+                group: group(),
+                node,
+                snippets_key,
+                consistency,
+                person: "ann".to_owned(),
+            };
             submit(world, host, Operation::ReportConsistency(report));
         }
-        for (id, node) in unadmitted {
-            world.checker.admitted.insert(id);
+        for (id, node) in servers_to_admit {
+            world.checker.admitted_to_secrets.insert(id);
             let (rights, host) = (
                 ServerRights { groups: Scope::Only([group()].into()), balancers: Scope::nothing() },
                 self.random_operator_host(world),

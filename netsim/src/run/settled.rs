@@ -18,10 +18,11 @@ use crate::run::mesh::group;
 use crate::run::scenario::RolloutOutcome;
 
 impl RunDriver {
-    /// Returns why the mesh has not settled. After the last rollout, no permit may stay open, every
-    /// node must have the whole log, and every server must count and serve the right release.
+    /// Returns why the mesh has not settled. After the last rollout, no permit to go down may stay
+    /// open, every node must have the whole log, and every server must be a full member and serve
+    /// the right release.
     pub(crate) fn unsettled_reason(&self, world: &World) -> Option<String> {
-        let cluster = world.checker.newest();
+        let cluster = world.checker.newest_state();
         if let Some(permit) = cluster.permits().values().next() {
             return Some(format!("a permit is open: {permit:?}"));
         }
@@ -33,10 +34,10 @@ impl RunDriver {
         {
             return Some(reason);
         }
-        let last = cluster.groups().get(&group()).and_then(|group| group.rollouts.last());
-        let ended = last.map(|rollout| &rollout.phase);
+        let last_rollout = cluster.groups().get(&group()).and_then(|group| group.rollouts.last());
+        let last_phase = last_rollout.map(|rollout| &rollout.phase);
         let has_finished =
-            matches!(ended, Some(RolloutPhase::Done | RolloutPhase::RolledBack { .. }));
+            matches!(last_phase, Some(RolloutPhase::Done | RolloutPhase::RolledBack { .. }));
         if let Some(request) = cluster.waiting_maintenance().values().next() {
             return Some(format!("a server waits for maintenance: {request:?}"));
         }
@@ -46,52 +47,66 @@ impl RunDriver {
         {
             return Some(backlog);
         }
-        (0..).zip(&world.hosts).filter(|(_, machine)| !machine.lost).find_map(|(host, machine)| {
-            let applied = machine.daemon.as_ref().map(|daemon| daemon.cluster().applied());
-            if applied != Some(cluster.applied()) {
-                return Some(format!(
-                    "host {host} is at entry {applied:?} of {}",
-                    cluster.applied()
-                ));
-            }
-            let expects_stable = has_finished
-                && (cluster.level() >= Level::FOURTH || !self.returned.contains(&host));
-            if self.shape.is_witness(host) {
-                None
-            } else {
-                server_mismatch(cluster, host, machine, expects_stable)
-            }
-        })
+        (0..).zip(&world.hosts).filter(|(_, machine)| !machine.is_lost).find_map(
+            |(host, machine)| {
+                let applied = machine.daemon.as_ref().map(|daemon| daemon.cluster().applied());
+                if applied != Some(cluster.applied()) {
+                    return Some(format!(
+                        "host {host} is at entry {applied:?} of {}",
+                        cluster.applied()
+                    ));
+                }
+                // Below the fourth compatibility level, a server that returns from quarantine may
+                // keep an older release.
+                let expects_stable = has_finished
+                    && (cluster.level() >= Level::FOURTH
+                        || !self.back_from_quarantine.contains(&host));
+                if self.shape.is_witness(host) {
+                    None
+                } else {
+                    server_mismatch(cluster, host, machine, expects_stable)
+                }
+            },
+        )
     }
 
     /// Checks that a scenario ended as its file says.
     pub(crate) fn check_scenario_outcome(&self, world: &mut World) {
-        let group = world.checker.newest().groups().get(&group());
-        let last = group
-            .and_then(|group| group.rollouts.iter().rfind(|it| !it.catches_up))
+        let group = world.checker.newest_state().groups().get(&group());
+        let last_outcome = group
+            .and_then(|group| group.rollouts.iter().rfind(|it| !it.is_catch_up))
             .map(|it| RolloutOutcome::from_phase(&it.phase));
         let Some(scenario) = &self.options.scenario else { return };
-        let reached = world.checker.users.reached.len();
-        if scenario.reaches.is_some_and(|most| reached > most) {
-            world.checker.fail(&format!("scenario: the release has reached {reached} servers"));
+        let reached_count = world.checker.users.reached_servers.len();
+        if scenario.reached_servers_max.is_some_and(|limit| reached_count > limit) {
+            world
+                .checker
+                .fail(&format!("scenario: the release has reached {reached_count} servers"));
         }
-        if let Some(end) = scenario.ends.filter(|end| last != Some(*end)) {
-            let text = format!("scenario: must end {end:?}, and ends {last:?}");
+        if let Some(required_outcome) =
+            scenario.required_outcome.filter(|end| last_outcome != Some(*end))
+        {
+            let text =
+                format!("scenario: must end {required_outcome:?}, and ends {last_outcome:?}");
             world.checker.fail(&text);
         }
-        let (started, left_out) = world.checker.job_runs();
-        if scenario.every_run && !left_out.is_empty() {
-            let text =
-                format!("scenario: {started} runs of the job have happened, and not {left_out:?}");
+        let (started_count, missed_runs) = world.checker.job_runs();
+        if scenario.requires_every_run && !missed_runs.is_empty() {
+            let text = format!(
+                "scenario: {started_count} runs of the job have happened, and not {missed_runs:?}"
+            );
             world.checker.fail(&text);
         }
         // A scenario whose faults have no effect does not show what it says.
-        let fired: u64 = world.tally.triggered_actions.values().sum();
-        if fired < scenario.traps.len() as u64 {
-            world.checker.fail(&format!("scenario: only {fired} of its traps have sprung"));
+        let fired_count: u64 = world.tally.triggered_actions.values().sum();
+        if fired_count < scenario.traps.len() as u64 {
+            world.checker.fail(&format!("scenario: only {fired_count} of its traps have sprung"));
         }
-        if !world.tally.in_vain.is_empty() {
-            let text = format!("scenario: nobody feels some faults: {:?}", world.tally.in_vain);
+        if !world.tally.faults_without_effect.is_empty() {
+            let text = format!(
+                "scenario: nobody feels some faults: {:?}",
+                world.tally.faults_without_effect
+            );
             world.checker.fail(&text);
         }
     }
@@ -99,11 +114,11 @@ impl RunDriver {
 
 /// Counts the rollouts that the log still has, by how they ended.
 pub(crate) fn count_outcomes(cluster: &ClusterState) -> BTreeMap<&'static str, u64> {
-    let mut ends = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     for rollout in cluster.groups().values().flat_map(|group| &group.rollouts) {
-        count(&mut ends, RolloutOutcome::from_phase(&rollout.phase).name());
+        count(&mut counts, RolloutOutcome::from_phase(&rollout.phase).name());
     }
-    ends
+    counts
 }
 
 /// Returns why a server does not serve the right release. It must run the release that the log
@@ -116,10 +131,10 @@ fn server_mismatch(
 ) -> Option<String> {
     let group = cluster.groups().get(&group())?;
     let member =
-        group.members.get(&machine.config.node).filter(|it| it.standing == MemberState::Counted);
+        group.members.get(&machine.config.node).filter(|it| it.state == MemberState::Counted);
     let Some(member) = member else {
-        let standing = group.members.get(&machine.config.node).map(|it| it.standing);
-        return Some(format!("host {host} is a server and {standing:?} in its group"));
+        let member_state = group.members.get(&machine.config.node).map(|it| it.state);
+        return Some(format!("host {host} is a server and {member_state:?} in its group"));
     };
     if expects_stable && machine.service.weight != Weight::FULL {
         return Some(format!("host {host} still has the weight {}", machine.service.weight));
@@ -132,15 +147,16 @@ fn server_mismatch(
     {
         return Some(reason);
     }
-    let running = match machine.service.process {
+    let running_release = match machine.service.process {
         ProcessState::Running { release, ready: true } => Some(release),
         _ => None,
     };
     // A member that an aborted restart did not reach stays behind: the log has no release for it.
-    let restarted = group.rollouts.last().is_some_and(|rollout| rollout.restart);
-    let known = running == member.running || (restarted && member.running.is_none());
-    let right = known && (!expects_stable || running == group.stable);
-    (!machine.service.serves() || !right).then(|| {
+    let was_restart = group.rollouts.last().is_some_and(|rollout| rollout.is_restart);
+    let matches_log =
+        running_release == member.running || (was_restart && member.running.is_none());
+    let is_right_release = matches_log && (!expects_stable || running_release == group.stable);
+    (!machine.service.serves() || !is_right_release).then(|| {
         format!(
             "host {host} has {:?}, drained {}, and the log says {:?} of it and {:?} of the group",
             machine.service.process, machine.service.drained, member.running, group.stable

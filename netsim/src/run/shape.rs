@@ -25,7 +25,8 @@ const DRIFT_PPM_MAX: u64 = 200;
 /// Time for which some balancers ignore weights: usually until the second rollout has begun.
 const UNWEIGHTED_DURATION: Duration = Duration::from_secs(150);
 
-/// Time after which an unreachable server in a mesh with churn becomes absent, in milliseconds.
+/// Time after which the group stops counting an unreachable server (it becomes absent) in a mesh
+/// with churn, in milliseconds.
 const ABSENCE_TIMEOUT_MS: u64 = 30_000;
 
 /// Whether operators look after a mesh whose servers come and go.
@@ -33,7 +34,8 @@ const ABSENCE_TIMEOUT_MS: u64 = 30_000;
 pub(crate) enum Churn {
     /// All other faults happen too, and operators repair the damage.
     Attended,
-    /// Operators only deploy, and close the permit of a lost server, which never expires.
+    /// Operators only deploy, and override the restart permit of a lost server, because permits
+    /// never expire.
     Unattended,
 }
 
@@ -41,74 +43,74 @@ pub(crate) enum Churn {
 pub(crate) struct MeshShape {
     pub(crate) hosts: usize,
     /// Whether the last host is a voter without services.
-    pub(crate) witness: bool,
+    pub(crate) has_witness: bool,
     pub(crate) policy: PolicyChange,
     /// Number of entries between two snapshots of the log.
     pub(crate) log_tail: usize,
     /// Clock drift of each host, in parts per million.
     pub(crate) drift_ppm: Vec<i64>,
     /// Seconds by which each host's wall clock is ahead.
-    pub(crate) wall_ahead: Vec<i64>,
+    pub(crate) wall_clock_offsets: Vec<i64>,
     pub(crate) latency: Latency,
     /// Pace at which neighbors announce new chunks.
-    pub(crate) pace: AnnounceTiming,
+    pub(crate) announce_timing: AnnounceTiming,
     /// Whether every service takes the same time for the same step.
     pub(crate) has_uniform_timing: bool,
     /// Factor by which the steps of a service are faster than usual. It does not shorten the
     /// minimum time of a step.
     pub(crate) speedup: u32,
     /// Whether faults also happen while the mesh is founded and joined.
-    pub(crate) early_faults: bool,
+    pub(crate) has_early_faults: bool,
     /// Whether the first release is replaced halfway through its rollout.
-    pub(crate) restarted_first: bool,
+    pub(crate) replaces_first_release: bool,
     /// Balancer on one of the hosts, whose daemon polls it.
     pub(crate) balancer: Option<BalancerParams>,
     /// Whether hooks take the services out of use and put them back.
-    pub(crate) hooks: bool,
+    pub(crate) has_hooks: bool,
     /// Hosts on which a client keeps a connection for as long as the process lives, as with a
     /// WebSocket.
-    pub(crate) streams: Vec<usize>,
+    pub(crate) hosts_with_stream: Vec<usize>,
     /// How each host runs its second slot. Empty if no host has one.
     pub(crate) side_by_side: Vec<Option<SideBySide>>,
     /// Whether releases have static files.
-    pub(crate) assets: bool,
+    pub(crate) has_assets: bool,
     /// Whether the hosts also have a site of files, in a group of its own.
     pub(crate) has_site: bool,
     /// Timeout of the job that releases have, if they have one.
     pub(crate) job_timeout: Option<Duration>,
-    /// Level of the daemons that the hosts begin with.
+    /// Compatibility level of the daemons that the hosts begin with.
     pub(crate) level: Level,
-    /// Whether the level rises by itself a minute after the last upgrade.
-    pub(crate) has_short_week: bool,
+    /// Whether the level rises by itself a minute after the last upgrade, instead of a week.
+    pub(crate) has_quick_level_rise: bool,
     /// Whether servers come and go, and who looks after the mesh then.
     pub(crate) churn: Option<Churn>,
 }
 
 impl MeshShape {
-    /// Returns a mesh with a cap of 10 %, and nothing special.
+    /// Returns a mesh without special features, in which 10 % of the servers may be down at once.
     pub(crate) fn calm(hosts: usize) -> Self {
         Self {
             hosts,
-            witness: false,
+            has_witness: false,
             policy: policy_with_cap(Cap { percent: Some(10), ..Cap::default() }),
             log_tail: LOG_TAIL_ENTRIES,
-            pace: AnnounceTiming::default(),
+            announce_timing: AnnounceTiming::default(),
             speedup: 1,
             drift_ppm: vec![0; hosts],
-            wall_ahead: vec![0; hosts],
+            wall_clock_offsets: vec![0; hosts],
             latency: latency(500, |_| 2000),
             has_uniform_timing: true,
-            early_faults: false,
-            restarted_first: false,
+            has_early_faults: false,
+            replaces_first_release: false,
             balancer: None,
-            hooks: false,
-            streams: Vec::new(),
+            has_hooks: false,
+            hosts_with_stream: Vec::new(),
             side_by_side: Vec::new(),
-            assets: false,
+            has_assets: false,
             has_site: false,
             job_timeout: None,
             level: Level::HIGHEST,
-            has_short_week: false,
+            has_quick_level_rise: false,
             churn: None,
         }
     }
@@ -126,33 +128,34 @@ impl MeshShape {
             policy.soak = Some(Duration::from_secs(rng.below(6)));
             policy.gates = rng.chance(2, 3).then(|| vec![gate()]);
         }
-        let drift = |rng: &mut Rng| {
+        let random_drift = |rng: &mut Rng| {
             let ppm = rng.below(2 * DRIFT_PPM_MAX + 1);
             i64::try_from(ppm).unwrap_or_default() - DRIFT_PPM_MAX.cast_signed()
         };
-        let ahead = |rng: &mut Rng| i64::try_from(rng.below(600)).unwrap_or_default() - 300;
+        let random_clock_offset =
+            |rng: &mut Rng| i64::try_from(rng.below(600)).unwrap_or_default() - 300;
         Self {
             hosts,
-            witness: rng.chance(1, 3),
+            has_witness: rng.chance(1, 3),
             policy,
             log_tail: if rng.chance(1, 2) { 24 + rng.below(64) as usize } else { LOG_TAIL_ENTRIES },
-            pace: AnnounceTiming::default(),
+            announce_timing: AnnounceTiming::default(),
             speedup: 1,
-            drift_ppm: (0..hosts).map(|_| drift(rng)).collect(),
-            wall_ahead: (0..hosts).map(|_| ahead(rng)).collect(),
+            drift_ppm: (0..hosts).map(|_| random_drift(rng)).collect(),
+            wall_clock_offsets: (0..hosts).map(|_| random_clock_offset(rng)).collect(),
             latency: latency(100 + rng.below(900), |_| 1000 + rng.below(39_000)),
             has_uniform_timing: false,
-            early_faults: rng.chance(2, 3),
-            restarted_first: rng.chance(1, 6),
+            has_early_faults: rng.chance(2, 3),
+            replaces_first_release: rng.chance(1, 6),
             balancer: None,
-            hooks: false,
-            streams: Vec::new(),
+            has_hooks: false,
+            hosts_with_stream: Vec::new(),
             side_by_side: Vec::new(),
-            assets: false,
+            has_assets: false,
             has_site: false,
             job_timeout: None,
             level: Level::HIGHEST,
-            has_short_week: false,
+            has_quick_level_rise: false,
             churn: None,
         }
     }
@@ -162,7 +165,7 @@ impl MeshShape {
     pub(crate) fn draw_options(&mut self, seed: u64) {
         let mut rng = Rng::new(seed ^ 0x0074_7261_6666_6963);
         self.draw_streams(seed);
-        self.hooks = rng.chance(1, 5);
+        self.has_hooks = rng.chance(1, 5);
         self.policy.freeze = rng.chance(1, 4).then(|| vec![name(freeze::WINDOW)]);
         let Some(balancer) = &mut self.balancer else { return };
         balancer.sticky = rng.chance(1, 3) && !balancer.is_steered;
@@ -186,7 +189,8 @@ impl MeshShape {
     fn draw_streams(&mut self, seed: u64) {
         let mut rng = Rng::new(seed ^ 0x0073_7472_6561_6d73);
         if rng.chance(1, 4) {
-            self.streams = (0..3).map(|_| rng.below(self.hosts as u64) as usize).collect();
+            self.hosts_with_stream =
+                (0..3).map(|_| rng.below(self.hosts as u64) as usize).collect();
         }
     }
 
@@ -195,7 +199,7 @@ impl MeshShape {
     pub(crate) fn draw_slots(&mut self, seed: u64) {
         let mut rng = Rng::new(seed ^ 0x0073_6c6f_7473);
         let by_port = Some(SideBySide::Port(81));
-        self.assets = rng.chance(1, 3);
+        self.has_assets = rng.chance(1, 3);
         if rng.chance(1, 2) {
             let kinds = [
                 by_port,
@@ -225,12 +229,12 @@ impl MeshShape {
     /// Lets servers come and go. Puts a balancer on a witness, whose status decides which servers
     /// become absent. Odd seeds have no operators, and no features that need one.
     pub(crate) fn add_churn(&mut self, seed: u64) {
-        self.witness = true;
+        self.has_witness = true;
         self.balancer =
             Some(BalancerParams::haproxy(self.hosts - 1, Some(UserLoad::default()), seed));
         self.churn = Some(if seed % 2 == 1 { Churn::Unattended } else { Churn::Attended });
         if self.is_unattended() {
-            (self.policy, self.restarted_first) = (policy_with_cap(Cap::default()), false);
+            (self.policy, self.replaces_first_release) = (policy_with_cap(Cap::default()), false);
             self.policy.max_unavailable =
                 (seed % 4 == 1).then(|| Cap { count: Some(2), ..Cap::default() });
         }
@@ -242,24 +246,24 @@ impl MeshShape {
     }
 
     pub(crate) fn is_witness(&self, host: Host) -> bool {
-        self.witness && host + 1 == self.hosts
+        self.has_witness && host + 1 == self.hosts
     }
 
     /// Returns whether the balancer runs on this host.
-    pub(crate) fn watches(&self, host: Host) -> bool {
+    pub(crate) fn runs_balancer(&self, host: Host) -> bool {
         self.balancer.as_ref().is_some_and(|balancer| balancer.host == host)
     }
 
-    pub(crate) fn servers(&self) -> usize {
-        self.hosts - usize::from(self.witness)
+    pub(crate) fn server_count(&self) -> usize {
+        self.hosts - usize::from(self.has_witness)
     }
 }
 
 /// Returns the latency within a zone and from zone to zone, in microseconds.
-fn latency(within: u64, mut between: impl FnMut(usize) -> u64) -> Latency {
-    let mut latency = [[within; ZONES]; ZONES];
+fn latency(within_zone: u64, mut between_zones: impl FnMut(usize) -> u64) -> Latency {
+    let mut latency = [[within_zone; ZONES]; ZONES];
     for (a, b) in (0..ZONES).flat_map(|a| (0..a).map(move |b| (a, b))) {
-        let micros = between(a);
+        let micros = between_zones(a);
         (latency[a][b], latency[b][a]) = (micros, micros);
     }
     latency

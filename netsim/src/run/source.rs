@@ -1,5 +1,5 @@
-//! Model of the branch that followers watch: its pushes, and an optional preceding group (such as
-//! staging) that gets each push first.
+//! Model of the branch that followers (`baton follow` processes) watch: its pushes, and an optional
+//! preceding group (such as staging) that gets each push first.
 
 use core::time::Duration;
 
@@ -50,7 +50,7 @@ impl Push {
 /// Source of a run. Only scenarios have pushes.
 #[derive(Debug, Default)]
 pub(crate) struct SimulatedBranch {
-    began: Instant,
+    started_at: Instant,
     /// Pushes with their commits, oldest first.
     pushes: Vec<(String, Push)>,
     /// Time after each push from which the preceding group runs it. Zero if there is no preceding
@@ -63,7 +63,7 @@ pub(crate) struct SimulatedBranch {
 impl SimulatedBranch {
     /// Returns the commit that was the head of the branch at `now` minus `ago`.
     fn head(&self, now: Instant, ago: Duration) -> Option<&String> {
-        let is_pushed = |push: &Push| self.began.after(push.at + ago) <= now;
+        let is_pushed = |push: &Push| self.started_at.after(push.at + ago) <= now;
         self.pushes.iter().rev().find(|(_, push)| is_pushed(push)).map(|(commit, _)| commit)
     }
 
@@ -82,14 +82,14 @@ impl SimulatedBranch {
 
     /// Returns the last rollout of the preceding group.
     pub(crate) fn predecessor_rollouts(&self, now: Instant) -> Vec<RolloutSummary> {
-        let done = |commit: &String| RolloutSummary {
+        let finished_rollout = |commit: &String| RolloutSummary {
             id: RolloutId::default(),
             version: commit.clone(),
             commit: Some(commit.clone()),
             phase: PastPhase::Done,
             reason: None,
         };
-        self.head(now, self.predecessor_delay).map(done).into_iter().collect()
+        self.head(now, self.predecessor_delay).map(finished_rollout).into_iter().collect()
     }
 
     /// Returns the push that has brought `commit`.
@@ -100,29 +100,35 @@ impl SimulatedBranch {
     /// Returns how the release behaves that is built from `commit`; `None` if the build fails.
     pub(crate) fn build(&self, now: Instant, commit: &str) -> Option<ReleaseBehavior> {
         let push = self.push_of(commit)?;
-        push.release.filter(|_| self.began.after(push.at + push.refused_for) <= now)
+        push.release.filter(|_| self.started_at.after(push.at + push.refused_for) <= now)
     }
 }
 
 impl RunDriver {
     /// Plans the pushes of a scenario, and starts its followers.
     pub(crate) fn start_source(&mut self, world: &mut World, scenario: &Scenario) {
-        let (began, after) = (world.now, scenario.after);
+        let (started_at, predecessor_delay) = (world.now, scenario.predecessor_delay);
         let mut pushes = scenario.pushes.clone();
         pushes.sort_by_key(|push| push.at);
-        let named = |(number, push): (usize, Push)| {
+        let with_commit_name = |(number, push): (usize, Push)| {
             (format!("push{}", push.back_to.unwrap_or(number)), push)
         };
-        let pushes: Vec<_> = (1..).zip(pushes).map(named).collect();
+        let pushes: Vec<_> = (1..).zip(pushes).map(with_commit_name).collect();
         for (commit, push) in &pushes {
-            world.checker.pushes.expect(commit.clone(), began.after(push.at + after));
+            world
+                .checker
+                .pushes
+                .record_push(commit.clone(), started_at.after(push.at + predecessor_delay));
             // A follower doubles its pause after each failure, so the last pause is about as long
             // as all failed attempts before it.
-            let made_within = push.refused_for * 2 + push.builds_for + push.packs_for;
-            self.plan.ends_at = self.plan.ends_at.max(began.after(push.at + after + made_within));
+            let build_time_bound = push.refused_for * 2 + push.builds_for + push.packs_for;
+            self.plan.ends_at = self
+                .plan
+                .ends_at
+                .max(started_at.after(push.at + predecessor_delay + build_time_bound));
         }
         world.source =
-            SimulatedBranch { began, pushes, predecessor_delay: after, blocked_at: began };
+            SimulatedBranch { started_at, pushes, predecessor_delay, blocked_at: started_at };
         for host in &scenario.followers {
             world.start_follower(*host, Duration::ZERO);
         }

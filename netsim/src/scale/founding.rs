@@ -32,31 +32,32 @@ struct LogWriter {
     disk: BTreeMap<DiskKey, DiskValue>,
     cluster: ClusterState,
     now: Instant,
-    failed: Option<String>,
+    first_rejection: Option<String>,
 }
 
 /// Initial state of all nodes, and the additional disk content of the founder.
 pub(crate) struct InitialState {
     pub(crate) state: Arc<ReplicatedState>,
-    pub(crate) founder: BTreeMap<DiskKey, DiskValue>,
+    pub(crate) founder_disk: BTreeMap<DiskKey, DiskValue>,
     pub(crate) journal: DiskValue,
 }
 
-/// Founds a mesh of all `configs`, with `first` running everywhere. The first config is the
-/// founder's. The log already has the incarnation with which each node will start.
+/// Founds a mesh of all `configs`, with `first_release` running everywhere. The first config is the
+/// founder's. The log already has the incarnation (the number of the daemon's start) with which
+/// each node will start.
 ///
 /// # Errors
 /// The log rejects a command, which is a bug.
 pub(crate) fn found_mesh(
     shape: &MeshShape,
     configs: &[NodeConfig],
-    first: &SimulatedRelease,
+    first_release: &SimulatedRelease,
 ) -> Result<InitialState, String> {
     let mut writer = LogWriter::new(&configs[0])?;
     for config in &configs[1..] {
         writer.commit(&configs[0], ClusterCommand::Admit(candidate(config)))?;
     }
-    let (founder, person) = (&configs[0], String::new());
+    let (founder, admin) = (&configs[0], String::new());
     for config in configs {
         let (group, incarnation) = (group(), config.first_incarnation());
         let ports = Ports::default();
@@ -65,20 +66,20 @@ pub(crate) fn found_mesh(
     let change = shape.policy.clone();
     writer.commit(
         founder,
-        ClusterCommand::SetGroup { group: group(), change, person: person.clone() },
+        ClusterCommand::SetGroup { group: group(), change, person: admin.clone() },
     )?;
-    writer.commit(founder, ClusterCommand::Register { header: first.signed.clone() })?;
-    let (release, expected) = (first.signed.id(), writer.generation());
-    let new = NewRollout {
+    writer.commit(founder, ClusterCommand::Register { header: first_release.signed.clone() })?;
+    let (release, expected_generation) = (first_release.signed.id(), writer.generation());
+    let new_rollout = NewRollout {
         group: group(),
         release,
-        expected,
+        expected_generation,
         direction: RolloutDirection::Forward,
-        person,
-        skips_guard: false,
+        person: admin,
+        skips_error_guard: false,
         allow_downtime: false,
     };
-    let rollout = RolloutId(writer.commit(founder, ClusterCommand::CreateRollout(new))?);
+    let rollout = RolloutId(writer.commit(founder, ClusterCommand::CreateRollout(new_rollout))?);
     for config in configs {
         let (group, incarnation) = (group(), config.first_incarnation());
         writer.commit(
@@ -88,20 +89,20 @@ pub(crate) fn found_mesh(
     }
     let decision = Decision {
         rollout,
-        expected: writer.generation(),
+        expected_generation: writer.generation(),
         verdict: Some(RolloutVerdict::Done),
         judged_at: writer.cluster.applied(),
         unavailable: BTreeMap::new(),
-        found_on_target: BTreeSet::new(),
+        already_updated: BTreeSet::new(),
         grants: BTreeMap::new(),
-        task: None,
-        findings: Default::default(),
+        task_runner: None,
+        observations: Default::default(),
     };
     writer.commit(founder, ClusterCommand::Decide(decision))?;
     let journal = Journal { installed: Some(release), ..Journal::default() };
     Ok(InitialState {
         state: Arc::new(writer.cluster.into()),
-        founder: writer.disk,
+        founder_disk: writer.disk,
         journal: codec::encode(&journal).into(),
     })
 }
@@ -116,9 +117,13 @@ fn candidate(config: &NodeConfig) -> JoinCandidate {
     }
 }
 
-fn signed(by: &NodeConfig, after: LogIndex, command: ClusterCommand) -> Vec<u8> {
-    let signed = SignedCommand::sign(by.author(), 0, after, command);
-    codec::encode(&LogCommand { signed, at: UnixTime(EPOCH), refusal: None })
+fn encode_signed_command(
+    author: &NodeConfig,
+    applied_index: LogIndex,
+    command: ClusterCommand,
+) -> Vec<u8> {
+    let signed = SignedCommand::sign(author.author(), 0, applied_index, command);
+    codec::encode(&LogCommand { signed, at: UnixTime(EPOCH), rejection: None })
 }
 
 impl LogWriter {
@@ -129,23 +134,24 @@ impl LogWriter {
             founder: candidate(founder),
             level: founder.level,
         };
-        let settings = consensus::VoterConfig::with_tail(founder.seed, founder.log_tail);
-        let command = Some(signed(founder, LogIndex(0), command));
+        let settings =
+            consensus::VoterConfig::with_snapshot_interval(founder.seed, founder.log_tail);
+        let command = Some(encode_signed_command(founder, LogIndex(0), command));
         let voter = Voter::bootstrap(settings, FOUNDER, founder.node, Instant::ZERO, command);
         let voter = voter.map_err(|error| error.to_string())?;
         let (disk, cluster) = (BTreeMap::new(), ClusterState::default());
-        let mut writer = Self { voter, disk, cluster, now: Instant::ZERO, failed: None };
+        let mut writer = Self { voter, disk, cluster, now: Instant::ZERO, first_rejection: None };
         writer.drain_outputs();
-        while writer.cluster.mesh().is_none() && writer.failed.is_none() {
-            writer.wait();
+        while writer.cluster.mesh().is_none() && writer.first_rejection.is_none() {
+            writer.advance_to_timeout();
         }
         Ok(writer)
     }
 
     /// Advances the clock to the next timeout of the voter.
-    fn wait(&mut self) {
-        let wake = self.voter.poll_timeout();
-        self.now = wake.unwrap_or(self.now).max(self.now);
+    fn advance_to_timeout(&mut self) {
+        let wake_at = self.voter.poll_timeout();
+        self.now = wake_at.unwrap_or(self.now).max(self.now);
         self.voter.handle(self.now, consensus::Input::Timeout);
         self.drain_outputs();
     }
@@ -155,8 +161,8 @@ impl LogWriter {
             match output {
                 consensus::Output::Persist(batch) => self.persist(batch),
                 consensus::Output::Committed { index, entry, .. } => {
-                    if let Err(refusal) = self.cluster.apply(index, &entry).outcome {
-                        self.failed.get_or_insert(refusal.to_string());
+                    if let Err(rejection) = self.cluster.apply(index, &entry).outcome {
+                        self.first_rejection.get_or_insert(rejection.to_string());
                     }
                 }
                 consensus::Output::CreateSnapshot { at } if at == self.cluster.applied() => {
@@ -184,17 +190,17 @@ impl LogWriter {
     }
 
     /// Commits a command, and returns its log index.
-    fn commit(&mut self, by: &NodeConfig, command: ClusterCommand) -> Result<LogIndex, String> {
-        let before = self.cluster.applied();
-        let command = signed(by, before, command);
+    fn commit(&mut self, author: &NodeConfig, command: ClusterCommand) -> Result<LogIndex, String> {
+        let applied_before = self.cluster.applied();
+        let command = encode_signed_command(author, applied_before, command);
         self.voter.handle(self.now, consensus::Input::Propose { handle: 0, command });
         self.drain_outputs();
-        while self.cluster.applied() == before && self.failed.is_none() {
-            self.wait();
+        while self.cluster.applied() == applied_before && self.first_rejection.is_none() {
+            self.advance_to_timeout();
         }
-        match &self.failed {
+        match &self.first_rejection {
             None => Ok(self.cluster.applied()),
-            Some(refusal) => Err(refusal.clone()),
+            Some(rejection) => Err(rejection.clone()),
         }
     }
 }

@@ -75,7 +75,7 @@ pub struct ScaleOptions {
     pub seed: u64,
     /// Full fidelity: neighbors announce new chunks as often as real daemons do, and bandwidth is
     /// reallocated with each chunk.
-    pub full: bool,
+    pub has_full_fidelity: bool,
     /// Threads that drive the daemons. They change only how long the run takes.
     pub threads: usize,
     /// Virtual time after which the measurement stops, even if the rollout has not finished.
@@ -89,7 +89,8 @@ pub struct ScaleResults {
     pub nodes: usize,
     /// Time from seeding until all nodes have the whole release, in seconds of virtual time.
     pub distribution_s: f64,
-    /// `distribution_s` divided by its lower bound, max{F/u, F/d, N F/Σu} (Kumar and Ross, 2006).
+    /// `distribution_s` divided by its lower bound: the time to send the release over one link
+    /// (Kumar and Ross, 2006).
     pub over_bound: f64,
     /// Most copies of the release that passed between two zones.
     pub copies_between_zones: f64,
@@ -99,8 +100,8 @@ pub struct ScaleResults {
     pub cap: u32,
     /// Time from the deploy command until the rollout was done, in seconds of virtual time.
     pub rollout_s: f64,
-    /// `rollout_s` divided by the time of 1 + ceil((N-1)/k) median restarts, as the first server
-    /// goes alone.
+    /// `rollout_s` divided by the time of 1 + ceil((`nodes` - 1) / `cap`) median restarts, as the
+    /// first server goes alone.
     pub over_restarts: f64,
     /// Frames per second that the leader sent and received during the rollout.
     pub leader_frames_per_s: f64,
@@ -118,33 +119,39 @@ struct ScaleRun<'a> {
     world: World,
     release: ReleaseId,
     leader: Host,
-    full: bool,
+    has_full_fidelity: bool,
     report: &'a dyn Fn(&str),
     /// Number of chunks of the release.
-    chunks: usize,
+    chunk_count: usize,
     rollout_limit: Option<Duration>,
     /// Time at which the measurement of the rollout ends.
     ends_at: Option<Instant>,
-    watcher: Option<LeaderObserver<'a>>,
+    observer: Option<LeaderObserver<'a>>,
 }
 
 /// Callback that observes the leader ten times per virtual second. Returning `false` ends the run.
 pub type LeaderObserver<'a> = &'a (dyn Fn(&Node, Instant) -> bool + Sync);
 
-/// Shows the leader of a large mesh to `watcher`, while a release spreads and is rolled out. To
+/// Shows the leader of a large mesh to `observer`, while a release spreads and is rolled out. To
 /// save time, the release and the links have a sixteenth of their size in [`scale`].
 ///
 /// # Errors
-/// Those of [`scale`], or `watcher` has ended the run.
-pub fn watch(nodes: usize, watcher: LeaderObserver<'_>) -> Result<ScaleResults, String> {
+/// Those of [`scale`], or `observer` has ended the run.
+pub fn watch(nodes: usize, observer: LeaderObserver<'_>) -> Result<ScaleResults, String> {
     let pool = rayon::ThreadPoolBuilder::new().num_threads(1).build();
     pool.map_err(|error| error.to_string())?.install(|| {
         let mut run = ScaleRun::new(
-            ScaleOptions { nodes, seed: 1, full: false, threads: 1, rollout_limit: None },
+            ScaleOptions {
+                nodes,
+                seed: 1,
+                has_full_fidelity: false,
+                threads: 1,
+                rollout_limit: None,
+            },
             &|_| {},
         )?;
-        (run.chunks, run.world.bulk.default_capacity, run.watcher) =
-            (CHUNKS / 16, LINK_BYTES_PER_MS / 16, Some(watcher));
+        (run.chunk_count, run.world.bulk.default_capacity, run.observer) =
+            (CHUNKS / 16, LINK_BYTES_PER_MS / 16, Some(observer));
         run.complete()
     })
 }
@@ -153,67 +160,77 @@ pub fn watch(nodes: usize, watcher: LeaderObserver<'_>) -> Result<ScaleResults, 
 ///
 /// # Errors
 /// A property did not hold, or a part of the run did not end.
-pub fn scale(mesh: ScaleOptions, report: &(dyn Fn(&str) + Sync)) -> Result<ScaleResults, String> {
-    let pool = rayon::ThreadPoolBuilder::new().num_threads(mesh.threads).build();
+pub fn scale(
+    options: ScaleOptions,
+    report: &(dyn Fn(&str) + Sync),
+) -> Result<ScaleResults, String> {
+    let pool = rayon::ThreadPoolBuilder::new().num_threads(options.threads).build();
     // Start on a thread of the pool, so that this thread need not be woken at each moment.
-    pool.map_err(|error| error.to_string())?.install(|| ScaleRun::new(mesh, report)?.complete())
+    pool.map_err(|error| error.to_string())?.install(|| ScaleRun::new(options, report)?.complete())
 }
 
 impl<'a> ScaleRun<'a> {
-    fn new(mesh: ScaleOptions, report: &'a dyn Fn(&str)) -> Result<Self, String> {
-        let ScaleOptions { nodes, seed, full, rollout_limit: rollout_for, .. } = mesh;
+    fn new(options: ScaleOptions, report: &'a dyn Fn(&str)) -> Result<Self, String> {
+        let ScaleOptions { nodes, seed, has_full_fidelity: full, rollout_limit, .. } = options;
         let count = (nodes * CAP_PERCENT / 100).max(1);
         let count = u32::try_from(count).ok();
         let mut policy = policy_with_cap(Cap { count, ..Cap::default() });
         policy.min_healthy = Some(MIN_HEALTHY);
         let pace = if full { AnnounceTiming::default() } else { BATCHED_ANNOUNCEMENTS };
-        let shape =
-            MeshShape { policy, log_tail: 1_024, pace, speedup: SPEEDUP, ..MeshShape::calm(nodes) };
+        let shape = MeshShape {
+            policy,
+            log_tail: 1_024,
+            announce_timing: pace,
+            speedup: SPEEDUP,
+            ..MeshShape::calm(nodes)
+        };
         let mut world = World::new(Rng::new(seed), &shape, false);
-        world.checker.sampled = true;
+        world.checker.is_sampled = true;
         world.trace.skips_hashing = true;
         world.bulk.default_capacity = LINK_BYTES_PER_MS;
         world.bulk.interval = (!full).then_some(TICK);
         world.meter = TrafficMeter::new(nodes);
-        let first = world.mesh.plain_release(1, 4, 65_536);
+        let first_release = world.mesh.plain_release(1, 4, 65_536);
         let configs: Vec<_> = world.hosts.iter().map(|machine| machine.config.clone()).collect();
-        let InitialState { state, founder, journal } = found_mesh(&shape, &configs, &first)?;
-        let release = first.signed.id();
+        let InitialState { state, founder_disk: founder, journal } =
+            found_mesh(&shape, &configs, &first_release)?;
+        let release = first_release.signed.id();
         for host in 0..nodes {
-            world.hosts[host].store.seed(&first);
+            world.hosts[host].store.seed(&first_release);
             world.hosts[host].disk.preload_journal(group(), journal.clone());
             world.schedule_in(Duration::from_millis(host as u64 % 1_000), Event::Restart { host });
         }
         world.hosts[0].disk.preload(founder);
-        world.catalog.insert(release, first);
-        world.state = Some(state);
+        world.catalog.insert(release, first_release);
+        world.shared_initial_state = Some(state);
         Ok(Self {
             world,
             release,
             leader: 0,
-            full,
+            has_full_fidelity: full,
             report,
-            chunks: CHUNKS,
-            rollout_limit: rollout_for,
+            chunk_count: CHUNKS,
+            rollout_limit,
             ends_at: None,
-            watcher: None,
+            observer: None,
         })
     }
 
     fn complete(mut self) -> Result<ScaleResults, String> {
         self.run_until("all are ready, by the leader's evidence", Self::is_ready)?;
-        self.world.state = None; // it holds all that follow
-        let spread = self.distribute()?;
-        self.roll_out(spread)
+        self.world.shared_initial_state = None; // it holds all that follow
+        let distribution_results = self.distribute()?;
+        self.roll_out(distribution_results)
     }
 
     /// Runs the simulation until the condition holds. Returns how long that took.
-    fn run_until(&mut self, what: &str, condition: fn(&Self) -> bool) -> Result<Duration, String> {
-        let begun = self.world.now;
-        let (mut poll_at, mut report_at) = (begun, begun.after(PROGRESS_INTERVAL));
-        let moment = if self.full { Duration::ZERO } else { self.world.net.min_delay() };
+    fn run_until(&mut self, goal: &str, condition: fn(&Self) -> bool) -> Result<Duration, String> {
+        let started_at = self.world.now;
+        let (mut poll_at, mut report_at) = (started_at, started_at.after(PROGRESS_INTERVAL));
+        let window =
+            if self.has_full_fidelity { Duration::ZERO } else { self.world.net.min_delay() };
         loop {
-            if !self.world.handle_window(moment) {
+            if !self.world.handle_window(window) {
                 return Err("nothing happens".to_owned());
             }
             if self.world.now < poll_at {
@@ -221,44 +238,47 @@ impl<'a> ScaleRun<'a> {
             }
             poll_at = self.world.now.after(POLL_INTERVAL);
             self.leader = self.world.leader().unwrap_or(self.leader);
-            let World { checker: judge, hosts, .. } = &mut self.world;
-            judge.sample(hosts, hosts[self.leader].daemon.as_ref());
+            let World { checker, hosts, .. } = &mut self.world;
+            checker.sample(hosts, hosts[self.leader].daemon.as_ref());
             if let Some(reason) = self.world.checker.violation() {
                 return Err(reason.to_owned());
             }
             let now = self.world.hosts[self.leader].local_time(self.world.now);
             if self
-                .watcher
+                .observer
                 .zip(self.leader_daemon())
-                .is_some_and(|(watcher, leader)| !watcher(leader, now))
+                .is_some_and(|(observer, leader)| !observer(leader, now))
             {
-                return Err(format!("{what}: ended early"));
+                return Err(format!("{goal}: ended early"));
             }
-            let took = self.world.now.since(begun);
+            let elapsed = self.world.now.since(started_at);
             if condition(self) {
-                (self.report)(&format!("{what}: after {:.1} s", took.as_secs_f64()));
-                return Ok(took);
+                (self.report)(&format!("{goal}: after {:.1} s", elapsed.as_secs_f64()));
+                return Ok(elapsed);
             }
             if self.world.now >= report_at {
                 report_at = report_at.after(PROGRESS_INTERVAL);
-                self.report_distribution(took);
+                self.report_distribution(elapsed);
             }
-            if took > PHASE_TIMEOUT {
-                return Err(format!("{what}: not after {took:?}"));
+            if elapsed > PHASE_TIMEOUT {
+                return Err(format!("{goal}: not after {elapsed:?}"));
             }
         }
     }
 
     /// Reports the progress of the distribution.
-    fn report_distribution(&self, took: Duration) {
+    fn report_distribution(&self, elapsed: Duration) {
         let hosts = &self.world.hosts;
-        let held: Vec<_> = hosts.iter().filter_map(|it| it.store.chunks_of(self.release)).collect();
-        let whole = held.iter().filter(|chunks| **chunks == self.chunks).count();
-        if self.world.state.is_none() && whole < hosts.len() {
-            let percent = 100 * held.iter().sum::<usize>() / (self.chunks * hosts.len());
-            let (seconds, begun) = (took.as_secs_f64(), held.len());
+        let chunk_counts: Vec<_> =
+            hosts.iter().filter_map(|it| it.store.chunks_of(self.release)).collect();
+        let complete_count =
+            chunk_counts.iter().filter(|chunks| **chunks == self.chunk_count).count();
+        if self.world.shared_initial_state.is_none() && complete_count < hosts.len() {
+            let percent =
+                100 * chunk_counts.iter().sum::<usize>() / (self.chunk_count * hosts.len());
+            let (seconds, started_count) = (elapsed.as_secs_f64(), chunk_counts.len());
             (self.report)(&format!(
-                "{seconds:.1} s: {begun} have begun, {whole} are done, {percent} % of all chunks have arrived"
+                "{seconds:.1} s: {started_count} have begun, {complete_count} are done, {percent} % of all chunks have arrived"
             ));
         }
     }
@@ -274,12 +294,12 @@ impl<'a> ScaleRun<'a> {
         let (cluster, Some(coordinator)) = (daemon.cluster(), daemon.coordinator()) else {
             return false;
         };
-        let Some(all) = cluster.groups().get(&group()) else { return false };
+        let Some(group_state) = cluster.groups().get(&group()) else { return false };
         let now = self.world.hosts[self.leader].local_time(self.world.now);
         let voters = cluster.voters();
         voters.voters.len() >= desired_voter_count(cluster.members().len())
             && !voters.is_joint()
-            && coordinator.reports().unavailable(now, cluster, &group(), all).is_empty()
+            && coordinator.reports().unavailable(now, cluster, &group(), group_state).is_empty()
     }
 
     fn is_everywhere(&self) -> bool {
@@ -291,8 +311,8 @@ impl<'a> ScaleRun<'a> {
             .leader_daemon()
             .and_then(|daemon| daemon.cluster().groups().get(&group()))
             .map(|it| &it.rollouts);
-        let last = rollouts.and_then(|rollouts| rollouts.last());
-        last.is_some_and(|rollout| {
+        let last_rollout = rollouts.and_then(|rollouts| rollouts.last());
+        last_rollout.is_some_and(|rollout| {
             rollout.release == self.release && rollout.phase == RolloutPhase::Done
         })
     }
@@ -300,66 +320,68 @@ impl<'a> ScaleRun<'a> {
     /// Seeds the release, and waits until every node has it.
     fn distribute(&mut self) -> Result<ScaleResults, String> {
         let nodes = self.world.hosts.len();
-        let built = self.world.mesh.plain_release(2, self.chunks, CHUNK_BYTES);
-        self.release = built.signed.id();
-        let header = built.signed.clone();
+        let release = self.world.mesh.plain_release(2, self.chunk_count, CHUNK_BYTES);
+        self.release = release.signed.id();
+        let header = release.signed.clone();
         self.world.meter = TrafficMeter::new(nodes);
-        self.world.seed(SEED_HOST, built);
+        self.world.seed(SEED_HOST, release);
         submit(&mut self.world, SEED_HOST, Operation::Register { header });
         // Only the distribution uses ticks: a rollout is timed to the millisecond, and has few
         // events at once.
-        self.world.queue.tick = (!self.full).then_some(TICK);
-        let took = self.run_until("the release is everywhere", Self::is_everywhere)?.as_secs_f64();
+        self.world.queue.tick = (!self.has_full_fidelity).then_some(TICK);
+        let elapsed =
+            self.run_until("the release is everywhere", Self::is_everywhere)?.as_secs_f64();
         self.world.queue.tick = None;
-        let bytes = self.chunks as f64 * f64::from(CHUNK_BYTES);
-        let link = self.world.bulk.default_capacity as f64 * 1_000.0;
+        let bytes = self.chunk_count as f64 * f64::from(CHUNK_BYTES);
+        let link_bytes_per_second = self.world.bulk.default_capacity as f64 * 1_000.0;
         // All links are alike, so the bound is the time to send the release over one of them.
-        let bound = bytes / link;
+        let lower_bound = bytes / link_bytes_per_second;
         Ok(ScaleResults {
             nodes,
-            distribution_s: took,
-            over_bound: took / bound,
+            distribution_s: elapsed,
+            over_bound: elapsed / lower_bound,
             copies_between_zones: self.world.meter.most_chunks_between_zones() as f64
-                / self.chunks as f64,
-            frames_per_node: self.world.meter.sent_by_all() as f64 / nodes as f64,
+                / self.chunk_count as f64,
+            frames_per_node: self.world.meter.total_frames_sent() as f64 / nodes as f64,
             ..ScaleResults::default()
         })
     }
 
-    fn roll_out(mut self, spread: ScaleResults) -> Result<ScaleResults, String> {
-        let nodes = spread.nodes;
+    fn roll_out(mut self, distribution_results: ScaleResults) -> Result<ScaleResults, String> {
+        let nodes = distribution_results.nodes;
         self.world.meter = TrafficMeter::new(nodes);
         submit(&mut self.world, SEED_HOST, deploy_forward(self.release));
-        self.ends_at = self.rollout_limit.map(|length| self.world.now.after(length));
+        self.ends_at = self.rollout_limit.map(|limit| self.world.now.after(limit));
         let is_over =
             |run: &Self| run.is_done() || run.ends_at.is_some_and(|at| run.world.now >= at);
-        let took = self.run_until("the rollout is measured", is_over)?.as_secs_f64();
+        let elapsed = self.run_until("the rollout is measured", is_over)?.as_secs_f64();
         let is_done = self.is_done();
         let cluster =
             self.leader_daemon().map(|daemon| daemon.cluster().clone()).unwrap_or_default();
         let limit = cluster.groups().get(&group()).map(|group| group.limit(cluster.level()));
         let cap = limit.and_then(Result::ok).unwrap_or_default().max(1);
-        let HostTraffic { sent, received: heard } = self.world.meter.host_traffic(self.leader);
-        let all = self.world.meter.sent_by_all() + self.world.meter.received_by_all();
-        let others = all - sent.frames - heard.frames;
-        let most_down = self.world.checker.most_down;
+        let HostTraffic { sent, received } = self.world.meter.host_traffic(self.leader);
+        let total_frames =
+            self.world.meter.total_frames_sent() + self.world.meter.total_frames_received();
+        let other_nodes_frames = total_frames - sent.frames - received.frames;
+        let most_down = self.world.checker.peak_down_count;
         let virtual_s = self.world.now.since(Instant::ZERO).as_secs_f64();
         let mut restarts: Vec<_> =
             self.world.checker.restarts.into_closed().iter().map(|it| it.duration()).collect();
         restarts.sort();
         let median = restarts.get(restarts.len() / 2).map_or(0.0, Duration::as_secs_f64);
-        let restarted = if is_done { nodes } else { restarts.len() };
-        let rounds = (1 + restarted.saturating_sub(1).div_ceil(cap as usize)) as f64;
+        let restarted_count = if is_done { nodes } else { restarts.len() };
+        let rounds = (1 + restarted_count.saturating_sub(1).div_ceil(cap as usize)) as f64;
         Ok(ScaleResults {
             cap,
-            rollout_s: took,
-            over_restarts: took / (rounds * median),
-            leader_frames_per_s: (sent.frames + heard.frames) as f64 / took,
-            leader_bytes_per_s: (sent.bytes + heard.bytes) as f64 / took,
-            node_frames_per_s: others as f64 / (nodes - 1) as f64 / took,
+            rollout_s: elapsed,
+            over_restarts: elapsed / (rounds * median),
+            leader_frames_per_s: (sent.frames + received.frames) as f64 / elapsed,
+            leader_bytes_per_s: (sent.bytes + received.bytes) as f64 / elapsed,
+            node_frames_per_s: other_nodes_frames as f64 / (nodes - 1) as f64 / elapsed,
             most_down,
             virtual_s,
-            ..spread
+            ..distribution_results
         })
     }
 }

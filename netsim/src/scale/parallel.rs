@@ -37,7 +37,7 @@ struct TimedOutputs {
     outputs: Vec<Output>,
     /// Time at which the daemon wants to be woken, by its own clock. Only its last input of a
     /// window sets this.
-    wake: Option<Instant>,
+    wake_at: Option<Instant>,
     panic: Option<String>,
 }
 
@@ -46,28 +46,28 @@ impl World {
     /// that concerns more than one daemon. Returns `false` if no event is left. No frame may take
     /// less time than the window.
     pub(crate) fn handle_window(&mut self, window: Duration) -> bool {
-        debug_assert!(self.checker.sampled, "the other checks look at each event");
-        let Some(first) = self.pop() else { return false };
+        debug_assert!(self.checker.is_sampled, "the other checks look at each event");
+        let Some(first_event) = self.pop() else { return false };
         let end = self.now.after(window);
-        let (mut inputs, mut other) = (Vec::new(), None);
-        let mut next = Some(first);
-        while let Some(event) = next {
+        let (mut inputs, mut shared_event) = (Vec::new(), None);
+        let mut next_event = Some(first_event);
+        while let Some(event) = next_event {
             match self.independent_input(event, &inputs) {
-                Ok(news) => inputs.extend(news),
+                Ok(input) => inputs.extend(input),
                 Err(event) => {
-                    other = Some((self.now, event));
+                    shared_event = Some((self.now, event));
                     break;
                 }
             }
-            next = self.pop_until(end);
+            next_event = self.pop_until(end);
         }
         inputs.sort_by_key(|it| it.host); // stable: each host's inputs stay in order of time
-        let mut handled = drive_all(&mut self.hosts, 0, inputs);
-        handled.sort_by_key(|it| it.at);
-        for handled in handled {
-            self.apply_timed_outputs(handled);
+        let mut all_outputs = drive_all(&mut self.hosts, 0, inputs);
+        all_outputs.sort_by_key(|it| it.at);
+        for timed_outputs in all_outputs {
+            self.apply_timed_outputs(timed_outputs);
         }
-        if let Some((at, event)) = other {
+        if let Some((at, event)) = shared_event {
             self.set_time(at);
             self.handle_event(event);
         }
@@ -82,7 +82,7 @@ impl World {
         inputs: &[TimedInput],
     ) -> Result<Option<TimedInput>, Event> {
         let (host, input) = match event {
-            Event::Daemon(host, news) => (host, self.daemon_input(host, news)),
+            Event::Daemon(host, daemon_event) => (host, self.daemon_input(host, daemon_event)),
             Event::Probe { host, daemon_run }
                 if self.is_probe_independent(host, daemon_run, inputs) =>
             {
@@ -97,14 +97,14 @@ impl World {
     /// change the result of the probe.
     fn is_probe_independent(&self, host: Host, daemon_run: u64, inputs: &[TimedInput]) -> bool {
         let machine = &self.hosts[host];
-        let answers = machine.daemon_run == daemon_run
+        let is_probed_normally = machine.daemon_run == daemon_run
             && machine.daemon.is_some()
-            && !machine.service.is_watched();
-        answers && inputs.iter().all(|it| it.host != host)
+            && !machine.service.reports_connections();
+        is_probed_normally && inputs.iter().all(|it| it.host != host)
     }
 
-    fn apply_timed_outputs(&mut self, handled: TimedOutputs) {
-        let TimedOutputs { at, host, outputs, wake, panic } = handled;
+    fn apply_timed_outputs(&mut self, timed_outputs: TimedOutputs) {
+        let TimedOutputs { at, host, outputs, wake_at: wake, panic } = timed_outputs;
         self.set_time(at);
         if let Some(reason) = panic {
             return self.checker.fail(&format!("host {host} panics: {reason}"));
@@ -117,50 +117,56 @@ impl World {
     }
 }
 
-/// Passes inputs, ordered by host, to the daemons. `first` is the number of the first host.
+/// Passes inputs, ordered by host, to the daemons. `first_host` is the number of the first host.
 fn drive_all(
     hosts: &mut [SimulatedHost],
-    first: Host,
+    first_host: Host,
     mut inputs: Vec<TimedInput>,
 ) -> Vec<TimedOutputs> {
-    let middle = inputs.get(inputs.len() / 2).map_or(first, |it| it.host);
-    let before = inputs.partition_point(|it| it.host < middle);
+    let middle_host = inputs.get(inputs.len() / 2).map_or(first_host, |it| it.host);
+    let inputs_before_middle = inputs.partition_point(|it| it.host < middle_host);
     // If the first host has half of the inputs, split after that host.
-    let second = if before == 0 { middle + 1 } else { middle };
-    let before = inputs.partition_point(|it| it.host < second);
-    if inputs.len() <= SEQUENTIAL_INPUTS_MAX || before == inputs.len() {
-        return drive(hosts, first, inputs);
+    let split_host = if inputs_before_middle == 0 { middle_host + 1 } else { middle_host };
+    let split_index = inputs.partition_point(|it| it.host < split_host);
+    if inputs.len() <= SEQUENTIAL_INPUTS_MAX || split_index == inputs.len() {
+        return drive(hosts, first_host, inputs);
     }
-    let later = inputs.split_off(before);
-    let (low, high) = hosts.split_at_mut(second - first);
-    let (mut handled, others) =
-        rayon::join(|| drive_all(low, first, inputs), || drive_all(high, second, later));
-    handled.extend(others);
-    handled
+    let high_inputs = inputs.split_off(split_index);
+    let (low_hosts, high_hosts) = hosts.split_at_mut(split_host - first_host);
+    let (mut outputs, high_outputs) = rayon::join(
+        || drive_all(low_hosts, first_host, inputs),
+        || drive_all(high_hosts, split_host, high_inputs),
+    );
+    outputs.extend(high_outputs);
+    outputs
 }
 
 /// Passes inputs to the daemons on this thread alone.
-fn drive(hosts: &mut [SimulatedHost], first: Host, inputs: Vec<TimedInput>) -> Vec<TimedOutputs> {
-    let mut all = Vec::with_capacity(inputs.len());
+fn drive(
+    hosts: &mut [SimulatedHost],
+    first_host: Host,
+    inputs: Vec<TimedInput>,
+) -> Vec<TimedOutputs> {
+    let mut all_outputs = Vec::with_capacity(inputs.len());
     let mut inputs = inputs.into_iter().peekable();
     while let Some(TimedInput { at, host, input }) = inputs.next() {
-        let Some(machine) = hosts.get_mut(host - first) else { continue };
-        let local = machine.local_time(at);
+        let Some(machine) = hosts.get_mut(host - first_host) else { continue };
+        let local_now = machine.local_time(at);
         let Some(daemon) = &mut machine.daemon else { continue };
-        let last = inputs.peek().is_none_or(|next| next.host != host);
-        let driven = catch_unwind(AssertUnwindSafe(|| {
-            daemon.handle(local, input);
+        let is_last_of_host = inputs.peek().is_none_or(|next| next.host != host);
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            daemon.handle(local_now, input);
             let outputs = core::iter::from_fn(|| daemon.poll_output()).collect();
-            (outputs, last.then(|| daemon.poll_timeout()).flatten())
+            (outputs, is_last_of_host.then(|| daemon.poll_timeout()).flatten())
         }));
-        let ((outputs, wake), panic) = match driven {
-            Ok(handled) => (handled, None),
+        let ((outputs, wake), panic) = match result {
+            Ok(outputs_and_wake) => (outputs_and_wake, None),
             Err(panic) => {
                 machine.daemon = None; // its state may be half changed
                 (Default::default(), Some(panic_message(panic.as_ref())))
             }
         };
-        all.push(TimedOutputs { at, host, outputs, wake, panic });
+        all_outputs.push(TimedOutputs { at, host, outputs, wake_at: wake, panic });
     }
-    all
+    all_outputs
 }

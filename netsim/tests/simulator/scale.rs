@@ -8,8 +8,13 @@ const NODES: usize = if cfg!(debug_assertions) { 12 } else { 80 };
 #[test]
 fn rollout_has_little_overhead_and_respects_the_cap() {
     let run = |threads| {
-        let mesh =
-            ScaleOptions { nodes: NODES, seed: 1, full: false, threads, rollout_limit: None };
+        let mesh = ScaleOptions {
+            nodes: NODES,
+            seed: 1,
+            has_full_fidelity: false,
+            threads,
+            rollout_limit: None,
+        };
         scale(mesh, &|line| println!("{line}"))
     };
     let results = run(1).unwrap();

@@ -98,7 +98,7 @@ fn two_followers_race_for_a_push() {
     let is_race = |seed| {
         run_scenario(&scenario_dir().join("two-followers.toml"), seed)
             .tally
-            .steps
+            .notable_events
             .contains_key("follower overtaken")
     };
     assert!((1..=SEEDS).any(is_race), "the scenario does not show what it is for");
@@ -106,7 +106,7 @@ fn two_followers_race_for_a_push() {
 
 #[test]
 fn push_is_rebuilt_if_its_sequence_number_is_too_low() {
-    let steps = run_scenario(&scenario_dir().join("slow-follower.toml"), 1).tally.steps;
+    let steps = run_scenario(&scenario_dir().join("slow-follower.toml"), 1).tally.notable_events;
     assert!(steps.contains_key("push built again"), "the scenario does not show what it is for");
 }
 
@@ -121,7 +121,7 @@ fn leader_that_has_not_applied_a_grant_yet_barely_delays_the_holder() {
             summary.tally.permits == 40 && summary.restarts.iter().any(|it| it.begin_requests > 1)
         })
         .expect("nobody was told no: the scenario does not show what it is for");
-    let waited = |it: &baton_netsim::RestartTimes| it.begun.unwrap() - it.granted;
+    let waited = |it: &baton_netsim::RestartTimes| it.begun_at.unwrap() - it.granted_at;
     let longest = summary.restarts.iter().map(waited).max().unwrap();
     assert!(longest < Duration::from_millis(700), "{longest:?}");
 }

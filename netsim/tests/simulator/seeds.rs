@@ -164,7 +164,7 @@ fn rollout_without_faults_takes_barely_longer_than_its_restarts() {
     let mut single: Vec<_> = alone.restarts.iter().map(RestartTimes::duration).collect();
     single.sort();
     let (first, last) = (both.restarts.first().unwrap(), both.restarts.last().unwrap());
-    let ratio = (last.closed - first.granted).as_secs_f64() / (single[9] * 11).as_secs_f64();
+    let ratio = (last.closed_at - first.granted_at).as_secs_f64() / (single[9] * 11).as_secs_f64();
     assert!(ratio <= 1.05, "{ratio:.3}: {single:?}, {:?}", both.restarts);
 }
 
@@ -311,7 +311,7 @@ fn quick_mutants_are_caught() {
 fn every_property_holds_while_portions_travel_before_their_releases() {
     let options = SimulationOptions { hosts: 6, portions: true, ..SimulationOptions::default() };
     for seed in 1..=4 {
-        let steps = run(seed, &options).unwrap().tally.steps;
+        let steps = run(seed, &options).unwrap().tally.notable_events;
         assert!(steps.contains_key("chunk before its release"), "seed {seed}: {steps:?}");
     }
 }

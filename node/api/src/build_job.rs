@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::exit::CommandError;
 
-/// Chosen at random.
+/// Id of a build job, chosen at random.
 pub type JobId = u64;
 
 /// Maximum number of chunks in one [`BuildJobRequest::Offer`].
@@ -45,12 +45,13 @@ impl BuildMessage {
     }
 }
 
-/// Body of a [`BuildCall`](baton_rollout::cluster::build_request::SignedBuildRequest). Every
-/// request is safe to retry.
+/// Body of a [`SignedBuildRequest`](baton_rollout::cluster::build_request::SignedBuildRequest).
+/// Every request is safe to retry.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BuildJobRequest {
     /// Asks which of these chunks are missing.
     Offer(Vec<ChunkHash>),
+    /// Uploads chunks.
     Put(Vec<serde_bytes::ByteBuf>),
     /// Starts a job, or returns the existing job for an identical submission.
     Submit(BuildSubmission),

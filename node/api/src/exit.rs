@@ -33,7 +33,7 @@ pub enum Exit {
 impl Exit {
     /// Converts the exit status of another baton process. Unknown codes become [`Exit::Error`].
     pub fn from_status(status: ExitStatus) -> Self {
-        let all = [
+        let known_codes = [
             Self::Done,
             Self::Refused,
             Self::RolledBack,
@@ -44,7 +44,7 @@ impl Exit {
             Self::Frozen,
             Self::RollbackIncomplete,
         ];
-        all.into_iter().find(|it| status.code() == Some(*it as i32)).unwrap_or(Self::Error)
+        known_codes.into_iter().find(|it| status.code() == Some(*it as i32)).unwrap_or(Self::Error)
     }
 }
 

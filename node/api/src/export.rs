@@ -50,7 +50,8 @@ impl Export {
     /// Takes a snapshot of this node's view of the mesh.
     pub fn from_node(node: &Node, now: Instant) -> Self {
         let (cluster, state) = (node.cluster(), codec::encode(node.cluster()));
-        let kept = cluster.groups().values().flat_map(|group| group.retained_releases());
+        let retained_releases =
+            cluster.groups().values().flat_map(|group| group.retained_releases());
         let index = ArchiveIndex {
             archive_version: ARCHIVE_VERSION,
             exported_at: unix_time().as_secs(),
@@ -66,6 +67,10 @@ impl Export {
             audit: view::audit(node),
             releases: view::releases(node),
         };
-        Self { index, state: BASE64.encode(&state), kept: kept.map(|id| id.to_string()).collect() }
+        Self {
+            index,
+            state: BASE64.encode(&state),
+            kept: retained_releases.map(|id| id.to_string()).collect(),
+        }
     }
 }

@@ -160,7 +160,7 @@ impl Fix {
             .and_then(|server| shell.route_to(server));
         let location =
             self.server.as_ref().filter(|_| route.is_none()).map(|server| format!("on {server}"));
-        let lead = Vec::from_iter(self.hint.clone().into_iter().chain(location)).join(", ");
+        let prefix = Vec::from_iter(self.hint.clone().into_iter().chain(location)).join(", ");
         let command = match (self.command.split_first(), &route) {
             (Some((executable, arguments)), route) if executable == "baton" => {
                 let options = route.as_ref().map_or(&shell.options, |route| &route.options);
@@ -178,14 +178,14 @@ impl Fix {
             }
             (_, None) => shell_join(&self.command),
         };
-        (lead, command)
+        (prefix, command)
     }
 
     /// Returns the step in one line, which ends with its command.
     pub fn to_text(&self, shell: &ShellContext) -> String {
         match self.parts(shell) {
-            (lead, command) if lead.is_empty() || command.is_empty() => lead + &command,
-            (lead, command) => format!("{lead}: {command}"),
+            (prefix, command) if prefix.is_empty() || command.is_empty() => prefix + &command,
+            (prefix, command) => format!("{prefix}: {command}"),
         }
     }
 }

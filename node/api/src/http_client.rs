@@ -50,7 +50,7 @@ fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
 /// Returns the certificates that this machine trusts. They are read each time, so that a new one
 /// needs no restart of the daemon.
 pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
-    let found = match first_env_var(&["CURL_CA_BUNDLE", "SSL_CERT_FILE"]) {
+    let load_result = match first_env_var(&["CURL_CA_BUNDLE", "SSL_CERT_FILE"]) {
         Some(file) => {
             let directory = first_env_var(&["SSL_CERT_DIR"])
                 .unwrap_or_else(|| SYSTEM_CERTIFICATE_DIR.to_owned());
@@ -59,11 +59,11 @@ pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
         }
         None => rustls_native_certs::load_native_certs(),
     };
-    found
+    load_result
         .errors
         .iter()
         .for_each(|error| tracing::warn!(%error, "cannot read trusted certificates"));
-    found.certs
+    load_result.certs
 }
 
 /// Returns a builder for a client that follows no redirects, and honors `https_proxy`, `http_proxy`
@@ -134,10 +134,10 @@ pub async fn download(
 /// Parses the `Retry-After` header, which holds either seconds or a date.
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let until = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();
-    let left = |until: jiff::Timestamp| until.duration_since(jiff::Timestamp::now());
-    let by_date = || Some(left(until()?).try_into().unwrap_or_default());
-    text.parse().ok().map(Duration::from_secs).or_else(by_date)
+    let parse_date = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();
+    let time_until = |date: jiff::Timestamp| date.duration_since(jiff::Timestamp::now());
+    let delay_from_date = || Some(time_until(parse_date()?).try_into().unwrap_or_default());
+    text.parse().ok().map(Duration::from_secs).or_else(delay_from_date)
 }
 
 /// Describes why a request failed. The message is public, so it names only the host: the rest of

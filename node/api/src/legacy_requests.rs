@@ -30,9 +30,10 @@ impl<'de> Deserialize<'de> for GroupRequest {
             #[serde(default)]
             person: String,
             #[serde(flatten)]
-            beside: Map<String, Value>,
+            top_level_fields: Map<String, Value>,
         }
-        let EitherFormat { change, person, beside } = EitherFormat::deserialize(deserializer)?;
+        let EitherFormat { change, person, top_level_fields: beside } =
+            EitherFormat::deserialize(deserializer)?;
         let change = match (change, beside.keys().next()) {
             (Some(_), Some(key)) => {
                 return Err(D::Error::unknown_field(key, &["change", "person"]));
@@ -47,7 +48,7 @@ impl<'de> Deserialize<'de> for GroupRequest {
 }
 
 /// Accepts the same spellings as the options of `baton group set`: choices in upper or lower case,
-/// and a cap as a number.
+/// and `max_unavailable` as a number.
 fn normalize_spelling(mut change: Map<String, Value>) -> Map<String, Value> {
     for (key, value) in &mut change {
         match (key.as_str(), &*value) {

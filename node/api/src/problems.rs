@@ -242,9 +242,9 @@ impl Problem {
     }
 
     /// Merges a problem that many servers have into one entry.
-    pub fn merge_similar(all: Vec<Self>) -> Vec<Self> {
-        let mut similar = Vec::<Vec<Self>>::new();
-        for problem in all {
+    pub fn merge_similar(problems: Vec<Self>) -> Vec<Self> {
+        let mut batches = Vec::<Vec<Self>>::new();
+        for problem in problems {
             let is_similar = |other: &Self| {
                 (other.kind, &other.group, &other.topic)
                     == (problem.kind, &problem.group, &problem.topic)
@@ -252,17 +252,18 @@ impl Problem {
                     && !problem.servers.is_empty()
                     && other.servers != problem.servers
             };
-            match similar.iter_mut().find(|others| others.last().is_some_and(is_similar)) {
+            match batches.iter_mut().find(|others| others.last().is_some_and(is_similar)) {
                 Some(others) => others.push(problem),
-                None => similar.push(vec![problem]),
+                None => batches.push(vec![problem]),
             }
         }
-        for all in similar.iter_mut().filter(|all| all.len() >= MERGED_SERVERS_MIN) {
-            let others = all.split_off(1);
-            all[0].since = others.iter().filter_map(|other| other.since).chain(all[0].since).min();
-            all[0].servers.extend(others.into_iter().flat_map(|other| other.servers));
+        for batch in batches.iter_mut().filter(|batch| batch.len() >= MERGED_SERVERS_MIN) {
+            let others = batch.split_off(1);
+            batch[0].since =
+                others.iter().filter_map(|other| other.since).chain(batch[0].since).min();
+            batch[0].servers.extend(others.into_iter().flat_map(|other| other.servers));
         }
-        similar.concat()
+        batches.concat()
     }
 
     /// Returns the "Also affected are" sentence for the servers after the first one. Empty if there
@@ -287,22 +288,23 @@ impl Problem {
     }
 
     /// Returns the summary with the first fix, and then each further fix.
-    pub fn lines(&self, reader: &ShellContext) -> Vec<String> {
+    pub fn lines(&self, shell: &ShellContext) -> Vec<String> {
         let sentence = |fix: &Fix| {
-            let mut text = fix.to_text(reader);
-            if let Some(first) = text.get_mut(..1).filter(|_| !fix.parts(reader).0.is_empty()) {
-                first.make_ascii_uppercase();
+            let mut text = fix.to_text(shell);
+            if let Some(first_letter) = text.get_mut(..1).filter(|_| !fix.parts(shell).0.is_empty())
+            {
+                first_letter.make_ascii_uppercase();
             }
             text
         };
-        let first = match self.fixes.first() {
+        let first_sentence = match self.fixes.first() {
             None => self.summary(),
-            Some(fix) if fix.parts(reader).0.is_empty() => {
+            Some(fix) if fix.parts(shell).0.is_empty() => {
                 format!("{}: {}", self.summary(), sentence(fix))
             }
             Some(fix) => format!("{}. {}", self.summary(), sentence(fix)),
         };
-        [first].into_iter().chain(self.fixes.iter().skip(1).map(sentence)).collect()
+        [first_sentence].into_iter().chain(self.fixes.iter().skip(1).map(sentence)).collect()
     }
 }
 

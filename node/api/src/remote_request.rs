@@ -57,7 +57,7 @@ pub struct RemotePlanRequest {
 /// Servers whose logs a key can read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LogSources {
-    /// Server that reads the logs on the key's behalf. It needs an `LogAccessPass` from the key.
+    /// Server that reads the logs on the key's behalf. It needs a `LogAccessPass` from the key.
     pub reader: NodeId,
     /// Servers of the group.
     pub servers: Vec<String>,

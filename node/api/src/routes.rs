@@ -48,7 +48,7 @@ use crate::exit::CommandError;
 pub(crate) type Decode<T> = fn(&[u8]) -> serde_json::Result<T>;
 
 /// Call of the API. `Input` is the query of a GET request, and the body of any other.
-pub struct ApiRoute<Input, Answer> {
+pub struct ApiRoute<Input, Output> {
     /// Method of the request.
     pub method: Method,
     /// Path, with its parameters in braces.
@@ -56,14 +56,14 @@ pub struct ApiRoute<Input, Answer> {
     /// Purpose of the call, for its description.
     pub summary: &'static str,
     /// Decoder of the answer. Through this pointer, it is compiled once, and not in each crate that makes the call.
-    pub(crate) decode: Decode<Answer>,
+    pub(crate) decode: Decode<Output>,
     input: PhantomData<fn(Input)>,
 }
 
-impl<Input, Answer> ApiRoute<Input, Answer> {
+impl<Input, Output> ApiRoute<Input, Output> {
     fn new(method: Method, path: &'static str, summary: &'static str) -> Self
     where
-        Answer: DeserializeOwned,
+        Output: DeserializeOwned,
     {
         Self {
             method,
@@ -76,7 +76,7 @@ impl<Input, Answer> ApiRoute<Input, Answer> {
 
     /// Returns whether a second call has no further effect, so that a client may repeat one that got no answer.
     pub fn is_idempotent(&self) -> bool {
-        let idempotent = [
+        let idempotent_paths = [
             fetch().path,
             plan().path,
             seed().path,
@@ -85,7 +85,7 @@ impl<Input, Answer> ApiRoute<Input, Answer> {
             build_variables().path,
             service_variables().path,
         ];
-        self.method == Method::GET || idempotent.contains(&self.path)
+        self.method == Method::GET || idempotent_paths.contains(&self.path)
     }
 }
 

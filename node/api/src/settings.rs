@@ -235,14 +235,14 @@ pub enum BalancerSetup {
 impl SettingsView {
     pub(crate) fn from_group(cluster: &ClusterState, group: &Group) -> Self {
         let settings = &group.settings;
-        let (definition, newest) =
+        let (definition, newest_revision) =
             (settings.definition.clone().unwrap_or_default(), settings.revision(settings.newest));
         let names =
             |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| cluster.node_name(*it)).collect_set();
-        let upcoming = group
-            .active()
+        let upcoming_revision_id = group
+            .active_rollout()
             .and_then(|it| it.settings.as_ref())
-            .map_or(settings.in_force, |it| it.to);
+            .map_or(settings.in_force, |it| it.revision);
         Self {
             defined: settings.definition.is_some(),
             servers: names(&definition.servers),
@@ -253,18 +253,22 @@ impl SettingsView {
                 .map(|it| cluster.node_name(it)),
             port: definition.layout.port,
             domains: definition.domains.unwrap_or_default(),
-            behind: definition.behind,
+            behind: definition.external_balancer,
             site: Some(definition.site),
             leaving: names(&settings.edits.leaving),
             second_port: definition.layout.second_port,
             kind: definition.layout.kind,
             separate_files: definition.layout.separate_files == Some(true),
-            disposable: definition.disposable.clone().unwrap_or_default(),
+            disposable: definition.disposable_paths.clone().unwrap_or_default(),
             persist: definition.layout.persist,
-            lines: settings.lines.as_ref().map(|lines| lines.parts.clone()).unwrap_or_default(),
-            vars: newest.vars.clone(),
+            lines: settings
+                .snippets
+                .as_ref()
+                .map(|lines| lines.targets.clone())
+                .unwrap_or_default(),
+            vars: newest_revision.vars.clone(),
             pending: match settings.is_pending() {
-                true => settings.revision(upcoming).differences(&newest),
+                true => settings.revision(upcoming_revision_id).differences(&newest_revision),
                 false => BTreeSet::new(),
             },
         }
@@ -273,10 +277,11 @@ impl SettingsView {
 
 pub fn variables(group: &Group) -> Vec<VariableView> {
     let settings = &group.settings;
-    let in_force = settings.revision(settings.in_force);
+    let current_revision = settings.revision(settings.in_force);
     let views = settings.newest_with_build_only().variables.into_iter().map(|(name, variable)| {
         let build_only = settings.variable_scope(&name) == Some(VariableScope::Builds);
-        let applied = in_force.variables.get(&name) == Some(&variable).filter(|_| !build_only);
+        let applied =
+            current_revision.variables.get(&name) == Some(&variable).filter(|_| !build_only);
         VariableView {
             name,
             set_at: variable.set_at.0,
@@ -291,18 +296,19 @@ pub fn variables(group: &Group) -> Vec<VariableView> {
 impl BuildHistory {
     /// Returns the builds that a node knows, compared with the variables of a group.
     pub fn for_group(node: &Node, group: &GroupName) -> Self {
-        let registered = node.cluster().releases().iter().map(|(id, it)| (*id, &it.header));
-        let local =
+        let registered_headers = node.cluster().releases().iter().map(|(id, it)| (*id, &it.header));
+        let local_headers =
             node.agent().release_manager().headers().map(|(signed, header)| (signed.id(), header));
         let mut comparison = node.compare_builds(group);
         let is_revoked = |id| {
             let (cluster, mesh) = (node.cluster(), node.config().mesh);
             cluster.credentials().iter().any(|key| key.is_revoked())
-                && cluster.releases().get(&id).is_some_and(|known| {
-                    release::verify(&known.signed, mesh, cluster.credentials()).is_err()
+                && cluster.releases().get(&id).is_some_and(|registered_release| {
+                    release::verify(&registered_release.signed, mesh, cluster.credentials())
+                        .is_err()
                 })
         };
-        let earlier = |(id, header): (ReleaseId, &Header)| EarlierBuild {
+        let to_earlier_build = |(id, header): (ReleaseId, &Header)| EarlierBuild {
             id,
             service: header.service.clone(),
             version: header.version.clone(),
@@ -312,7 +318,12 @@ impl BuildHistory {
             other_values: comparison.changed_variables(header),
             is_revoked: is_revoked(id),
         };
-        let releases = local.chain(registered).collect_map().into_iter().map(earlier).collect();
+        let releases = local_headers
+            .chain(registered_headers)
+            .collect_map()
+            .into_iter()
+            .map(to_earlier_build)
+            .collect();
         Self { variables: comparison.keys(), releases }
     }
 }
@@ -327,14 +338,14 @@ pub fn build_variables_warning(
     let header = &node.cluster().releases().get(&release)?.header;
     let (built_for, version) = (&header.build.as_ref()?.group, &header.version);
     let names = Vec::from_iter(node.compare_builds(group).changed_variables(header));
-    let whose = if built_for == group {
+    let values_description = if built_for == group {
         "earlier values".to_owned()
     } else {
         format!("the values that {built_for} has")
     };
     (!names.is_empty()).then(|| {
         format!(
-            "{version} was built with {whose} for {}, and its files may contain them. For a build with the present values of {group}, \
+            "{version} was built with {values_description} for {}, and its files may contain them. For a build with the present values of {group}, \
              deploy the sources instead of the version",
             names.join(", ")
         )

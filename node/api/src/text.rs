@@ -22,8 +22,8 @@ pub fn list_first_paths(paths: &[PathBuf], limit: usize) -> String {
             character.to_string()
         }
     };
-    let name = |path: &PathBuf| path.to_string_lossy().chars().map(escape).collect();
-    let names: Vec<String> = paths.iter().map(name).collect();
+    let escaped_name = |path: &PathBuf| path.to_string_lossy().chars().map(escape).collect();
+    let names: Vec<String> = paths.iter().map(escaped_name).collect();
     match names.split_at_checked(limit) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),

@@ -65,11 +65,11 @@ impl ArchiveWriter {
 
     /// Completes the archive and syncs it to disk.
     pub fn finish(self) -> Result<(), MeshRestoreError> {
-        let synced = self
+        let sync_result = self
             .tar
             .into_inner()
             .and_then(|mut file| file.flush().and_then(|()| file.get_ref().sync_all()));
-        synced.map_err(io_error(&self.path))
+        sync_result.map_err(io_error(&self.path))
     }
 
     fn header(&self) -> tar::Header {
@@ -100,13 +100,13 @@ impl MeshArchive {
     /// # Errors
     /// The file is not an archive, is damaged, or needs a newer baton.
     pub fn open(path: &Path, scratch: &Path) -> Result<Self, MeshRestoreError> {
-        let damaged = |reason: &str| unreadable(path)(reason);
+        let damage_error = |reason: &str| unreadable(path)(reason);
         let mut tar =
             tar::Archive::new(io::BufReader::new(File::open(path).map_err(io_error(path))?));
         let (mut index, mut state, mut releases) = (Vec::new(), Vec::new(), BTreeMap::new());
         for entry in tar.entries().map_err(unreadable(path))? {
-            let mut entry =
-                entry.map_err(|_| damaged("it is no archive of baton export, or is cut short"))?;
+            let mut entry = entry
+                .map_err(|_| damage_error("it is no archive of baton export, or is cut short"))?;
             let name =
                 String::from_utf8_lossy(&entry.path_bytes()).trim_start_matches("./").to_owned();
             let id = name.strip_prefix("releases/").and_then(|file_name| {
@@ -114,10 +114,10 @@ impl MeshArchive {
             });
             // A sparse entry can fill a disk from a few bytes.
             if entry.header().entry_type().is_gnu_sparse() {
-                return Err(damaged("it is no archive of baton export"));
+                return Err(damage_error("it is no archive of baton export"));
             }
             let size = entry.size();
-            let copied = match (name.as_str(), id) {
+            let copy_result = match (name.as_str(), id) {
                 (INDEX_ENTRY, _) if index.is_empty() => {
                     entry.take(PART_BYTES_MAX).read_to_end(&mut index).map(|it| it as u64)
                 }
@@ -133,23 +133,23 @@ impl MeshArchive {
                 }
                 _ => continue,
             };
-            if copied.map_err(io_error(path))? != size {
-                return Err(damaged("it is cut short"));
+            if copy_result.map_err(io_error(path))? != size {
+                return Err(damage_error("it is cut short"));
             }
         }
         let checks: IndexChecks = serde_json::from_slice(&index)
-            .map_err(|_| damaged("it is no archive of baton export"))?;
+            .map_err(|_| damage_error("it is no archive of baton export"))?;
         if checks.archive_version > ARCHIVE_VERSION {
-            return Err(damaged("a newer baton has written it"));
+            return Err(damage_error("a newer baton has written it"));
         }
         if blake3::hash(&state).to_string() != checks.state_blake3 {
-            return Err(damaged("its state is damaged"));
+            return Err(damage_error("its state is damaged"));
         }
         let cluster: ClusterState = codec::decode_large(&state).map_err(unreadable(path))?;
         let (mesh, name) = cluster
             .mesh()
             .map(|(id, name)| (id, name.clone()))
-            .ok_or_else(|| damaged("it has no mesh"))?;
+            .ok_or_else(|| damage_error("it has no mesh"))?;
         releases.retain(|id, _| cluster.releases().contains_key(id));
         Ok(Self { mesh, name, cluster, releases })
     }

@@ -14,7 +14,7 @@ use baton_files::file::follow_links;
 
 /// The archive is written to a temporary file first, so a failed export damages nothing.
 pub struct ArchiveDestination {
-    partial: NamedTempFile,
+    temporary_file: NamedTempFile,
     target: Target,
 }
 
@@ -30,9 +30,9 @@ impl ArchiveDestination {
     /// Opens the destination that the admin named. `-` means standard output.
     pub fn open(path: &Path) -> io::Result<Self> {
         let metadata = path.metadata().ok();
-        let output = File::from(io::stdout().as_fd().try_clone_to_owned()?).metadata()?;
+        let stdout_metadata = File::from(io::stdout().as_fd().try_clone_to_owned()?).metadata()?;
         let is_stdout = |candidate: &fs::Metadata| {
-            (candidate.dev(), candidate.ino()) == (output.dev(), output.ino())
+            (candidate.dev(), candidate.ino()) == (stdout_metadata.dev(), stdout_metadata.ino())
         };
         let target = match metadata {
             _ if path == Path::new("-") => Target::Stdout,
@@ -54,12 +54,12 @@ impl ArchiveDestination {
             }
         };
         let partial = access::temporary_file(directory, ".baton-export-")?;
-        Ok(Self { partial, target })
+        Ok(Self { temporary_file: partial, target })
     }
 
     /// Opens the temporary file into which the archive is written.
     pub fn open_temporary_file(&self) -> io::Result<File> {
-        self.partial.reopen()
+        self.temporary_file.reopen()
     }
 
     /// Returns whether the archive goes to standard output. If so, nothing else may be printed
@@ -68,38 +68,39 @@ impl ArchiveDestination {
         matches!(self.target, Target::Stdout)
     }
 
-    /// Moves or copies the finished archive to its destination. With `keeps_earlier`, a file that
-    /// it replaces is kept as `NAME.earlier` unless that exists, and the new path is returned.
-    pub fn finish(self, keeps_earlier: bool) -> io::Result<Option<PathBuf>> {
+    /// Moves or copies the finished archive to its destination. With `keep_replaced_file`, a file
+    /// that it replaces is kept as `NAME.earlier` unless that exists, and the new path is returned.
+    pub fn finish(self, keep_replaced_file: bool) -> io::Result<Option<PathBuf>> {
         let file = match self.target {
             Target::File(file) => file,
             Target::Stream(mut stream) => {
-                return io::copy(&mut self.partial.reopen()?, &mut stream).map(|_| None);
+                return io::copy(&mut self.temporary_file.reopen()?, &mut stream).map(|_| None);
             }
             Target::Stdout => {
                 let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-                return io::copy(&mut self.partial.reopen()?, &mut output).map(|_| None);
+                return io::copy(&mut self.temporary_file.reopen()?, &mut output).map(|_| None);
             }
         };
-        let earlier = PathBuf::from(format!("{}.earlier", file.display()));
-        if !keeps_earlier && earlier.exists() {
+        let earlier_path = PathBuf::from(format!("{}.earlier", file.display()));
+        if !keep_replaced_file && earlier_path.exists() {
             // Free the `.earlier` name, so that this archive can be kept under it if the next one
             // is missing a release.
             let mut names = (1..u16::MAX)
-                .map(|number| PathBuf::from(format!("{}-{number}", earlier.display())));
+                .map(|number| PathBuf::from(format!("{}-{number}", earlier_path.display())));
             fs::rename(
-                &earlier,
+                &earlier_path,
                 names.find(|it| !it.exists()).ok_or(io::ErrorKind::AlreadyExists)?,
             )?;
         }
-        let earlier = (keeps_earlier && file.exists() && !earlier.exists()).then_some(earlier);
-        if let Some(earlier) = &earlier {
+        let backup_path =
+            (keep_replaced_file && file.exists() && !earlier_path.exists()).then_some(earlier_path);
+        if let Some(earlier) = &backup_path {
             // A full disk could truncate a copy, so use a hard link. Rename instead on file systems
             // without hard links.
             fs::hard_link(&file, earlier).or_else(|_| fs::rename(&file, earlier))?;
         }
-        self.partial.persist(&file)?;
-        File::open(parent_directory(&file))?.sync_all().map(|()| earlier)
+        self.temporary_file.persist(&file)?;
+        File::open(parent_directory(&file))?.sync_all().map(|()| backup_path)
     }
 }
 

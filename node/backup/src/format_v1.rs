@@ -43,7 +43,7 @@ pub struct MigrationSummary {
     /// Whether this server starts the new log.
     pub is_founder: bool,
     /// Groups whose services were stopped. The daemon starts them again.
-    pub stopped: Vec<String>,
+    pub stopped_groups: Vec<String>,
     /// Number of commands in the old log after its last saved state. They are not migrated.
     pub lost_commands: usize,
     /// Directory with the old files.
@@ -51,7 +51,7 @@ pub struct MigrationSummary {
 }
 
 /// Migrates a data directory, or returns `None` if it is not in format 1. Refuses to lose commands
-/// unless `as_is` is set.
+/// unless `skip_catch_up` is set.
 ///
 /// # Errors
 /// A file is damaged, a daemon is running, or the disk fails. Everything is read before anything is
@@ -59,7 +59,7 @@ pub struct MigrationSummary {
 pub async fn migrate(
     dir: &Path,
     run_dir: &Path,
-    as_is: bool,
+    skip_catch_up: bool,
 ) -> Result<Option<MigrationSummary>, MeshRestoreError> {
     let (mesh_path, old_files) = (dir.join("mesh"), dir.join(OLD_FILES_DIR));
     let text = std::fs::read_to_string(&mesh_path).map_err(io_error(&mesh_path))?;
@@ -84,7 +84,7 @@ pub async fn migrate(
         return Err(MeshRestoreError::Refused(text));
     }
     let (root, lost_commands) = if is_founder { (root, lost_commands) } else { (None, 0) };
-    if lost_commands > 0 && !as_is {
+    if lost_commands > 0 && !skip_catch_up {
         return Err(MeshRestoreError::Refused(format!(
             "the old daemon has not saved the effect of the last {lost_commands} commands of its log. Let it run for ten seconds in \
              which nothing happens, stop it, and repeat this. To go on without these commands: --as-is"
@@ -100,11 +100,13 @@ pub async fn migrate(
         Some(signer) => state.for_founder(signer),
         None => state.for_member(),
     };
-    for (path, old, unsigned) in headers {
-        let backup = old_files.join(format!("header-{}", unsigned.id()));
-        let signed =
-            cluster.releases().get(&unsigned.id()).map_or(&unsigned, |known| &known.signed);
-        store::write_atomically(&backup, &old)?;
+    for (path, old_bytes, unsigned_header) in headers {
+        let backup = old_files.join(format!("header-{}", unsigned_header.id()));
+        let signed = cluster
+            .releases()
+            .get(&unsigned_header.id())
+            .map_or(&unsigned_header, |registered| &registered.signed);
+        store::write_atomically(&backup, &old_bytes)?;
         store::write_atomically(&path, &codec::encode(signed))?;
     }
     let contacts = match signer {
@@ -118,15 +120,15 @@ pub async fn migrate(
     // Reopen the store, because it scans for releases only when it is opened.
     drop(store);
     let store = Store::open(dir)?;
-    let mut stopped = Vec::new();
+    let mut stopped_groups = Vec::new();
     for group in cluster.groups().keys() {
-        let run = run_settings(&store, group.as_str());
-        if stop_old_shim(&run_dir.join(group.as_str()), run).await? {
-            stopped.push(group.to_string());
+        let process_spec = run_settings(&store, group.as_str());
+        if stop_old_shim(&run_dir.join(group.as_str()), process_spec).await? {
+            stopped_groups.push(group.to_string());
         }
     }
-    MeshFile { mesh, name: name.clone(), certificate, contacts, admitted: true }.store(dir)?;
-    Ok(Some(MigrationSummary { mesh: name, is_founder, stopped, lost_commands, old_files }))
+    MeshFile { mesh, name: name.clone(), certificate, contacts, is_admitted: true }.store(dir)?;
+    Ok(Some(MigrationSummary { mesh: name, is_founder, stopped_groups, lost_commands, old_files }))
 }
 
 struct OldDatabase {
@@ -137,19 +139,19 @@ struct OldDatabase {
 }
 
 fn read_old_database(dir: &Path, old_files: &Path) -> Result<OldDatabase, MeshRestoreError> {
-    let moved = old_files.join(STATE_FILE);
-    let path = if moved.exists() { moved } else { dir.join(STATE_FILE) };
+    let moved_path = old_files.join(STATE_FILE);
+    let path = if moved_path.exists() { moved_path } else { dir.join(STATE_FILE) };
     if !path.exists() {
         let text = "this server has never been a member of its mesh: remove the file mesh, and join with a new token";
         return Err(MeshRestoreError::Refused(text.to_owned()));
     }
-    let stored = state_db::read_copy(&path)?;
-    let state = stored
+    let records = state_db::read_copy(&path)?;
+    let state = records
         .get(&DiskKey::ClusterState)
         .ok_or_else(|| unreadable(&path)("it has no state of the mesh"))?;
     let state = ClusterStateV1::decode(state).map_err(unreadable(&path))?;
     let (mut writes, mut lost_commands) = (Vec::new(), 0);
-    for (key, value) in stored {
+    for (key, value) in records {
         match key {
             DiskKey::Journal(_) => {
                 let journal = format_v1::decode_journal(&value).map_err(unreadable(&path))?;
@@ -203,9 +205,9 @@ fn run_settings(store: &Store, group: &str) -> ProcessSpec {
     run.unwrap_or_else(ProcessSpec::for_custom_unit)
 }
 
-/// Stops a format 1 shim and its service, because the new daemon cannot talk to that shim. Returns
-/// whether a shim was running.
-async fn stop_old_shim(dir: &Path, run: ProcessSpec) -> Result<bool, MeshRestoreError> {
+/// Stops a format 1 shim (the process that supervises a service) and its service, because the new
+/// daemon cannot talk to that shim. Returns whether a shim was running.
+async fn stop_old_shim(dir: &Path, process_spec: ProcessSpec) -> Result<bool, MeshRestoreError> {
     // Request numbers in the old shim protocol.
     const STOP: u32 = 1;
     const QUIT: u32 = 5;
@@ -214,13 +216,15 @@ async fn stop_old_shim(dir: &Path, run: ProcessSpec) -> Result<bool, MeshRestore
     let is_running = shim.is_some();
     if let Some(mut shim) = shim {
         let exchange = async {
-            write_frame(&mut shim, &(STOP, run.signal(), run.stop_timeout)).await?;
+            write_frame(&mut shim, &(STOP, process_spec.signal(), process_spec.stop_timeout))
+                .await?;
             let length = shim.read_u32().await?;
             tokio::io::copy(&mut (&mut shim).take(length.into()), &mut tokio::io::sink()).await?;
             write_frame(&mut shim, &QUIT).await?;
             tokio::io::copy(&mut shim, &mut tokio::io::sink()).await
         };
-        let result = tokio::time::timeout(run.stop_timeout + SHIM_RESPONSE_TIMEOUT, exchange).await;
+        let result =
+            tokio::time::timeout(process_spec.stop_timeout + SHIM_RESPONSE_TIMEOUT, exchange).await;
         result.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(io_error(&socket))?;
     }
     match std::fs::remove_file(&record) {

@@ -43,20 +43,20 @@ impl MeshArchive {
     /// Returns the releases that can be signed again for the new mesh, the oldest first.
     pub fn importable_releases(&self) -> Vec<ArchivedRelease> {
         let cluster = &self.cluster;
-        let mut known: Vec<_> =
+        let mut archived_releases: Vec<_> =
             cluster.releases().iter().filter(|(id, _)| self.releases.contains_key(id)).collect();
-        known.sort_by_key(|(_, it)| it.registered_at);
+        archived_releases.sort_by_key(|(_, it)| it.registered_at);
         // Like the id, the name comes from the signed header, so a tampered archive cannot attach
         // the name to other files.
-        let describe = |(id, known): (&ReleaseId, &RegisteredRelease)| {
-            let header = known
-                .signed
-                .header()
-                .ok()
-                .filter(|header| known.signed.id() == *id && *header == known.header)?;
-            let verified = release::verify(&known.signed, self.mesh, cluster.credentials());
-            let is_trusted = verified.is_ok();
-            let signer = match verified {
+        let describe = |(id, registered): (&ReleaseId, &RegisteredRelease)| {
+            let header =
+                registered.signed.header().ok().filter(|header| {
+                    registered.signed.id() == *id && *header == registered.header
+                })?;
+            let verification =
+                release::verify(&registered.signed, self.mesh, cluster.credentials());
+            let is_trusted = verification.is_ok();
+            let signer = match verification {
                 Ok(trusted) => {
                     format!("{} ({})", trusted.publisher.name, trusted.publisher.key.short())
                 }
@@ -73,7 +73,7 @@ impl MeshArchive {
                 groups,
             })
         };
-        known.into_iter().filter_map(describe).collect()
+        archived_releases.into_iter().filter_map(describe).collect()
     }
 
     /// Stages the `confirmed` releases in the store, verifying each chunk. Changes nothing else.
@@ -126,11 +126,12 @@ pub fn predecessor(data_dir: &Path) -> Option<MeshId> {
 /// # Errors
 /// The server is in another mesh, or the disk fails.
 pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, MeshRestoreError> {
-    let (dir, aside) = (store.root(), former_mesh_dir(store.root(), old));
-    let read = |path: &Path| {
+    let (dir, backup_dir) = (store.root(), former_mesh_dir(store.root(), old));
+    let read_records = |path: &Path| {
         if path.exists() { state_db::read_copy(path) } else { Ok(Default::default()) }
     };
     let root = keys::load(dir, keys::KeyFile::Root)?;
+    // Without a mesh file, go on only if the old root key or a node's state is still here.
     match MeshFile::read_mesh_id(dir)? {
         Some(mesh) if mesh == old => {}
         Some(_) => {
@@ -139,8 +140,8 @@ pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, MeshRestoreE
             ));
         }
         None if root.is_some_and(|root| MeshId(root.public()) == old) => {}
-        None if read(&dir.join(STATE_FILE))?.contains_key(&DiskKey::Incarnation) => {}
-        None => return Ok(aside.exists().then_some(aside)),
+        None if read_records(&dir.join(STATE_FILE))?.contains_key(&DiskKey::Incarnation) => {}
+        None => return Ok(backup_dir.exists().then_some(backup_dir)),
     }
     let files = [
         "node.key",
@@ -154,22 +155,25 @@ pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, MeshRestoreE
     ];
     // The server has left this mesh before, and was then restored from a backup. Keep both sets of
     // old files.
-    if aside.join("mesh").exists() {
-        let earlier = aside.with_extension(clock::wall().0.to_string());
-        std::fs::rename(&aside, earlier).map_err(io_error(&aside))?;
+    if backup_dir.join("mesh").exists() {
+        let earlier_backup_dir = backup_dir.with_extension(clock::wall().0.to_string());
+        std::fs::rename(&backup_dir, earlier_backup_dir).map_err(io_error(&backup_dir))?;
     }
-    let state =
-        if aside.join(STATE_FILE).exists() { aside.join(STATE_FILE) } else { dir.join(STATE_FILE) };
-    let stored = read(&state)?;
+    let state_path = if backup_dir.join(STATE_FILE).exists() {
+        backup_dir.join(STATE_FILE)
+    } else {
+        dir.join(STATE_FILE)
+    };
+    let records = read_records(&state_path)?;
     let mut journals = Vec::new();
-    for (key, value) in stored.into_iter().filter(|(key, _)| matches!(key, DiskKey::Journal(_))) {
-        let journal: Journal = codec::decode(&value).map_err(unreadable(&state))?;
+    for (key, value) in records.into_iter().filter(|(key, _)| matches!(key, DiskKey::Journal(_))) {
+        let journal: Journal = codec::decode(&value).map_err(unreadable(&state_path))?;
         let journal = Journal { step: JournalStep::Nothing, weight: Default::default(), ..journal };
         journals.push((key, Some(codec::encode(&journal).into())));
     }
-    set_aside(dir, &files, &aside)?;
+    set_aside(dir, &files, &backup_dir)?;
     state_db::replace(&dir.join(STATE_FILE), journals)?;
     // `mesh` moves last: no daemon starts here until it has.
-    set_aside(dir, &["mesh"], &aside)?;
-    Ok(Some(aside))
+    set_aside(dir, &["mesh"], &backup_dir)?;
+    Ok(Some(backup_dir))
 }

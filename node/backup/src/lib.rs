@@ -29,17 +29,17 @@ fn write_initial_state(data_dir: &Path, state: &ClusterState) -> Result<(), Mesh
     Ok(store::write_atomically(&data_dir.join(INHERITED_STATE_FILE), &codec::encode(state))?)
 }
 
-/// Durably moves files from the data directory into the private directory `to`. Never overwrites a
-/// file in `to`: if one exists, an interrupted attempt has already moved the original, and the file
-/// in the data directory is new.
-fn set_aside(data_dir: &Path, names: &[&str], to: &Path) -> Result<(), MeshRestoreError> {
-    create_private_directory(to)?;
-    for (from, to) in names.iter().map(|name| (data_dir.join(name), to.join(name))) {
-        if from.exists() && !to.exists() {
-            std::fs::rename(&from, to).map_err(io_error(&from))?;
+/// Durably moves files from the data directory into the private directory `target_dir`. Never
+/// overwrites a file in `target_dir`: if one exists, an interrupted attempt has already moved the
+/// original, and the file in the data directory is new.
+fn set_aside(data_dir: &Path, names: &[&str], target_dir: &Path) -> Result<(), MeshRestoreError> {
+    create_private_directory(target_dir)?;
+    for (source, target) in names.iter().map(|name| (data_dir.join(name), target_dir.join(name))) {
+        if source.exists() && !target.exists() {
+            std::fs::rename(&source, target).map_err(io_error(&source))?;
         }
     }
-    [to, data_dir].into_iter().try_for_each(|dir| {
+    [target_dir, data_dir].into_iter().try_for_each(|dir| {
         std::fs::File::open(dir).and_then(|it| it.sync_all()).map_err(io_error(dir))
     })
 }

@@ -41,7 +41,7 @@ impl ProbeTarget<'_> {
         current: Option<usize>,
         preference: AddressPreference,
     ) -> usize {
-        let in_use = current.and_then(|at| ip_of(self.announced.get(at)?));
+        let ip_in_use = current.and_then(|at| ip_of(self.announced.get(at)?));
         let first_private = self
             .announced
             .iter()
@@ -51,7 +51,7 @@ impl ProbeTarget<'_> {
             preference == AddressPreference::KeepCurrent || first_private.is_none_or(|it| it == *ip)
         };
         // Usually the address in use works, and no identity check is needed.
-        let stays = match in_use.filter(is_preferred) {
+        let keeps_current = match ip_in_use.filter(is_preferred) {
             _ if self.announced.len() < 2 => true,
             Some(ip) => {
                 matches!(
@@ -61,29 +61,31 @@ impl ProbeTarget<'_> {
             }
             None => false,
         };
-        if stays {
+        if keeps_current {
             return current.unwrap_or(0);
         }
         let probes = join_all(self.announced.iter().map(|address| async move {
             // On this network, a private address may belong to another machine.
-            let (_, at) = identify_node(address).await.filter(|(node, _)| *node == self.node)?;
-            Some(self.probe(at.ip().to_canonical()).await)
+            let (_, verified_address) =
+                identify_node(address).await.filter(|(node, _)| *node == self.node)?;
+            Some(self.probe(verified_address.ip().to_canonical()).await)
         }));
         address_choice::choose(&probes.await, current, preference)
     }
 
     async fn probe(&self, ip: IpAddr) -> AddressProbe {
         let accepts = |port| accepts_connection(ip, port);
-        let second = self.ports.for_slot(Slot::Second).filter(|_| self.ports.has_second_port());
-        let (first, second, agent) = tokio::join!(
+        let second_port =
+            self.ports.for_slot(Slot::Second).filter(|_| self.ports.has_second_port());
+        let (first_slot_accepts, second_slot_accepts, agent_accepts) = tokio::join!(
             accepts(self.ports.service),
-            accepts(second),
+            accepts(second_port),
             accepts(self.ports.agent_check)
         );
         AddressProbe {
             ip,
-            has_service: first || second,
-            has_agent: agent || self.ports.agent_check.is_none(),
+            has_service: first_slot_accepts || second_slot_accepts,
+            has_agent: agent_accepts || self.ports.agent_check.is_none(),
         }
     }
 }
@@ -118,13 +120,15 @@ pub(crate) async fn choose_addresses(
             )
         })
     });
-    let chosen: Vec<_> = futures::stream::iter(Vec::from_iter(probes))
+    let chosen_addresses: Vec<_> = futures::stream::iter(Vec::from_iter(probes))
         .buffer_unordered(CONCURRENT_PROBES_MAX)
         .collect()
         .await;
-    for (name, address) in chosen {
-        for server in
-            view.servers.iter_mut().filter(|it| it.name == it.slot.with_name(name).to_string())
+    for (name, address) in chosen_addresses {
+        for server in view
+            .servers
+            .iter_mut()
+            .filter(|entry| entry.name == entry.slot.with_name(name).to_string())
         {
             server.host = address.map(|it| host_of(it).to_owned());
         }

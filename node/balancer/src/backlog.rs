@@ -20,12 +20,12 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    pub(crate) fn observe(&mut self, now: Instant, open: u64) {
-        self.samples.push_back((now, open));
+    pub(crate) fn observe(&mut self, now: Instant, open_requests: u64) {
+        self.samples.push_back((now, open_requests));
         while self.samples.get(1).is_some_and(|(at, _)| now.duration_since(*at) >= FLOOR_WINDOW) {
             self.samples.pop_front();
         }
-        let floor = self.samples.iter().map(|(_, it)| *it).min().unwrap_or(open);
+        let floor = self.samples.iter().map(|(_, it)| *it).min().unwrap_or(open_requests);
         self.growth += floor.saturating_sub(self.floor.replace(floor).unwrap_or(floor));
     }
 }

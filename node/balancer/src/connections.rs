@@ -45,13 +45,13 @@ impl ConnectionCounts {
         })
     }
 
-    fn count_with_threshold(milliseconds: u32) -> io::Result<Self> {
+    fn count_with_threshold(threshold_ms: u32) -> io::Result<Self> {
         let (mut open, mut stalled) = (BTreeMap::new(), BTreeMap::new());
         for family in [AF_INET, AF_INET6] {
             for_each_socket(family, |socket| {
                 let Some(peer) = peer(socket) else { return };
                 *open.entry(peer).or_default() += 1;
-                if waiting_ms(socket).is_some_and(|waited| waited >= milliseconds) {
+                if waiting_ms(socket).is_some_and(|waited| waited >= threshold_ms) {
                     *stalled.entry(peer).or_default() += 1;
                 }
             })?;
@@ -60,30 +60,35 @@ impl ConnectionCounts {
     }
 }
 
-fn field<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
     bytes.get(offset..)?.first_chunk().copied()
 }
 
+/// Returns the remote address from an `inet_diag_msg`: `idiag_dst` at offset 24, and `idiag_dport`
+/// at offset 6.
 fn peer(socket: &[u8]) -> Option<SocketAddr> {
     let ip = if *socket.first()? == AF_INET {
-        IpAddr::from(field::<4>(socket, 24)?)
+        IpAddr::from(bytes_at::<4>(socket, 24)?)
     } else {
-        IpAddr::from(field::<16>(socket, 24)?)
+        IpAddr::from(bytes_at::<16>(socket, 24)?)
     };
-    Some(SocketAddr::new(ip, u16::from_be_bytes(field(socket, 6)?)))
+    Some(SocketAddr::new(ip, u16::from_be_bytes(bytes_at(socket, 6)?)))
 }
 
 /// Returns the milliseconds since a connection last sent data, if it has received nothing since.
 fn waiting_ms(socket: &[u8]) -> Option<u32> {
     let mut attributes = socket.get(SOCKET_BYTES..)?;
-    while u16::from_ne_bytes(field(attributes, 2)?) != INET_DIAG_INFO {
-        let length = usize::from(u16::from_ne_bytes(field(attributes, 0)?));
+    // Each attribute starts with its length and its type, two bytes each, and is padded to four
+    // bytes.
+    while u16::from_ne_bytes(bytes_at(attributes, 2)?) != INET_DIAG_INFO {
+        let length = usize::from(u16::from_ne_bytes(bytes_at(attributes, 0)?));
         attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
     }
     let tcp_info = attributes.get(4..)?;
+    // The offsets are those in the kernel's `struct tcp_info`. Both times are in milliseconds ago.
     let [last_data_sent, last_data_recv] =
-        [field(tcp_info, 44)?, field(tcp_info, 52)?].map(u32::from_ne_bytes);
-    let bytes_received = u64::from_ne_bytes(field(tcp_info, 128)?);
+        [bytes_at(tcp_info, 44)?, bytes_at(tcp_info, 52)?].map(u32::from_ne_bytes);
+    let bytes_received = u64::from_ne_bytes(bytes_at(tcp_info, 128)?);
     (last_data_recv > last_data_sent || bytes_received == 0).then_some(last_data_sent)
 }
 
@@ -91,6 +96,8 @@ fn waiting_ms(socket: &[u8]) -> Option<u32> {
 fn for_each_socket(family: u8, mut on_socket: impl FnMut(&[u8])) -> io::Result<()> {
     use io::{Read as _, Write as _};
     let (request_and_dump, tcp, established) = (0x301_u16, 6, 1_u32 << 1);
+    // The request has 72 bytes: this `nlmsghdr`, and an `inet_diag_req_v2` that asks for
+    // `tcp_info`.
     let header = [
         &72_u32.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
@@ -98,7 +105,7 @@ fn for_each_socket(family: u8, mut on_socket: impl FnMut(&[u8])) -> io::Result<(
         &[0; 8],
     ]
     .concat();
-    let (mut kernel, mut buffer) = (netlink()?, vec![0; 32 * 1024]);
+    let (mut kernel, mut buffer) = (open_netlink_socket()?, vec![0; 32 * 1024]);
     kernel.write_all(
         &[
             &header[..],
@@ -110,25 +117,25 @@ fn for_each_socket(family: u8, mut on_socket: impl FnMut(&[u8])) -> io::Result<(
     )?;
     loop {
         let count = kernel.read(&mut buffer)?;
-        let mut rest = buffer
+        let mut messages = buffer
             .get(..count)
             .filter(|read| !read.is_empty())
             .ok_or(io::ErrorKind::UnexpectedEof)?;
-        while let Some((length, kind)) = field(rest, 0).zip(field(rest, 4)) {
+        while let Some((length, kind)) = bytes_at(messages, 0).zip(bytes_at(messages, 4)) {
             let length = u32::from_ne_bytes(length) as usize;
-            let body = rest.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
-            match (u16::from_ne_bytes(kind), field(body, 0).map_or(0, i32::from_ne_bytes)) {
+            let body = messages.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
+            match (u16::from_ne_bytes(kind), bytes_at(body, 0).map_or(0, i32::from_ne_bytes)) {
                 (SOCK_DIAG_BY_FAMILY, _) => on_socket(body),
                 (NLMSG_DONE, 0) => return Ok(()),
                 (_, code) => return Err(io::Error::from_raw_os_error(code.saturating_neg())),
             }
-            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+            messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
     }
 }
 
 #[cfg(target_os = "linux")]
-fn netlink() -> io::Result<std::fs::File> {
+fn open_netlink_socket() -> io::Result<std::fs::File> {
     use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
     Ok(socket_with(
         AddressFamily::NETLINK,

@@ -75,9 +75,9 @@ pub struct HaProxyReader {
 
 impl HaProxyReader {
     pub fn new(haproxy: HaProxy, data_dir: &Path) -> Self {
-        let file = |group| StateFile::new(state_file::path(&haproxy.socket, group));
+        let state_file_of = |group| StateFile::new(state_file::path(&haproxy.socket, group));
         Self {
-            state_files: haproxy.backends.keys().map(file).collect(),
+            state_files: haproxy.backends.keys().map(state_file_of).collect(),
             haproxy,
             old_connections: OldConnectionCounter::default(),
             data_dir: data_dir.to_owned(),
@@ -93,7 +93,7 @@ impl HaProxyReader {
             return;
         }
         let site = |group: &GroupName| match site_frontend::find(&self.data_dir, group) {
-            FrontendLookup::Found(entrance) => Some((group.clone(), entrance.site)),
+            FrontendLookup::Found(frontend) => Some((group.clone(), frontend.site)),
             FrontendLookup::Missing(_) | FrontendLookup::Unknown => None,
         };
         self.sites = self.haproxy.backends.keys().filter_map(site).collect_map();
@@ -108,9 +108,9 @@ impl LocalBalancer for HaProxyReader {
             Self {
                 haproxy,
                 state_files: files,
-                old_connections: old,
+                old_connections: old_counter,
                 sites,
-                latencies: paces,
+                latencies: latencies_by_group,
                 data_dir,
                 ..
             },
@@ -122,12 +122,12 @@ impl LocalBalancer for HaProxyReader {
                 (backend_status(backends, &responses), main_backend(backends));
             if let (Ok(responses), BalancerStatus::Seen(servers)) = (&responses, &mut status)
                 && let Err(reason) =
-                    haproxy.add_old_process_requests(old, responses, backend, servers).await
+                    haproxy.add_old_process_requests(old_counter, responses, backend, servers).await
             {
                 status = BalancerStatus::Unreadable { reason };
             }
             if let (Ok(responses), BalancerStatus::Seen(servers)) = (&responses, &mut status) {
-                let latencies = paces.entry(group.clone()).or_default();
+                let latencies = latencies_by_group.entry(group.clone()).or_default();
                 latencies.retain(|name, _| servers.contains_key(name));
                 for (name, sample) in haproxy_stats::latency_samples(&responses.statistics, backend)
                 {
@@ -148,13 +148,14 @@ impl LocalBalancer for HaProxyReader {
                 (Ok(responses), BalancerStatus::Seen(servers)) => {
                     let ports = managed
                         .as_ref()
-                        .map(|managed| managed.untried_ports.clone())
+                        .map(|managed| managed.unverified_ports.clone())
                         .unwrap_or_default();
                     file.update(&responses.states, backend, servers, &ports)
                 }
                 _ => file.ensure_exists(),
             }
-            let is_http = matches!(&status, BalancerStatus::Seen(all) if all.values().any(|it| it.requests.is_some()));
+            // Only an HTTP backend has request counts.
+            let is_http = matches!(&status, BalancerStatus::Seen(servers) if servers.values().any(|it| it.requests.is_some()));
             let site = is_http.then(|| sites.get(group).cloned().unwrap_or_default());
             observations.push(BalancerObservation {
                 group: group.clone(),
@@ -180,18 +181,18 @@ impl HaProxy {
     /// still have open there.
     async fn add_old_process_requests(
         &self,
-        old: &mut OldConnectionCounter,
+        old_counter: &mut OldConnectionCounter,
         responses: &StatsResponses,
         backend: &str,
         servers: &mut BTreeMap<ServerName, BackendServer>,
     ) -> Result<(), String> {
-        if servers.values().all(|server| server.sends) {
+        if servers.values().all(|server| server.gets_requests) {
             return Ok(());
         }
         let addresses = haproxy_stats::addresses(&responses.states);
         let mut drained: Vec<(SocketAddr, &mut BackendServer)> = servers
             .iter_mut()
-            .filter(|(_, server)| !server.sends)
+            .filter(|(_, server)| !server.gets_requests)
             .filter_map(|(name, server)| {
                 Some((*addresses.get(&(backend.to_owned(), name.clone()))?, server))
             })
@@ -199,7 +200,7 @@ impl HaProxy {
         let drained_addresses: HashSet<_> = drained.iter().map(|(address, _)| *address).collect();
         // Count after reading the statistics: a reload in between then counts requests twice,
         // instead of missing them.
-        let counts = old.count(self.pid().await?, drained_addresses).await;
+        let counts = old_counter.count(self.pid().await?, drained_addresses).await;
         for (address, server) in &mut drained {
             // Until the count is available, assume one request, so that a drain keeps waiting.
             let count = counts.as_ref().map_or(1, |counts| *counts.get(address).unwrap_or(&0));
@@ -260,23 +261,25 @@ fn backend_status(
     backends: &str,
     responses: &Result<StatsResponses, String>,
 ) -> (BalancerStatus, ConfiguredWeights) {
-    let read = responses.as_ref().map_err(Clone::clone).and_then(|responses| {
+    let parsed = responses.as_ref().map_err(Clone::clone).and_then(|responses| {
         let weights = haproxy_stats::weights(&responses.states, main_backend(backends));
         let mut servers =
             haproxy_stats::parse_backend(&responses.statistics, main_backend(backends), &weights)?;
         // An admin may have removed an extra backend, which then sends nothing.
-        let extra = backends.split('+').skip(1).filter_map(|backend| {
+        let extra_backends = backends.split('+').skip(1).filter_map(|backend| {
             haproxy_stats::parse_backend(&responses.statistics, backend, &weights).ok()
         });
-        for (name, other) in extra.flatten().filter(|(_, it)| it.agent == AgentCheckState::Works) {
+        for (name, extra_server) in
+            extra_backends.flatten().filter(|(_, it)| it.agent_check == AgentCheckState::Works)
+        {
             let Some(server) = servers.get_mut(&name) else { continue };
-            server.sends |= other.sends && server.state.starts_with("UP");
-            server.sticky |= other.sticky;
-            server.sessions = server.sessions.saturating_add(other.sessions);
+            server.gets_requests |= extra_server.gets_requests && server.state.starts_with("UP");
+            server.sticky |= extra_server.sticky;
+            server.sessions = server.sessions.saturating_add(extra_server.sessions);
         }
         Ok((BalancerStatus::Seen(servers), weights))
     });
-    read.unwrap_or_else(|reason| (BalancerStatus::Unreadable { reason }, BTreeMap::new()))
+    parsed.unwrap_or_else(|reason| (BalancerStatus::Unreadable { reason }, BTreeMap::new()))
 }
 
 #[cfg(test)]
@@ -333,6 +336,6 @@ mod tests {
             "# pxname,svname,qcur,scur,status,weight,agent_status,cookie,algo,\nshop,web1,0,0,UP,1,L7OK,\n\n",
         ));
         let BalancerStatus::Seen(servers) = status.await else { panic!("it was answered") };
-        assert!(servers[&"web1".parse().unwrap()].sends);
+        assert!(servers[&"web1".parse().unwrap()].gets_requests);
     }
 }

@@ -41,18 +41,18 @@ impl HealthSnapshot {
     pub async fn read(socket: &Path) -> Result<Self, String> {
         let haproxy = HaProxy { socket: socket.to_owned(), backends: [].into() };
         // If the pid is the same before and after, the statistics come from that process.
-        let process = haproxy.pid().await?;
+        let pid_before = haproxy.pid().await?;
         let responses = haproxy.read().await?;
-        if haproxy.pid().await? != process {
+        if haproxy.pid().await? != pid_before {
             return Err("HAProxy is reloading".to_owned());
         }
         let addresses = haproxy_stats::addresses(&responses.states);
-        let server = |(backend, name, seen): (String, ServerName, BackendServer)| {
+        let server = |(backend, name, server_status): (String, ServerName, BackendServer)| {
             let address = addresses.get(&(backend.clone(), name.clone())).copied();
-            CheckedServer { backend, name, address, status: seen }
+            CheckedServer { backend, name, address, status: server_status }
         };
         Ok(Self {
-            pid: process,
+            pid: pid_before,
             servers: haproxy_stats::parse_all_servers(&responses.statistics)?.map(server).collect(),
         })
     }

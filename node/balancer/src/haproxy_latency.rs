@@ -10,7 +10,7 @@ use baton_rollout::agent::request_counts::{Details, RequestCount};
 use crate::backlog::Backlog;
 
 /// Number of responses in HAProxy's moving average.
-const WINDOW: u64 = 512;
+const AVERAGE_WINDOW: u64 = 512;
 
 /// Statistics of a server besides its response counts.
 #[derive(Clone, Copy, Debug)]
@@ -18,17 +18,18 @@ pub(crate) struct LatencySample {
     /// Requests that were sent, each counted once.
     pub(crate) sent: u64,
     /// Moving average of the time until a response starts, in milliseconds.
-    pub(crate) mean: u64,
+    pub(crate) mean_ms: u64,
 }
 
 /// State that one server carries from poll to poll.
 #[derive(Debug, Default)]
 pub(crate) struct LatencyTracker {
     /// Count and mean at the last poll.
-    last: Option<(RequestCount, u64)>,
+    last_poll: Option<(RequestCount, u64)>,
     /// Milliseconds that the rounded mean has lost. They are subtracted from the next responses.
     rounding_carry: u64,
     backlog: Backlog,
+    /// Response times that were derived so far.
     times: RequestCount,
 }
 
@@ -42,23 +43,29 @@ impl LatencyTracker {
         sample: LatencySample,
     ) -> RequestCount {
         match self
-            .last
+            .last_poll
             .and_then(|(last, mean)| Some((last.total(), mean, count.checked_sub(last)?)))
         {
-            Some((before, mean, new)) if new.total() > 0 => {
+            Some((previous_total, previous_mean, new_responses)) if new_responses.total() > 0 => {
                 // Once the window is full, each response pushes one mean out of the sum.
-                let pushed = count.total().saturating_sub(before.max(WINDOW));
-                let sum = sample.mean * count.total().min(WINDOW)
-                    + pushed.saturating_mul(sample.mean + mean) / 2;
-                let earlier = mean * before.min(WINDOW) + self.rounding_carry;
-                self.rounding_carry = earlier.saturating_sub(sum).min(WINDOW);
-                self.times +=
-                    Details::timed(new.served, sum.saturating_sub(earlier) / new.total()).into();
-                self.last = Some((count, sample.mean));
+                let evicted_count =
+                    count.total().saturating_sub(previous_total.max(AVERAGE_WINDOW));
+                let total_ms = sample.mean_ms * count.total().min(AVERAGE_WINDOW)
+                    + evicted_count.saturating_mul(sample.mean_ms + previous_mean) / 2;
+                let previous_total_ms =
+                    previous_mean * previous_total.min(AVERAGE_WINDOW) + self.rounding_carry;
+                self.rounding_carry =
+                    previous_total_ms.saturating_sub(total_ms).min(AVERAGE_WINDOW);
+                self.times += Details::timed(
+                    new_responses.served,
+                    total_ms.saturating_sub(previous_total_ms) / new_responses.total(),
+                )
+                .into();
+                self.last_poll = Some((count, sample.mean_ms));
             }
             Some(_) => {}
             // HAProxy has reset its counters.
-            None => *self = Self { last: Some((count, sample.mean)), ..Self::default() },
+            None => *self = Self { last_poll: Some((count, sample.mean_ms)), ..Self::default() },
         }
         self.backlog.observe(now, sample.sent.saturating_sub(count.total()));
         count + Details { unanswered: self.backlog.growth, ..self.times.details }.into()
@@ -75,9 +82,12 @@ mod tests {
             let (mut pace, mut sum, mut counts) = (LatencyTracker::default(), 0_u64, Vec::new());
             for responses in 1..=earlier + 50 {
                 let time = if responses > earlier { 3_000 } else { 60 };
-                sum = sum + time - if responses > WINDOW { sum.div_ceil(WINDOW) } else { 0 };
-                let sample =
-                    LatencySample { sent: responses, mean: sum.div_ceil(responses.min(WINDOW)) };
+                sum = sum + time
+                    - if responses > AVERAGE_WINDOW { sum.div_ceil(AVERAGE_WINDOW) } else { 0 };
+                let sample = LatencySample {
+                    sent: responses,
+                    mean_ms: sum.div_ceil(responses.min(AVERAGE_WINDOW)),
+                };
                 counts.push(pace.observe(Instant::now(), RequestCount::new(responses, 0), sample));
             }
             let (before, all) = (counts[earlier as usize - 1], counts[counts.len() - 1]);

@@ -33,7 +33,8 @@ type Counts = BTreeMap<SocketAddr, u32>;
 /// started it.
 #[derive(Default)]
 pub(super) struct OldConnectionCounter {
-    idle: OldProcesses,
+    /// State between two counts. A running count owns it.
+    processes: OldProcesses,
     /// Count in progress, with the query that started it.
     running: Option<(CountQuery, JoinHandle<(Counts, OldProcesses)>)>,
 }
@@ -52,16 +53,19 @@ impl OldConnectionCounter {
     ) -> Option<Counts> {
         let query = (current_pid, servers);
         let (_, task) = self.running.get_or_insert_with(|| {
-            let (mut known, servers) = (core::mem::take(&mut self.idle), query.1.clone());
+            let (mut old_processes, servers) =
+                (core::mem::take(&mut self.processes), query.1.clone());
             (
                 query.clone(),
-                spawn_blocking(move || (known.connections(current_pid, &servers), known)),
+                spawn_blocking(move || {
+                    (old_processes.connections(current_pid, &servers), old_processes)
+                }),
             )
         });
-        let counted = timeout(COUNT_TIMEOUT, task).await.ok()?;
+        let task_result = timeout(COUNT_TIMEOUT, task).await.ok()?;
         let (started_for, _) = self.running.take()?;
         let counts;
-        (counts, self.idle) = counted.ok()?;
+        (counts, self.processes) = task_result.ok()?;
         (started_for == query).then_some(counts)
     }
 }
@@ -72,11 +76,12 @@ struct OldProcesses {
     /// Id of the process that last served the stats socket. Only a reload changes it, and so
     /// creates an old process.
     current_pid: Option<u32>,
-    others: Vec<u32>,
+    old_pids: Vec<u32>,
 }
 
 impl OldProcesses {
-    /// Returns how many connections the old processes have to each of these servers. Blocks.
+    /// Returns how many connections the old processes have to each of these servers. Does blocking
+    /// I/O.
     fn connections(
         &mut self,
         current_pid: u32,
@@ -89,20 +94,20 @@ impl OldProcesses {
             // The master process has no requests. Skipping it means that nothing is read between
             // reloads.
             let masters: Vec<_> = current.iter().flat_map(|id| status(*id, "PPid")).collect();
-            self.others = others.into_iter().filter(|id| !masters.contains(id)).collect();
+            self.old_pids = others.into_iter().filter(|id| !masters.contains(id)).collect();
         }
-        self.others.retain(|process| is_haproxy(*process));
+        self.old_pids.retain(|process| is_haproxy(*process));
         let mut counts = BTreeMap::new();
-        for process in self.others.iter().filter(|_| !servers.is_empty()) {
+        for process in self.old_pids.iter().filter(|_| !servers.is_empty()) {
             let inodes = sockets(*process);
             // A process that has exited meanwhile has no connections.
-            let all = tcp_table::connections(*process).unwrap_or_default().into_iter();
+            let tcp_connections = tcp_table::connections(*process).unwrap_or_default().into_iter();
             // Without permission to see a socket's owner, count every connection to the server. At
             // worst, a drain takes longer.
-            let all = all.filter(|connection| {
+            let owned_connections = tcp_connections.filter(|connection| {
                 inodes.as_ref().is_none_or(|inodes| inodes.contains(&connection.inode))
             });
-            for connection in all.filter(|it| servers.contains(&it.peer)) {
+            for connection in owned_connections.filter(|it| servers.contains(&it.peer)) {
                 *counts.entry(connection.peer).or_default() += 1;
             }
         }

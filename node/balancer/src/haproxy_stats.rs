@@ -75,7 +75,7 @@ impl Columns {
         &self,
         line: &str,
         algorithm: &str,
-        configured: &ConfiguredWeights,
+        configured_weights: &ConfiguredWeights,
     ) -> Option<(ServerName, BackendServer)> {
         let field = |column: usize| fields(line).nth(column);
         let count = |column: usize| field(column).and_then(|text| text.parse::<u32>().ok());
@@ -84,7 +84,7 @@ impl Columns {
         let active = count(self.sessions).unwrap_or_default();
         let sessions = active.saturating_add(count(self.queued).unwrap_or_default());
         let up = is_up(status);
-        let fails_check = self.check.and_then(field).is_some_and(has_failed);
+        let fails_check = self.check.and_then(field).is_some_and(is_failed_check);
         let state = if up && weight == 0 {
             format!("{status}, weight 0")
         } else if status == "DOWN" && fails_check {
@@ -94,11 +94,12 @@ impl Columns {
         } else {
             status.to_owned()
         };
-        let agent = agent_link(field(self.agent)?);
+        let agent = agent_check_state(field(self.agent)?);
         let drains = status.starts_with("DRAIN") || status.starts_with("NOLB");
         let sticky = (up || drains) && field(self.cookie).is_some_and(|it| !it.is_empty());
-        let weighting = weighting(algorithm, configured.get(&name).copied(), weight);
+        let weighting = weighting(algorithm, configured_weights.get(&name).copied(), weight);
         let (sends, state) = (up && weight > 0, truncate(state));
+        // Only an HTTP check has a status code of 100 or more.
         let has_http_check = self.check_code.and_then(count).is_some_and(|status| status >= 100);
         // A TCP backend leaves the fields for HTTP empty.
         let sum = |indices: &[Option<usize>]| {
@@ -114,19 +115,19 @@ impl Columns {
         Some((
             name,
             BackendServer {
-                sends,
+                gets_requests: sends,
                 sticky,
                 fails_check,
                 weighting,
                 sessions,
                 state,
-                agent,
+                agent_check: agent,
                 requests,
                 has_http_check,
-                waiting: 0,
+                waiting_requests: 0,
                 failing_paths: Vec::new(),
                 routes: None,
-                stalled: None,
+                stalled_requests: None,
                 address: self.address.and_then(field).and_then(|it| it.parse().ok()),
             },
         ))
@@ -146,7 +147,7 @@ fn weighting(algorithm: &str, configured: Option<u32>, weight: u32) -> Weighting
 /// Returns the state of HAProxy's last connection to the agent. It is empty without an
 /// `agent-check`. `L4TOUT`, `L4CON` and `SOCKERR` mean a failure (management guide, section 9.1,
 /// "check_status").
-fn agent_link(status: &str) -> AgentCheckState {
+fn agent_check_state(status: &str) -> AgentCheckState {
     match status.trim_start_matches("* ") {
         "" => AgentCheckState::Missing,
         "L4TOUT" | "L4CON" | "SOCKERR" => AgentCheckState::Unreachable,
@@ -156,7 +157,7 @@ fn agent_link(status: &str) -> AgentCheckState {
 
 /// Returns whether this status of a health check is a failure. It is empty without a check, and
 /// `INI` before the first.
-fn has_failed(status: &str) -> bool {
+fn is_failed_check(status: &str) -> bool {
     !matches!(
         status.trim_start_matches("* "),
         "" | "INI" | "L4OK" | "L6OK" | "L7OK" | "L7OKC" | "PROCOK"
@@ -184,13 +185,13 @@ fn truncate(mut state: String) -> String {
 pub(super) fn parse_backend(
     response: &str,
     backend: &str,
-    configured: &ConfiguredWeights,
+    configured_weights: &ConfiguredWeights,
 ) -> Result<BTreeMap<ServerName, BackendServer>, String> {
     let (columns, lines) = split_table(response)?;
-    let is_own = |line: &&str| fields(line).nth(columns.backend) == Some(backend);
+    let is_in_backend = |line: &&str| fields(line).nth(columns.backend) == Some(backend);
     let is_summary = |line: &&str| fields(line).nth(columns.name) == Some("BACKEND");
     let (summary, backend_lines): (Vec<_>, Vec<_>) =
-        lines.lines().filter(is_own).partition(is_summary);
+        lines.lines().filter(is_in_backend).partition(is_summary);
     let algorithm = summary.first().and_then(|line| fields(line).nth(columns.algorithm));
     if backend_lines.is_empty() {
         return Err(format!(
@@ -200,7 +201,7 @@ pub(super) fn parse_backend(
     }
     let server = |line| {
         let (name, mut server) =
-            columns.parse_server(line, algorithm.unwrap_or_default(), configured)?;
+            columns.parse_server(line, algorithm.unwrap_or_default(), configured_weights)?;
         // A socket with `level user` hides the algorithm and the cookies, so assume sticky
         // sessions. A needless `down` at the end of a drain does no harm.
         server.sticky |= algorithm == Some("")
@@ -238,12 +239,14 @@ pub(super) fn latency_samples(
     let backend_lines =
         lines.lines().filter(|line| fields(line).nth(columns.backend) == Some(backend));
     let parse_sample = |line| {
-        let [all, retried, moved, odd, mean] =
+        let [total, retried, redispatched, other_responses, mean] =
             indices.map(|index| fields(line).nth(index?)?.parse::<u64>().ok());
-        let sent = [retried?, moved?, odd?].into_iter().fold(all?, u64::saturating_sub);
+        let sent = [retried?, redispatched?, other_responses?]
+            .into_iter()
+            .fold(total?, u64::saturating_sub);
         Some((
             fields(line).nth(columns.name)?.parse().ok()?,
-            LatencySample { sent, mean: mean?.min(u32::MAX.into()) },
+            LatencySample { sent, mean_ms: mean?.min(u32::MAX.into()) },
         ))
     };
     backend_lines.filter_map(parse_sample).collect_map()
@@ -325,8 +328,8 @@ mod tests {
     #[test]
     fn only_a_server_that_is_up_with_a_weight_gets_traffic() {
         for status in ["UP", "UP 1/3", "no check"] {
-            assert!(server(status, 100).sends, "{status}");
-            assert!(!server(status, 0).sends, "{status}");
+            assert!(server(status, 100).gets_requests, "{status}");
+            assert!(!server(status, 0).gets_requests, "{status}");
         }
         for status in [
             "DOWN",
@@ -342,7 +345,7 @@ mod tests {
             "UPSIDE",
             "",
         ] {
-            assert!(!server(status, 100).sends, "{status}");
+            assert!(!server(status, 100).gets_requests, "{status}");
         }
     }
 
@@ -363,7 +366,7 @@ mod tests {
             ("L7OK", AgentCheckState::Works),
             ("INI", AgentCheckState::Works),
         ] {
-            assert_eq!(server_with_agent("UP", 1, status).agent, link, "{status:?}");
+            assert_eq!(server_with_agent("UP", 1, status).agent_check, link, "{status:?}");
         }
     }
 

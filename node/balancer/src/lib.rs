@@ -59,7 +59,8 @@ pub struct BalancerObservation {
     pub warnings: Vec<BalancerConfigWarning>,
     /// Site that leads to the group, if the balancer proxies to the group by HTTP.
     pub site: Option<BalancerSite>,
-    /// How far the sites are closed. `None` unless the group is in maintenance.
+    /// How far the balancer has closed the group's sites for maintenance. `None` unless the group
+    /// is in maintenance.
     pub closure: Option<ClosureReport>,
 }
 
@@ -72,20 +73,21 @@ pub trait LocalBalancer {
 
     /// Replaces the server list of one group. After an error, the list is unchanged.
     async fn update_servers(
-        backend: &mut ServerListUpdate<'_>,
-        next: &ServerList,
+        update: &mut ServerListUpdate<'_>,
+        new_list: &ServerList,
     ) -> Result<(), String>;
 }
 
 /// Polls a balancer until the receiver is dropped. It runs on its own thread, because a poll can
-/// block on the balancer's binary. A signal on `hurry` shortens the poll interval for a while.
+/// block on the balancer's binary. A signal on `poll_faster` shortens the poll interval for a
+/// while.
 pub fn watch(
     mut balancer: impl LocalBalancer + Send + 'static,
     sender: mpsc::Sender<BalancerObservation>,
-    hurry: Arc<Notify>,
+    poll_faster: Arc<Notify>,
 ) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut run = async move || {
+    let mut poll_loop = async move || {
         let mut fast_until = Instant::now();
         loop {
             // Wait until the channel is empty: the node dates an observation by the arrival of the
@@ -105,13 +107,13 @@ pub fn watch(
             sleep_until(started + fast_interval).await;
             tokio::select! {
                 biased;
-                () = hurry.notified() => fast_until = Instant::now() + FAST_POLL_DURATION,
+                () = poll_faster.notified() => fast_until = Instant::now() + FAST_POLL_DURATION,
                 () = sleep_until(started + pause) => {}
             }
         }
     };
     std::thread::Builder::new()
         .name("balancer".to_owned())
-        .spawn(move || runtime.block_on(run()))
+        .spawn(move || runtime.block_on(poll_loop()))
         .map(drop)
 }

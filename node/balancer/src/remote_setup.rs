@@ -46,7 +46,8 @@ impl BalancerSetupRequest {
         if group.is_some_and(|group| {
             group.external_balancer().is_some() && group.members.contains_key(&local_node.id())
         }) {
-            let is_provisioned = SiteGrant::load(name)?.is_some_and(|it| it.behind.is_some());
+            let is_provisioned =
+                SiteGrant::load(name)?.is_some_and(|it| it.external_balancer.is_some());
             return is_provisioned.then_some(()).ok_or_else(|| format!("it is not prepared for an outer balancer. Run there: baton server prepare -g {name}"));
         }
         if !group
@@ -60,7 +61,7 @@ impl BalancerSetupRequest {
                 && !group.snippet_targets(local_node.id()).is_empty()
         }) {
             // The CLI retries when it sees this message. Meanwhile, another server passes on the
-            // key.
+            // key that decrypts the snippets.
             let snippets = local_node.snippets(name).ok_or_else(|| format!("it cannot read the own lines, although a command {NOT_ASSIGNED} {name}. Give them again: baton group set {name} --lines DIRECTORY"))?;
             if !snippet_files::are_active(
                 name,
@@ -84,41 +85,45 @@ impl BalancerSetupRequest {
         }
     }
 
-    /// Starts the setup, or reports its progress or result. Blocks.
+    /// Starts the setup, or reports its progress or result. Does blocking I/O.
     pub fn respond(&self, config: &Config) -> BalancerSetup {
-        self.advance(config).unwrap_or_else(|why| BalancerSetup::Failed { why })
+        self.advance(config).unwrap_or_else(|reason| BalancerSetup::Failed { why: reason })
     }
 
     fn advance(&self, config: &Config) -> Result<BalancerSetup, String> {
         let (group, directory) = (&self.set_up_balancer, &config.run_dir);
         let base = directory.join(format!("{group}+balancer"));
         let file = |extension: &str| PathBuf::from(format!("{}.{extension}", base.display()));
-        let failed = |error: std::io::Error| format!("{}: {error}", base.display());
-        FileAccess::Private.ensure_directory(directory).map_err(failed)?;
+        let describe_error = |error: std::io::Error| format!("{}: {error}", base.display());
+        FileAccess::Private.ensure_directory(directory).map_err(describe_error)?;
         // The child inherits the lock as its stdin, and so holds it until it exits.
-        let lock = FileAccess::Private.create_file(file("lock")).map_err(failed)?;
+        let lock = FileAccess::Private.create_file(file("lock")).map_err(describe_error)?;
         if lock.try_lock().is_err() {
             return Ok(BalancerSetup::Working);
         }
-        let take = |extension| {
+        let take_output = |extension| {
             let text = fs::read_to_string(file(extension)).ok()?;
             fs::remove_file(file(extension)).ok().map(|()| text.trim().to_owned())
         };
-        if let Some(words) = take("done") {
+        if let Some(words) = take_output("done") {
             return Ok(BalancerSetup::Done { words });
         }
-        if let Some(why) = take("failed") {
-            return Err(why.replace("baton: ", ""));
+        if let Some(reason) = take_output("failed") {
+            return Err(reason.replace("baton: ", ""));
         }
-        if config.balancer.groups().any(|(it, _)| it == group) && take("running").is_none() {
+        // A leftover `running` file means that an earlier setup was interrupted, so it runs again.
+        if config.balancer.groups().any(|(it, _)| it == group) && take_output("running").is_none() {
             return Ok(BalancerSetup::Done { words: format!("its balancer has {group} already") });
         }
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", SCRIPT]).arg(&base).arg(std::env::current_exe().map_err(failed)?);
+        command
+            .args(["-c", SCRIPT])
+            .arg(&base)
+            .arg(std::env::current_exe().map_err(describe_error)?);
         command.arg("--data-dir").arg(&config.data_dir).arg("--socket").arg(&config.api_socket);
         command.args(["lb"]).args(lb_arguments(config, group)?).args(["-g", group.as_str()]);
-        let mut running = command.stdin(lock).spawn().map_err(failed)?;
-        std::thread::spawn(move || running.wait());
+        let mut child = command.stdin(lock).spawn().map_err(describe_error)?;
+        std::thread::spawn(move || child.wait());
         Ok(BalancerSetup::Working)
     }
 }
@@ -126,24 +131,24 @@ impl BalancerSetupRequest {
 /// Returns the arguments of `baton lb` for the balancer that runs here. A remote request must not
 /// replace configuration that an admin has written.
 fn lb_arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, String> {
-    let by_hand = format!(
+    let manual_commands = format!(
         "baton lb nginx -g {group} --apply, or: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
     );
     match (is_unit_active("nginx"), is_unit_active("haproxy")) {
-        (true, _) if SiteGrant::load(group)?.is_some_and(|it| it.behind.is_some()) => {
+        (true, _) if SiteGrant::load(group)?.is_some_and(|it| it.external_balancer.is_some()) => {
             Ok(vec!["nginx", "--apply"])
         }
         _ if !config.balancer.manages_backends => {
-            Err(format!("its node.toml has follow = false. Run there: {by_hand}"))
+            Err(format!("its node.toml has follow = false. Run there: {manual_commands}"))
         }
         (true, false) => Ok(vec!["nginx", "--apply"]),
         (false, true) if has_backend(Path::new(HAPROXY_FILE), group) => Err(format!(
             "HAProxy has a backend {group} already. To let baton take it over, run there: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
         )),
         (false, true) => Ok(vec!["haproxy", "--apply", HAPROXY_FILE]),
-        (true, true) => {
-            Err(format!("both nginx and HAProxy run there. Choose one, and run there: {by_hand}"))
-        }
+        (true, true) => Err(format!(
+            "both nginx and HAProxy run there. Choose one, and run there: {manual_commands}"
+        )),
         (false, false) => Err(format!(
             "neither nginx nor HAProxy runs there. Start one of them, and repeat this command. Or let baton set up nginx: baton group create {group} --default-server"
         )),
@@ -155,7 +160,7 @@ fn is_unit_active(unit: &str) -> bool {
 }
 
 /// Returns whether baton may set up nginx for a group, because this server runs no balancer that an
-/// admin has set up. Blocks.
+/// admin has set up. Does blocking I/O.
 pub fn has_no_custom_balancer(group: &GroupName) -> bool {
     // An earlier command may have been interrupted after it started nginx.
     let started_by_baton = || {

@@ -28,6 +28,7 @@ pub struct SiteFrontend {
     pub tracking: VisitTracking,
 }
 
+/// How baton learns what became of a visit's requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VisitTracking {
     /// The requests are counted like those of users.
@@ -47,7 +48,7 @@ pub enum FrontendLookup {
     Unknown,
 }
 
-/// Searches the balancer's configuration for the frontend of a group. Blocks.
+/// Searches the balancer's configuration for the frontend of a group. Does blocking I/O.
 pub fn find(data_dir: &Path, group: &GroupName) -> FrontendLookup {
     let Ok(Some(managed)) = ManagedUpstream::load(data_dir, group) else {
         return FrontendLookup::Unknown;
@@ -63,8 +64,10 @@ pub fn find(data_dir: &Path, group: &GroupName) -> FrontendLookup {
 
 /// Returns the frontend that most users are likely to use. It prefers the shortest path, then
 /// HTTPS, then a host name, then IPv4.
-pub(crate) fn preferred(all: impl Iterator<Item = SiteFrontend>) -> Option<SiteFrontend> {
-    all.min_by_key(|candidate| {
+pub(crate) fn preferred_frontend(
+    frontends: impl Iterator<Item = SiteFrontend>,
+) -> Option<SiteFrontend> {
+    frontends.min_by_key(|candidate| {
         (
             candidate.path.len(),
             !candidate.site.is_https,
@@ -78,7 +81,7 @@ pub(crate) fn preferred(all: impl Iterator<Item = SiteFrontend>) -> Option<SiteF
 /// reaches it.
 pub(crate) fn local_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some(both) => both,
+        Some(host_and_port) => host_and_port,
         None if text.contains(['.', ':']) => (text, "80"),
         None => ("", text),
     };

@@ -30,7 +30,7 @@ const PORT: usize = 18;
 
 /// Number of fields that HAProxy requires. The later fields would override settings for TLS and for
 /// checks.
-const FIELDS: usize = 20;
+const FIELD_COUNT: usize = 20;
 
 /// Directory of the rules by which systemd creates files at boot, before it starts any service
 /// (tmpfiles.d(5)).
@@ -91,27 +91,28 @@ pub(crate) fn write_pending(path: &Path, pending: &PendingChanges<'_>) -> io::Re
 
 impl PendingChanges<'_> {
     fn apply_to(&self, text: &str) -> String {
-        let changed = |line: &str| {
+        let with_next_port = |line: &str| {
             let mut fields = Vec::from_iter(line.split(' ').map(str::to_owned));
-            let next = fields.get(NAME).and_then(|name| self.ports.get(name));
-            if let Some((next, port)) = next.zip(fields.get_mut(PORT)) {
+            let next_port = fields.get(NAME).and_then(|name| self.ports.get(name));
+            if let Some((next, port)) = next_port.zip(fields.get_mut(PORT)) {
                 *port = next.to_string();
             }
             fields.join(" ") + "\n"
         };
         let lines = text.lines().chain(self.states.lines()).map(|it| Vec::from_iter(it.split(' ')));
-        let known = Vec::from_iter(lines.filter(|it| it.get(BACKEND) == Some(&self.backend)));
-        let added = self.ports.iter().filter_map(|(name, port)| {
-            let is_new = known.iter().all(|fields| fields.get(NAME) != Some(&name.as_str()));
+        let backend_rows =
+            Vec::from_iter(lines.filter(|it| it.get(BACKEND) == Some(&self.backend)));
+        let new_rows = self.ports.iter().filter_map(|(name, port)| {
+            let is_new = backend_rows.iter().all(|fields| fields.get(NAME) != Some(&name.as_str()));
             // HAProxy warns if this id differs from the backend's.
-            let id = known.first()?.first().filter(|_| is_new)?;
+            let backend_id = backend_rows.first()?.first().filter(|_| is_new)?;
             // The server starts as up, with weight 0 of 100, until its agent has responded.
             Some(format!(
-                "{id} {} 0 {name} - 2 0 0 100 0 6 3 4 6 22 0 0 - {port} -\n",
+                "{backend_id} {} 0 {name} - 2 0 0 100 0 6 3 4 6 22 0 0 - {port} -\n",
                 self.backend
             ))
         });
-        text.lines().map(changed).chain(added).collect()
+        text.lines().map(with_next_port).chain(new_rows).collect()
     }
 }
 
@@ -124,13 +125,13 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 pub(super) struct StateFile {
     path: PathBuf,
     /// Content that was written last.
-    written: String,
-    has_failed: bool,
+    last_written_text: String,
+    last_write_failed: bool,
 }
 
 impl StateFile {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, written: String::new(), has_failed: false }
+        Self { path, last_written_text: String::new(), last_write_failed: false }
     }
 
     /// Updates the file from a response to `show servers state`. A persistent error is logged once.
@@ -143,15 +144,15 @@ impl StateFile {
     ) {
         let text =
             PendingChanges { backend, ports, states }.apply_to(&render(states, backend, servers));
-        if text == self.written && !self.has_failed && self.path.exists() {
+        if text == self.last_written_text && !self.last_write_failed && self.path.exists() {
             return;
         }
         let result = replace(&self.path, &text);
-        if let (Err(error), false) = (&result, self.has_failed) {
+        if let (Err(error), false) = (&result, self.last_write_failed) {
             let path = self.path.display();
             tracing::warn!(%path, %error, "a restart of HAProxy will reset the weights for a second");
         }
-        (self.written, self.has_failed) = (text, result.is_err());
+        (self.last_written_text, self.last_write_failed) = (text, result.is_err());
     }
 
     /// Makes sure that the file exists while HAProxy does not respond. Errors are ignored, because
@@ -171,19 +172,20 @@ impl Drop for StateFile {
 /// in its configuration. So the file omits addresses, and lists only the servers whose weight an
 /// agent has reduced, or whose machine is gone.
 fn render(states: &str, backend: &str, servers: &BTreeMap<ServerName, BackendServer>) -> String {
-    let kept = |line: &str| {
-        let mut fields: [&str; FIELDS] =
-            line.split(' ').take(FIELDS).collect::<Vec<_>>().try_into().ok()?;
+    let row_to_keep = |line: &str| {
+        let mut fields: [&str; FIELD_COUNT] =
+            line.split(' ').take(FIELD_COUNT).collect::<Vec<_>>().try_into().ok()?;
         let server = servers.get(&fields[NAME].parse().ok()?)?;
         let is_limited =
             fields[WEIGHT] != fields[CONFIGURED_WEIGHT] || server.state == "DOWN (agent)";
         let is_gone =
-            server.state.starts_with("DOWN") && server.agent == AgentCheckState::Unreachable;
+            server.state.starts_with("DOWN") && server.agent_check == AgentCheckState::Unreachable;
         fields[ADDRESS] = "-";
         (fields[BACKEND] == backend && (is_limited || is_gone)).then(|| fields.join(" ") + "\n")
     };
     let lines = states.split_once('\n').filter(|(version, _)| *version == VERSION);
-    let lines: String = lines.into_iter().flat_map(|(_, it)| it.lines()).filter_map(kept).collect();
+    let lines: String =
+        lines.into_iter().flat_map(|(_, it)| it.lines()).filter_map(row_to_keep).collect();
     format!("{VERSION}\n{lines}")
 }
 

@@ -42,11 +42,11 @@ impl SelectedRelease {
     }
 }
 
-/// Starts the rollout of the `chosen` release.
+/// Starts the rollout of a release.
 pub(crate) async fn deploy(
     client: &ApiClient,
     request: DeployRequest,
-    chosen: &SelectedRelease,
+    selected_release: &SelectedRelease,
 ) -> Result<Accepted, CommandError> {
     let Some(server) = client.remote() else { return client.deploy(&request).await };
     let DeployRequest { group, release, no_error_guard, person, .. } = request;
@@ -56,7 +56,7 @@ pub(crate) async fn deploy(
         &draft,
         server.signer().credential().mesh,
         (&draft_request.group, no_error_guard),
-        chosen,
+        selected_release,
     )?;
     client
         .order_from_outside(&ExternallySignedCommand::sign(server.signer(), draft.statement))
@@ -73,8 +73,8 @@ pub async fn control_rollout(
     let Some(server) = client.remote() else { return client.steer(group, &request).await };
     let draft = client.draft_steering(group, &request).await?;
     match codec::decode::<CommandEnvelope>(&draft).map_err(CommandError::error)?.command {
-        ClusterCommand::Steer { group: named, order: drafted, .. }
-            if named == *group && drafted == operation =>
+        ClusterCommand::Steer { group: drafted_group, operation: drafted_operation, .. }
+            if drafted_group == *group && drafted_operation == operation =>
         {
             client.order_from_outside(&ExternallySignedCommand::sign(server.signer(), draft)).await
         }
@@ -90,26 +90,26 @@ fn check_draft(
     draft: &CommandDraft,
     mesh: MeshId,
     (group, skips_guard): (&GroupName, bool),
-    expected: &SelectedRelease,
+    expected_release: &SelectedRelease,
 ) -> Result<(), CommandError> {
-    let trusted = release::verify(&draft.release, mesh, &KnownCredentials::default());
+    let verified_release = release::verify(&draft.release, mesh, &KnownCredentials::default());
     let id = draft.release.id();
-    let is_expected = trusted.is_ok_and(|TrustedRelease { header, .. }| {
+    let is_expected = verified_release.is_ok_and(|TrustedRelease { header, .. }| {
         let service_matches =
-            expected.service.as_ref().is_none_or(|service| *service == header.service);
-        let version_matches =
-            header.version.as_str() == expected.version || id.to_string() == expected.version;
+            expected_release.service.as_ref().is_none_or(|service| *service == header.service);
+        let version_matches = header.version.as_str() == expected_release.version
+            || id.to_string() == expected_release.version;
         service_matches && version_matches
     });
     let statement: CommandEnvelope =
         codec::decode(&draft.statement).map_err(CommandError::error)?;
     match statement.command {
-        ClusterCommand::CreateRollout(new)
+        ClusterCommand::CreateRollout(new_rollout)
             if is_expected
-                && new.group == *group
-                && new.release == id
-                && new.skips_guard == skips_guard
-                && !new.allow_downtime =>
+                && new_rollout.group == *group
+                && new_rollout.release == id
+                && new_rollout.skips_error_guard == skips_guard
+                && !new_rollout.allow_downtime =>
         {
             Ok(())
         }
@@ -144,8 +144,8 @@ mod tests {
             expires: None,
             origin: None,
             build: None,
-            except: Vec::new(),
-            known: Vec::new(),
+            excluded_paths: Vec::new(),
+            known_releases: Vec::new(),
         };
         let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();
         let root = SecretKey::from_seed([1; 32]);
@@ -154,17 +154,23 @@ mod tests {
         let release = signer.sign(&packed.header);
         let draft = |command| {
             let by = NodeId([2; 32]);
-            let statement = CommandEnvelope { mesh, by, request: 1, after: LogIndex(1), command };
+            let statement = CommandEnvelope {
+                mesh,
+                by,
+                request_number: 1,
+                applied_index: LogIndex(1),
+                command,
+            };
             CommandDraft { statement: codec::encode(&statement), release: release.clone() }
         };
         let (web, db): (GroupName, GroupName) = ("web".parse().unwrap(), "db".parse().unwrap());
         let new = NewRollout {
             group: web.clone(),
             release: release.id(),
-            expected: Generation(1),
+            expected_generation: Generation(1),
             direction: RolloutDirection::Forward,
             person: String::new(),
-            skips_guard: false,
+            skips_error_guard: false,
             allow_downtime: false,
         };
         let deploy = draft(ClusterCommand::CreateRollout(new));

@@ -56,17 +56,19 @@ impl ServedFiles<'_> {
     fn misplaced_entry(&self, files: &[PathBuf]) -> Option<&String> {
         let covers = |entry: &str, path: &Path| blocks(entry, &path.to_string_lossy());
         self.rules.closed.iter().find(|entry| {
-            let public = files.iter().filter(|path| self.is_public(path));
-            let mut inside = public.filter_map(|path| path.strip_prefix(self.root()).ok());
-            !files.iter().any(|path| covers(entry, path)) && inside.any(|path| covers(entry, path))
+            let public_files = files.iter().filter(|path| self.is_public(path));
+            let mut relative_paths =
+                public_files.filter_map(|path| path.strip_prefix(self.root()).ok());
+            !files.iter().any(|path| covers(entry, path))
+                && relative_paths.any(|path| covers(entry, path))
         })
     }
 
     fn is_public(&self, path: &Path) -> bool {
-        let Ok(inside) = path.strip_prefix(self.root()) else { return false };
-        let (text, name) =
+        let Ok(relative_path) = path.strip_prefix(self.root()) else { return false };
+        let (path_text, name) =
             (path.to_string_lossy(), path.file_name().unwrap_or_default().to_string_lossy());
-        let is_hidden = inside
+        let is_hidden = relative_path
             .iter()
             .any(|name| name != ".well-known" && name.as_encoded_bytes().starts_with(b"."));
         let is_closed_by_site = self.kind == SiteKind::Php
@@ -74,18 +76,18 @@ impl ServedFiles<'_> {
         !is_hidden
             && !is_closed_by_site
             && path != Path::new(SERVICE_FILE)
-            && !self.rules.closed.iter().any(|entry| blocks(entry, &text))
+            && !self.rules.closed.iter().any(|entry| blocks(entry, &path_text))
     }
 }
 
 /// Returns whether a file looks private by its name. A static site would send a script as text.
 fn looks_private(path: &Path, kind: SiteKind) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let scripts = (kind == SiteKind::Static).then_some("*.php");
+    let script_pattern = (kind == SiteKind::Static).then_some("*.php");
     PRIVATE_PATTERNS
         .into_iter()
         .chain(site::DENIED_FILES)
-        .chain(scripts)
+        .chain(script_pattern)
         .any(|pattern| matches_glob(pattern, &name))
 }
 
@@ -99,58 +101,61 @@ pub(super) fn warn_exposed(
     files: &[PathBuf],
 ) {
     let rules = definition::spec_of(directory).map(|spec| spec.site).unwrap_or_default();
-    let new = ServedFiles { directory, rules: &rules, kind };
-    let tree = current_link(&context.data_dir, group);
+    let new_site = ServedFiles { directory, rules: &rules, kind };
+    let current_directory = current_link(&context.data_dir, group);
     let old_rules = definition::current_spec(&context.data_dir, group)
         .map(|spec| spec.site)
         .unwrap_or_default();
-    let old = ServedFiles { directory: &tree, rules: &old_rules, kind };
-    let public = || files.iter().filter(|path| new.is_public(path));
-    let is_newly_public = |path: &&PathBuf| !(tree.join(path).exists() && old.is_public(path));
-    let private = Vec::from_iter(
-        public().filter(|path| looks_private(path, kind)).filter(is_newly_public).cloned(),
+    let current_site = ServedFiles { directory: &current_directory, rules: &old_rules, kind };
+    let public_files = || files.iter().filter(|path| new_site.is_public(path));
+    let is_newly_public =
+        |path: &&PathBuf| !(current_directory.join(path).exists() && current_site.is_public(path));
+    let exposed_files = Vec::from_iter(
+        public_files().filter(|path| looks_private(path, kind)).filter(is_newly_public).cloned(),
     );
+    // A web server configuration of the first edition must be regenerated as well.
     let update_hint = match SiteEdition::detect(group) {
         SiteEdition::Second => String::new(),
         SiteEdition::First => {
             format!(", and update the site: baton group create {group} --kind {}", kind.name())
         }
     };
-    if !private.is_empty() {
+    if !exposed_files.is_empty() {
         context.console.warn(&format!(
             "warning: these files become public, and look private: {}. Add them to `exclude`, or to `closed` under [files] in baton.toml{update_hint}",
-            summarize_paths(&private)
+            summarize_paths(&exposed_files)
         ));
     }
-    if let Some(entry) = new.misplaced_entry(files) {
+    if let Some(entry) = new_site.misplaced_entry(files) {
         context.console.warn(&format!(
             "warning: /{entry} stays public, because the paths of `closed` begin at the top of the release. Write \"{}/{entry}\"",
-            new.root()
+            new_site.root()
         ));
     }
     let snippet_files = site::snippets_directory(group).read_dir().into_iter().flatten().flatten();
     let snippets = String::from_iter(
         snippet_files.filter_map(|file| binary::read(&file.path()).ok().flatten()),
     );
-    let is_open = |entry: &String| {
+    let is_unprotected = |entry: &String| {
         // A path of `persist` may have no file in the release.
         let is_served = match directory.join(entry).is_dir() {
-            true => new.is_public(&Path::new(entry).join("file")),
-            false => public().any(|path| blocks(entry, &path.to_string_lossy())),
+            true => new_site.is_public(&Path::new(entry).join("file")),
+            false => public_files().any(|path| blocks(entry, &path.to_string_lossy())),
         };
+        // If the admin's own config snippets mention the path, assume that they protect it.
         is_served && !entry.split('/').any(|name| snippets.contains(name))
     };
-    let open = Vec::from_iter(
-        htaccess::review(directory, new.root(), files)
-            .closed
+    let unprotected_paths = Vec::from_iter(
+        htaccess::review(directory, new_site.root(), files)
+            .closed_paths
             .into_iter()
-            .filter(is_open)
+            .filter(is_unprotected)
             .map(PathBuf::from),
     );
-    if !open.is_empty() {
+    if !unprotected_paths.is_empty() {
         context.console.warn(&format!(
             "warning: nginx ignores .htaccess, so anybody can read {}. Add them to `closed` under [files] in baton.toml{update_hint}",
-            baton_api::text::list_paths(&open)
+            baton_api::text::list_paths(&unprotected_paths)
         ));
     }
 }

@@ -28,7 +28,7 @@ pub struct FileInput {
     /// Container image to deploy instead of the files beside `baton.toml`.
     pub image: ImageOptions,
     /// Whether to run the `[build]` of a directory. A repository's `[build]` always runs.
-    pub builds: bool,
+    pub runs_build: bool,
 }
 
 pub enum SourceLocation {
@@ -39,12 +39,13 @@ pub enum SourceLocation {
 }
 
 impl Input {
-    /// Parses the argument of a command. Versions have no slash.
+    /// Parses the argument of a command. It names an existing release if there is no asset or image
+    /// option, it has no slash, and no such path exists.
     pub fn parse(
         argument: &str,
         asset: AssetOptions,
         image: ImageOptions,
-        builds: bool,
+        runs_build: bool,
     ) -> Result<Self, CommandError> {
         if asset.asset.is_none()
             && image.image.is_none()
@@ -53,7 +54,7 @@ impl Input {
         {
             return Ok(Self::Release(argument.to_owned()));
         }
-        FileInput::parse(argument, asset, image, builds).map(Self::Files)
+        FileInput::parse(argument, asset, image, runs_build).map(Self::Files)
     }
 
     /// Returns the local directory that the command names, if any.
@@ -73,7 +74,7 @@ impl FileInput {
         argument: &str,
         asset: AssetOptions,
         image: ImageOptions,
-        builds: bool,
+        runs_build: bool,
     ) -> Result<Self, CommandError> {
         let location = match Repository::parse(argument) {
             Some(repository) => SourceLocation::Repository(asset.authorize(repository)?),
@@ -81,7 +82,7 @@ impl FileInput {
                 .ensure_no_asset(argument)
                 .map(|()| SourceLocation::Path(argument.to_owned()))?,
         };
-        Ok(Self { location, asset, image, builds })
+        Ok(Self { location, asset, image, runs_build })
     }
 
     /// Finds or fetches the files. On a server, an image without a `baton.toml` gets that of the
@@ -110,6 +111,6 @@ impl FileInput {
     ) -> Result<ReleaseSource, CommandError> {
         let source = self.fetch(context, None).await?;
         source.check(context, version)?;
-        source.for_upload(context, self.builds, &self.asset)
+        source.for_upload(context, self.runs_build, &self.asset)
     }
 }

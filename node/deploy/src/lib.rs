@@ -59,30 +59,31 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// script may restart the daemon and deploy before the daemon has joined its groups. After a
 /// timeout, the next request reports what is missing.
 pub async fn await_group(context: &ClientContext, wanted: Option<&GroupName>) {
-    let configured =
+    let configured_groups =
         changes::local_config(&context.data_dir).map(|it| it.groups).unwrap_or_default();
-    if !configured.keys().any(|name| wanted.is_none_or(|it| it == name)) {
+    if !configured_groups.keys().any(|name| wanted.is_none_or(|it| it == name)) {
         return;
     }
-    let is_known = |name: &str| wanted.is_none_or(|it| it.as_str() == name);
-    let appears = async {
+    let is_wanted = |name: &str| wanted.is_none_or(|it| it.as_str() == name);
+    let wait_for_group = async {
         while context
             .client
             .groups()
             .await
-            .is_ok_and(|all| !all.iter().any(|it| is_known(&it.name)))
+            .is_ok_and(|groups| !groups.iter().any(|it| is_wanted(&it.name)))
         {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    let _ = tokio::time::timeout(JOIN_TIMEOUT, appears).await;
+    let _ = tokio::time::timeout(JOIN_TIMEOUT, wait_for_group).await;
 }
 
 /// Options of a deployment.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DeployOptions {
     /// Name of the [`Input`] in messages.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub input_name: String,
     /// Group to deploy to.
     pub group: GroupName,
     /// Service of a new release, instead of the one in `baton.toml`.
@@ -93,21 +94,24 @@ pub struct DeployOptions {
     pub direction: RolloutDirection,
     /// Whether the build takes nothing from earlier ones.
     pub is_clean: bool,
-    /// Whether the error guard is off for this rollout.
+    /// Whether the error guard, which stops a release that fails more requests than the old one, is
+    /// off for this rollout.
     pub no_error_guard: bool,
     /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
     pub allow_downtime: bool,
     /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under
     /// way.
-    pub queue: Option<Duration>,
+    #[serde(rename = "queue")]
+    pub queue_timeout: Option<Duration>,
     /// Rollout that must still be the group's last one when the command is submitted.
-    pub after: Option<RolloutId>,
+    #[serde(rename = "after")]
+    pub expected_last_rollout: Option<RolloutId>,
 }
 
 impl DeployOptions {
-    pub fn new(what: String, group: GroupName) -> Self {
+    pub fn new(input_name: String, group: GroupName) -> Self {
         Self {
-            what,
+            input_name,
             group,
             service: None,
             version: None,
@@ -115,8 +119,8 @@ impl DeployOptions {
             is_clean: false,
             no_error_guard: false,
             allow_downtime: false,
-            queue: None,
-            after: None,
+            queue_timeout: None,
+            expected_last_rollout: None,
         }
     }
 
@@ -130,14 +134,14 @@ impl DeployOptions {
 pub async fn deploy(
     context: &ClientContext,
     input: &Input,
-    request: &DeployOptions,
+    options: &DeployOptions,
 ) -> Result<Accepted, CommandError> {
-    let preflight = DeployPreflight::run(context, request).await?;
+    let preflight = DeployPreflight::run(context, options).await?;
     let (source, upload) = match input {
         Input::Release(name) => {
-            return roll_out(context, request, &SelectedRelease::named(name)).await;
+            return roll_out(context, options, &SelectedRelease::named(name)).await;
         }
-        Input::Files(files) => (fetch_checked(context, files, request).await?, None),
+        Input::Files(files) => (fetch_checked(context, files, options).await?, None),
         Input::Upload(upload) => (
             context.run_step("unpacking the upload", || {
                 UploadCache::open_default()?.assemble(*upload)
@@ -147,68 +151,69 @@ pub async fn deploy(
     };
     let release = match context.client.remote() {
         Some(server) if monorepo::may_build(&source) => {
-            return job::deploy_from_outside(context, server.signer(), request, source).await;
+            return job::deploy_from_outside(context, server.signer(), options, source).await;
         }
         Some(server) => {
-            remote::sign_and_upload(context, server, request, &source, &preflight).await?
+            remote::sign_and_upload(context, server, options, &source, &preflight).await?
         }
         None => {
-            let source = ensure_service_file(context, request, source).await?;
+            let source = ensure_service_file(context, options, source).await?;
             if definition::needs_build(&source)? {
-                return job::deploy_with_local_key(context, request, source, upload).await;
+                return job::deploy_with_local_key(context, options, source, upload).await;
             }
             SelectedRelease::named(
-                &release::make(context, request, source, ReleaseMaker::Command(upload, preflight))
+                &release::make(context, options, source, ReleaseMaker::Command(upload, preflight))
                     .await?
                     .finish()
                     .await,
             )
         }
     };
-    roll_out(context, request, &release).await
+    roll_out(context, options, &release).await
 }
 
 /// Fetches and checks the files from which the release is made or built.
 async fn fetch_checked(
     context: &ClientContext,
     files: &FileInput,
-    request: &DeployOptions,
+    options: &DeployOptions,
 ) -> Result<ReleaseSource, CommandError> {
-    let version = request.version.as_ref();
+    let version = options.version.as_ref();
     let source = if context.client.remote().is_some() {
         files.for_upload(context, version).await?
     } else {
-        let source = files.fetch(context, Some(&request.group)).await?;
+        let source = files.fetch(context, Some(&options.group)).await?;
         source.check(context, version)?;
-        source.with_build(context, files.builds, &files.asset)?
+        source.with_build(context, files.runs_build, &files.asset)?
     };
     definition::copy_from_project(context, &source.path).map(|()| source)
 }
 
-/// Starts the rollout of a release. If the request allows queueing, waits for conflicting rollouts
+/// Starts the rollout of a release. If the options allow queueing, waits for conflicting rollouts
 /// first.
 async fn roll_out(
     context: &ClientContext,
-    request: &DeployOptions,
+    options: &DeployOptions,
     release: &SelectedRelease,
 ) -> Result<Accepted, CommandError> {
-    queue::retry_on_conflict(context, request, || plan_and_submit(context, request, release)).await
+    queue::retry_on_conflict(context, options, || plan_and_submit(context, options, release)).await
 }
 
 /// Prints the plan for a release of the mesh, and starts its rollout.
 async fn plan_and_submit(
     context: &ClientContext,
-    request: &DeployOptions,
+    options: &DeployOptions,
     release: &SelectedRelease,
 ) -> Result<Accepted, CommandError> {
-    let (group, direction) = (&request.group, request.direction);
+    let (group, direction) = (&options.group, options.direction);
     let mut plan =
-        plan::for_request(context, request, Some(&release.id)).await?.for_release(release.traits);
-    let repeated = repeated_command::repeated_rollout(context, &plan)
+        plan::for_request(context, options, Some(&release.id)).await?.for_release(release.traits);
+    let repeated_rollout = repeated_command::repeated_rollout(context, &plan)
         .await
         .filter(|_| direction != RolloutDirection::Once);
-    repeated_command::check_retry(repeated.as_ref(), &plan)?;
-    if repeated.is_none() {
+    repeated_command::check_retry(repeated_rollout.as_ref(), &plan)?;
+    if repeated_rollout.is_none() {
+        // An urgent rollout ignores a freeze window.
         plan.frozen.take_if(|_| direction == RolloutDirection::Urgent);
         plan::announce(context, &plan)?;
         changes::hidden_change_warnings(&context.data_dir, Some(group))
@@ -219,13 +224,13 @@ async fn plan_and_submit(
         group: group.clone(),
         release: release.id.clone(),
         direction,
-        after: request.after.map(|id| id.to_string()),
-        no_error_guard: request.no_error_guard,
-        allow_downtime: request.allow_downtime,
+        after: options.expected_last_rollout.map(|id| id.to_string()),
+        no_error_guard: options.no_error_guard,
+        allow_downtime: options.allow_downtime,
         person: user_name(),
     };
     let accepted = commands::deploy(&context.client, deploy_request, release).await?;
-    repeated_command::report_repetition(context, repeated, &accepted).await;
+    repeated_command::report_repetition(context, repeated_rollout, &accepted).await;
     Ok(accepted)
 }
 
@@ -233,18 +238,18 @@ async fn plan_and_submit(
 /// release.
 async fn ensure_service_file(
     context: &ClientContext,
-    request: &DeployOptions,
+    options: &DeployOptions,
     mut source: ReleaseSource,
 ) -> Result<ReleaseSource, CommandError> {
-    monorepo::select_member(context, &mut source, &request.group, request.service.as_ref()).await?;
+    monorepo::select_member(context, &mut source, &options.group, options.service.as_ref()).await?;
     if source.path.is_dir()
-        && let Some(from) =
-            definition::copy_from_current_release(context, &request.group, &source.path).await?
+        && let Some(previous_release) =
+            definition::copy_from_current_release(context, &options.group, &source.path).await?
     {
-        let what = &request.what;
+        let input_name = &options.input_name;
         context.print_progress(|| {
             format!(
-                "{what}: baton.toml was missing, and copied from release {from}; add it to your sources"
+                "{input_name}: baton.toml was missing, and copied from release {previous_release}; add it to your sources"
             )
         });
     }
@@ -259,7 +264,7 @@ pub async fn start_rollout(
     direction: RolloutDirection,
     allow_downtime: bool,
 ) -> Result<Accepted, CommandError> {
-    let chosen = SelectedRelease::named(&release);
+    let selected_release = SelectedRelease::named(&release);
     let request = DeployRequest {
         allow_downtime,
         group,
@@ -269,7 +274,7 @@ pub async fn start_rollout(
         no_error_guard: false,
         person: user_name(),
     };
-    commands::deploy(&context.client, request, &chosen).await
+    commands::deploy(&context.client, request, &selected_release).await
 }
 
 /// Restarts the service of a group on all its servers, or only on `node`.
@@ -282,14 +287,17 @@ pub async fn restart(
     if let Ok(mut plan) = plan::fetch(&context.client, group, None).await
         && plan.conflict.is_none()
     {
-        plan.unfit.retain(|name, _| node.as_ref().is_none_or(|only| only.as_str() == name));
+        // Only the servers that will restart must pass the checks.
+        plan.unfit.retain(|name, _| {
+            node.as_ref().is_none_or(|requested_node| requested_node.as_str() == name)
+        });
         plan::check_preflight(&plan)?;
         plan.variables
             .iter()
             .chain(&plan.lost_data)
             .chain(&plan.without_effect)
-            .for_each(|it| context.print_progress(|| format!("warning: {it}")));
+            .for_each(|warning| context.print_progress(|| format!("warning: {warning}")));
     }
     let request = RestartRequest { node, person: user_name() };
-    context.client.restart(&group, &request).await.map_err(|failed| failed.in_group(group))
+    context.client.restart(&group, &request).await.map_err(|error| error.in_group(group))
 }

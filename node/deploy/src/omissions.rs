@@ -52,42 +52,59 @@ pub(super) fn warn_omitted(
     if let Some(kind) = settings.site.filter(|_| !will_build) {
         super::exposure::warn_exposed(context, group, kind, directory, &contents.files);
     }
-    let is_first = !current_link(&context.data_dir, group).exists() && !settings.unit.is_adopted();
-    if let Some(spec) = spec.filter(|spec| spec.container.is_none() && (spec.is_files || is_first))
+    let is_first_release =
+        !current_link(&context.data_dir, group).exists() && !settings.unit.is_adopted();
+    if let Some(spec) =
+        spec.filter(|spec| spec.container.is_none() && (spec.is_files_only || is_first_release))
     {
-        warn_dropped(context, &settings.unit, &contents.files, spec.is_files);
+        warn_dropped(context, &settings.unit, &contents.files, spec.is_files_only);
     }
-    let hidden = persist::hidden_files(&settings.unit, contents.files.into_iter());
-    if !hidden.is_empty() {
+    let hidden_files = persist::hidden_files(&settings.unit, contents.files.into_iter());
+    if !hidden_files.is_empty() {
         context.console.warn(&format!(
             "warning: `persist` hides these files of the release, which this server lacks: {}. {}",
-            summarize_paths(&hidden),
-            persist::unhide_hint(group, &settings, &hidden)
+            summarize_paths(&hidden_files),
+            persist::unhide_hint(group, &settings, &hidden_files)
         ));
     }
 }
 
 /// Warns of files of a running site that would no longer be served. A release of files replaces the
-/// `whole` directory. Any other release replaces only its own top-level entries.
-fn warn_dropped(context: &ClientContext, unit: &UnitConfig, released: &[PathBuf], whole: bool) {
+/// entire directory (`replaces_whole_directory`). Any other release replaces only its own top-level
+/// entries.
+fn warn_dropped(
+    context: &ClientContext,
+    unit: &UnitConfig,
+    release_files: &[PathBuf],
+    replaces_whole_directory: bool,
+) {
     let directory = GroupDirectory::new(&unit.directory, &unit.persist);
+    // Only the first release replaces files that baton does not manage.
     if directory.current_release().is_some() {
         return;
     }
-    let (persisted, tops) =
-        (persist::paths(unit), released.iter().filter_map(|it| it.iter().next()).collect_set());
-    let released = released.collect_set();
-    let mut dropped = DirectoryScan::ignoring_exclusions(&unit.directory).files;
-    dropped.retain(|path| {
-        let is_replaced = whole || path.iter().next().is_some_and(|top| tops.contains(top));
-        is_replaced && !released.contains(path) && !persisted.iter().any(|it| path.starts_with(it))
+    let (persisted_paths, top_level_names) = (
+        persist::paths(unit),
+        release_files.iter().filter_map(|it| it.iter().next()).collect_set(),
+    );
+    let release_file_set = release_files.collect_set();
+    let mut dropped_files = DirectoryScan::ignoring_exclusions(&unit.directory).files;
+    dropped_files.retain(|path| {
+        let is_replaced = replaces_whole_directory
+            || path
+                .iter()
+                .next()
+                .is_some_and(|first_component| top_level_names.contains(first_component));
+        is_replaced
+            && !release_file_set.contains(path)
+            && !persisted_paths.iter().any(|it| path.starts_with(it))
     });
-    if !dropped.is_empty() {
+    if !dropped_files.is_empty() {
         context.console.warn(&format!(
             "warning: these files in {} are not in the release, and will no longer be served: {}. baton keeps them in {}. To go on \
              serving uploads and the like, first add their directory to `persist` in node.toml on each server",
             unit.directory.display(),
-            text::list_paths(&dropped),
+            text::list_paths(&dropped_files),
             directory.user_data_path().display()
         ));
     }

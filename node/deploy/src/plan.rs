@@ -19,17 +19,17 @@ use baton_source::{ReleaseSource, contents, definition, monorepo};
 pub async fn preview(
     context: &ClientContext,
     input: &Input,
-    request: &DeployOptions,
+    options: &DeployOptions,
 ) -> Result<RolloutPlan, CommandError> {
-    let DeployOptions { what, group, service, version, .. } = request;
+    let DeployOptions { input_name: what, group, service, version, .. } = options;
     let mut plan_request = PlanRequest {
         group: group.clone(),
         release: None,
         directory: None,
         service: service.clone(),
-        allow_downtime: request.allow_downtime,
+        allow_downtime: options.allow_downtime,
     };
-    let (mut version, mut contents) = (version.clone(), Ok(Vec::new()));
+    let (mut version, mut content_check) = (version.clone(), Ok(Vec::new()));
     // Dropping the source deletes its checkout, so it must live until the daemon has read it.
     let mut source = match input {
         Input::Release(name) => {
@@ -40,11 +40,11 @@ pub async fn preview(
         Input::Files(files) => {
             let source = files.fetch(context, Some(group)).await?.with_build(
                 context,
-                files.builds,
+                files.runs_build,
                 &files.asset,
             )?;
             if source.path.is_dir() && !source.is_commit {
-                contents = contents::check(&source.path);
+                content_check = contents::check(&source.path);
             }
             Some(source)
         }
@@ -61,10 +61,11 @@ pub async fn preview(
                 let builder = job::find_builder(context, group).await?.name;
                 context.print_progress(|| format!("baton deploy first builds {what} on {builder}; this plan does not know the result"));
             }
-            Some(server) => remote::check(context, server, request, source)?,
+            Some(server) => remote::check(context, server, options, source)?,
             None => {
-                plan_request.directory =
-                    is_complete(context, request, source).await?.then(|| source.path.clone())
+                plan_request.directory = is_released_unchanged(context, options, source)
+                    .await?
+                    .then(|| source.path.clone())
             }
         }
     }
@@ -76,9 +77,9 @@ pub async fn preview(
         .for_release(spec.as_ref().map(baton_api::view::ReleaseTraits::from_spec));
     plan.blocked =
         plan.blocked.or_else(|| changes::first_deploy_blocker(&context.data_dir, group, what));
-    match contents {
+    match content_check {
         Ok(warnings) => plan.warnings.extend(warnings),
-        Err(failed) => plan.blocked = plan.blocked.or(Some(failed.message)),
+        Err(error) => plan.blocked = plan.blocked.or(Some(error.message)),
     }
     if let Some(version) = version.as_ref().filter(|_| remote.is_none()) {
         plan.warnings.extend(version_conflicts(&context.client, version).await?);
@@ -88,9 +89,9 @@ pub async fn preview(
 
 /// Returns whether the files would be released as they are. Otherwise prints what a deployment
 /// would add, and the caller plans for an unspecified new release.
-async fn is_complete(
+async fn is_released_unchanged(
     context: &ClientContext,
-    DeployOptions { what, group, .. }: &DeployOptions,
+    DeployOptions { input_name: what, group, .. }: &DeployOptions,
     source: &ReleaseSource,
 ) -> Result<bool, CommandError> {
     if definition::needs_build(source)? {
@@ -102,10 +103,12 @@ async fn is_complete(
     }
     if source.path.is_dir()
         && !source.path.join(SERVICE_FILE).exists()
-        && let Some(from) = fetch(&context.client, group, None).await?.previous
+        && let Some(previous_release) = fetch(&context.client, group, None).await?.previous
     {
         context.print_progress(|| {
-            format!("{what} has no baton.toml; baton deploy copies that of release {from}")
+            format!(
+                "{what} has no baton.toml; baton deploy copies that of release {previous_release}"
+            )
         });
         return Ok(false);
     }
@@ -118,11 +121,11 @@ async fn version_conflicts(
     version: &Version,
 ) -> Result<Vec<String>, CommandError> {
     let releases = client.releases().await?;
-    let same = releases.iter().filter(|it| it.version == version.as_str());
-    let warning = |release: &ReleaseView| {
+    let same_version_releases = releases.iter().filter(|it| it.version == version.as_str());
+    let format_warning = |release: &ReleaseView| {
         format!("{0} {version} exists; other files of {0} need another --version", release.service)
     };
-    Ok(same.map(warning).collect())
+    Ok(same_version_releases.map(format_warning).collect())
 }
 
 /// Requests the plan for a release, or for an unspecified new release if `release` is `None`.
@@ -134,16 +137,16 @@ pub async fn fetch(
     client.plan(&new_plan_request(group, release)).await
 }
 
-/// Like [`fetch`], but honors the request's `allow_downtime`.
+/// Like [`fetch`], but honors the option `allow_downtime`.
 pub(super) async fn for_request(
     context: &ClientContext,
-    request: &DeployOptions,
+    options: &DeployOptions,
     release: Option<&str>,
 ) -> Result<RolloutPlan, CommandError> {
-    let allow_downtime = request.allow_downtime;
+    let allow_downtime = options.allow_downtime;
     context
         .client
-        .plan(&PlanRequest { allow_downtime, ..new_plan_request(&request.group, release) })
+        .plan(&PlanRequest { allow_downtime, ..new_plan_request(&options.group, release) })
         .await
 }
 
@@ -153,8 +156,8 @@ fn new_plan_request(group: &GroupName, release: Option<&str>) -> PlanRequest {
 }
 
 /// Rejects a deployment that would be blocked regardless of its release.
-pub fn check_plan(plan: &RolloutPlan, request: &DeployOptions) -> Result<(), CommandError> {
-    if request.queue.is_none() {
+pub fn check_plan(plan: &RolloutPlan, options: &DeployOptions) -> Result<(), CommandError> {
+    if options.queue_timeout.is_none() {
         check_conflict(plan)?;
     }
     match (plan.limit, &plan.blocked) {
@@ -168,8 +171,11 @@ pub fn announce(context: &ClientContext, plan: &RolloutPlan) -> Result<(), Comma
     check_conflict(plan)?;
     check_freeze(plan)?;
     check_preflight(plan)?;
-    let downtime = plan.blocked.as_ref().filter(|_| plan.only_switches && plan.limit.is_none());
-    if let Some(blocker) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()).or(downtime) {
+    let downtime_blocker =
+        plan.blocked.as_ref().filter(|_| plan.only_switches && plan.limit.is_none());
+    if let Some(blocker) =
+        plan.deleted.as_ref().or(plan.share_obstacle.as_ref()).or(downtime_blocker)
+    {
         return Err(CommandError::refused(blocker));
     }
     context.print_progress(|| describe(plan));
@@ -194,16 +200,16 @@ pub fn check_freeze(plan: &RolloutPlan) -> Result<(), CommandError> {
 
 pub fn describe(plan: &RolloutPlan) -> String {
     let mut lines = Vec::new();
-    let moving = plan.restarts.len() + plan.current.len();
-    let total = moving + plan.installs.len();
+    let installed_count = plan.restarts.len() + plan.current.len();
+    let server_count = installed_count + plan.installs.len();
     if !plan.installs.is_empty() {
         lines.push(format!("installs on {} (not in service yet)", plan.installs.join(", ")));
     }
-    let in_place: Vec<_> =
+    let restarted_in_place: Vec<_> =
         plan.restarts.iter().filter(|it| !plan.side_by_side.contains(it)).cloned().collect();
-    if !in_place.is_empty() {
+    if !restarted_in_place.is_empty() {
         let action = if plan.is_files { "switches the files on" } else { "restarts" };
-        lines.push(format!("{action} {}", in_place.join(", ")));
+        lines.push(format!("{action} {}", restarted_in_place.join(", ")));
     }
     if !plan.side_by_side.is_empty() {
         lines.push(format!("runs beside the present release on {}", plan.side_by_side.join(", ")));
@@ -217,8 +223,8 @@ pub fn describe(plan: &RolloutPlan) -> String {
         lines.push(format!("already on this release: {}", plan.current.join(", ")));
     }
     for task in &plan.tasks {
-        let times = if task.each_server { "on each server" } else { "once" };
-        lines.push(format!("runs the task {} {times}, {} the rollout", task.name, task.when));
+        let frequency = if task.each_server { "on each server" } else { "once" };
+        lines.push(format!("runs the task {} {frequency}, {} the rollout", task.name, task.when));
     }
     if !plan.own_files.is_empty() {
         lines.push(format!(
@@ -227,11 +233,14 @@ pub fn describe(plan: &RolloutPlan) -> String {
         ));
     }
     for (number, stage) in (1..).zip(&plan.stages) {
-        let users = stage.share_of_users.map(|share| format!("{share} % of the users on "));
-        let soaks = number < plan.stages.len() && plan.soak_seconds > 0;
-        let soak = soaks.then(|| format!(", for {} s", plan.soak_seconds));
-        let (users, soak) = (users.unwrap_or_default(), soak.unwrap_or_default());
-        lines.push(format!("stage {number}: {users}{} of {total} servers{soak}", stage.servers));
+        let user_share = stage.share_of_users.map(|share| format!("{share} % of the users on "));
+        let has_soak = number < plan.stages.len() && plan.soak_seconds > 0;
+        let soak = has_soak.then(|| format!(", for {} s", plan.soak_seconds));
+        let (users, soak) = (user_share.unwrap_or_default(), soak.unwrap_or_default());
+        lines.push(format!(
+            "stage {number}: {users}{} of {server_count} servers{soak}",
+            stage.servers
+        ));
     }
     if !plan.gates.is_empty() {
         let gates: Vec<_> = plan.gates.iter().map(GateName::as_str).collect();
@@ -241,21 +250,24 @@ pub fn describe(plan: &RolloutPlan) -> String {
     if let Some(limit) = plan.limit {
         let state = if plan.is_files {
             "switch at once"
-        } else if in_place.is_empty() && !plan.restarts.is_empty() {
+        } else if restarted_in_place.is_empty() && !plan.restarts.is_empty() {
             "start at once"
         } else {
             "down"
         };
         lines.push(format!(
-            "at most {limit} of {total} {state} (max_unavailable {})",
+            "at most {limit} of {server_count} {state} (max_unavailable {})",
             plan.max_unavailable
         ));
     }
-    if let (Some(least), Some(most)) =
+    if let (Some(shortest), Some(longest)) =
         (plan.took_seconds.iter().min(), plan.took_seconds.iter().max())
     {
-        let range =
-            if least == most { format!("{most} s") } else { format!("{least} to {most} s") };
+        let range = if shortest == longest {
+            format!("{longest} s")
+        } else {
+            format!("{shortest} to {longest} s")
+        };
         lines.push(format!("the last rollouts took {range}"));
     }
     if !plan.starting.is_empty() {
@@ -264,8 +276,8 @@ pub fn describe(plan: &RolloutPlan) -> String {
     let unavailable = plan.unavailable.iter().flatten().filter(|it| !plan.starting.contains(it));
     let unavailable = Vec::from_iter(unavailable.map(String::as_str)).join(", ");
     if !unavailable.is_empty() {
-        let counted = if plan.is_files { "" } else { ", and counted as down" };
-        lines.push(format!("not proven to serve at the moment{counted}: {unavailable}"));
+        let suffix = if plan.is_files { "" } else { ", and counted as down" };
+        lines.push(format!("not proven to serve at the moment{suffix}: {unavailable}"));
     }
     lines.extend(
         plan.warnings

@@ -13,20 +13,21 @@ use baton_api::request::Accepted;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Retries `submit` while it conflicts with another rollout, up to the request's `queue` timeout.
+/// Retries `submit` while it conflicts with another rollout, for at most the queue timeout of the
+/// options.
 pub(super) async fn retry_on_conflict<F>(
     context: &ClientContext,
-    request: &DeployOptions,
+    options: &DeployOptions,
     submit: impl Fn() -> F,
 ) -> Result<Accepted, CommandError>
 where
     F: Future<Output = Result<Accepted, CommandError>>,
 {
-    let (started, mut last_message) = (Instant::now(), String::new());
+    let (started_at, mut last_message) = (Instant::now(), String::new());
     loop {
         match submit().await {
             Err(CommandError { exit: Exit::Conflict, message })
-                if request.queue.is_some_and(|timeout| started.elapsed() < timeout) =>
+                if options.queue_timeout.is_some_and(|timeout| started_at.elapsed() < timeout) =>
             {
                 if message != last_message {
                     context.print_progress(|| format!("waits for its turn: {message}"));

@@ -1,5 +1,5 @@
 //! Turns a source into a release on this server. Reuses the release of an earlier command if
-//! possible, and otherwise builds and packs a new one.
+//! possible, and otherwise builds a new one and seeds it: packs it, and offers it to the mesh.
 
 use std::time::Duration;
 
@@ -56,18 +56,18 @@ impl AcceptedRelease {
 /// Returns the release for a source.
 pub(crate) async fn make(
     context: &ClientContext,
-    request: &DeployOptions,
+    options: &DeployOptions,
     source: ReleaseSource,
     maker: ReleaseMaker<'_>,
 ) -> Result<AcceptedRelease, CommandError> {
     let mut lock = match maker {
         ReleaseMaker::Command(None, _) => None,
         ReleaseMaker::Command(upload, _) | ReleaseMaker::LocalJob(upload) => {
-            Some(ReleaseLock::acquire(context, request, upload).await?)
+            Some(ReleaseLock::acquire(context, options, upload).await?)
         }
-        ReleaseMaker::RemoteJob(..) => Some(ReleaseLock::acquire(context, request, None).await?),
+        ReleaseMaker::RemoteJob(..) => Some(ReleaseLock::acquire(context, options, None).await?),
     };
-    if let Some(lock) = lock.as_ref().filter(|_| !request.is_clean)
+    if let Some(lock) = lock.as_ref().filter(|_| !options.is_clean)
         && let Some(release) = lock.earlier_release(context).await?
     {
         return Ok(AcceptedRelease { id: release, cleanup: None });
@@ -76,31 +76,31 @@ pub(crate) async fn make(
     // again.
     let (preflight, job, key) = match maker {
         ReleaseMaker::Command(_, preflight) => (preflight, None, None),
-        ReleaseMaker::LocalJob(_) => (DeployPreflight::run(context, request).await?, None, None),
+        ReleaseMaker::LocalJob(_) => (DeployPreflight::run(context, options).await?, None, None),
         ReleaseMaker::RemoteJob(job, key) => {
-            (DeployPreflight::run(context, request).await?, Some(job), Some(key))
+            (DeployPreflight::run(context, options).await?, Some(job), Some(key))
         }
     };
-    let built = match preflight.repeated_release(context, request, &source).await? {
+    let build_output = match preflight.repeated_release(context, options, &source).await? {
         Some(release) => BuildOutput::Release(release),
         None => {
-            checks::check_sources(context, &request.group, &source.path).await;
-            build::run(context, &source, BuildTarget { key, ..request.build_target() }).await?
+            checks::check_sources(context, &options.group, &source.path).await;
+            build::run(context, &source, BuildTarget { key, ..options.build_target() }).await?
         }
     };
-    let (id, files) = match built {
+    let (id, files) = match build_output {
         BuildOutput::Release(release) => (Ok(release), None),
         BuildOutput::Files(mut files) => {
             if let Some(lock) = lock.as_ref().filter(|_| files.record.is_some()) {
-                lock.check_overtaken(context, &request.group).await?;
+                lock.check_overtaken(context, &options.group).await?;
             }
-            checks::check_files(context, &request.group, &files.path).inspect_err(|_| {
+            checks::check_files(context, &options.group, &files.path).inspect_err(|_| {
                 // The next attempt usually differs only in its command.
                 lock.iter().for_each(|_| files.keep_installed(context));
             })?;
-            let seed = SeedRequest {
+            let seed_request = SeedRequest {
                 source: files.path.clone(),
-                service: request.service.clone(),
+                service: options.service.clone(),
                 version: files.version.clone(),
                 origin: source.origin.clone(),
                 build: files.record.clone(),
@@ -108,14 +108,16 @@ pub(crate) async fn make(
             };
             let seeding = async {
                 match job {
-                    None => seeding::run(context, &seed).await,
-                    Some(job) => seed_for_key(context, &seed, job, &mut lock).await,
+                    None => seeding::run(context, &seed_request).await,
+                    Some(job) => {
+                        seed_with_remote_signer(context, &seed_request, job, &mut lock).await
+                    }
                 }
             };
-            let seeded =
-                tokio::join!(warn_about_files(context, &request.group, &mut files), seeding).1?;
-            context.print_progress(|| seeding::describe(&seeded));
-            (registered_id(seeded), Some(files))
+            let seed_result =
+                tokio::join!(warn_about_files(context, &options.group, &mut files), seeding).1?;
+            context.print_progress(|| seeding::describe(&seed_result));
+            (registered_id(seed_result), Some(files))
         }
     };
     let id = id.and_then(|id| lock.iter().try_for_each(|lock| lock.record(&id)).map(|()| id));
@@ -126,9 +128,9 @@ pub(crate) async fn make(
     });
     match id {
         Ok(id) => Ok(AcceptedRelease { id, cleanup: Some(cleanup) }),
-        Err(failed) => {
+        Err(error) => {
             let _ = cleanup.await;
-            Err(failed)
+            Err(error)
         }
     }
 }
@@ -137,12 +139,12 @@ pub(crate) async fn make(
 /// are packed.
 async fn warn_about_files(context: &ClientContext, group: &GroupName, files: &mut BuiltFiles) {
     let (task_context, group, path) = (context.clone(), group.clone(), files.path.clone());
-    let omissions =
+    let omissions_task =
         spawn_blocking(move || omissions::warn_omitted(&task_context, &group, &path, false));
     if let Some(inspection) = files.inspection.take() {
         inspection.run(context).await;
     }
-    if let Err(error) = omissions.await {
+    if let Err(error) = omissions_task.await {
         context
             .console
             .warn(&format!("warning: the files of the release are not checked: {error}"));
@@ -151,36 +153,38 @@ async fn warn_about_files(context: &ClientContext, group: &GroupName, files: &mu
 
 /// Seeds the files while the remote command is connected to sign them. If it disconnects, the lock
 /// is released, so that other builds do not wait for it.
-async fn seed_for_key(
+async fn seed_with_remote_signer(
     context: &ClientContext,
-    seed: &SeedRequest,
+    seed_request: &SeedRequest,
     job: BuildJob,
     lock: &mut Option<ReleaseLock>,
 ) -> Result<SeedResult, CommandError> {
-    let gone =
+    let signer_gone_error =
         || CommandError::error("the command has not signed its release in time; run it again");
     for _ in 0..SEED_ATTEMPTS_MAX {
-        let reconnected = async {
-            while !job.is_polled() {
+        let wait_for_reconnect = async {
+            while !job.was_polled_recently() {
                 *lock = None;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(SIGNER_TIMEOUT, reconnected).await.map_err(|_| gone())?;
-        match seeding::run(context, seed).await {
+        tokio::time::timeout(SIGNER_TIMEOUT, wait_for_reconnect)
+            .await
+            .map_err(|_| signer_gone_error())?;
+        match seeding::run(context, seed_request).await {
             Err(CommandError { exit: Exit::Error, message }) => {
                 context.console.warn(&format!("warning: {message}"))
             }
-            seeded => return seeded,
+            seed_result => return seed_result,
         }
     }
-    Err(gone())
+    Err(signer_gone_error())
 }
 
 /// Returns the id of a release, if the mesh has registered it. The version would be ambiguous,
 /// because another service may use it too.
-pub(crate) fn registered_id(seeded: SeedResult) -> Result<String, CommandError> {
-    let Some(reason) = seeded.obstacle else { return Ok(seeded.release) };
+pub(crate) fn registered_id(seed_result: SeedResult) -> Result<String, CommandError> {
+    let Some(reason) = seed_result.obstacle else { return Ok(seed_result.release) };
     let message = format!(
         "the release is packed, but the rollout did not start: {reason}; run the same command again"
     );

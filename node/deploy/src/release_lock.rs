@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// holds it at a time.
 pub(super) struct ReleaseLock {
     _lock: File,
-    /// File with the `wish` of the group's last upload, and the id of its release.
+    /// File with the `fingerprint` of the group's last upload, followed by the id of its release.
     last_upload_path: PathBuf,
     /// Equal for commands that ask for the same release, as long as the build variables are
     /// unchanged. `None` without an upload.
@@ -40,16 +40,16 @@ pub(super) struct ReleaseLock {
 impl ReleaseLock {
     pub(super) async fn acquire(
         context: &ClientContext,
-        request: &DeployOptions,
+        options: &DeployOptions,
         upload: Option<ChunkHash>,
     ) -> Result<Self, CommandError> {
-        let DeployOptions { group, service, version, .. } = request;
-        let (directory, started) = (UploadCache::open_default()?.directory, Instant::now());
-        let (lock, earlier) =
+        let DeployOptions { group, service, version, .. } = options;
+        let (directory, started_at) = (UploadCache::open_default()?.directory, Instant::now());
+        let (lock, earlier_tickets) =
             enqueue(&directory.join(format!("{group}.queue"))).map_err(CommandError::error)?;
         let mut is_reported = false;
-        while earlier.iter().any(is_locked) || build::is_in_progress(group) {
-            if started.elapsed() >= LOCK_TIMEOUT {
+        while earlier_tickets.iter().any(is_locked) || build::is_in_progress(group) {
+            if started_at.elapsed() >= LOCK_TIMEOUT {
                 return Err(CommandError {
                     message: format!(
                         "another release for {group} is still being made on this server"
@@ -58,17 +58,20 @@ impl ReleaseLock {
                 });
             }
             if !std::mem::replace(&mut is_reported, true) {
-                let here = context.client.status().await?.node.unwrap_or_default();
+                let server_name = context.client.status().await?.node.unwrap_or_default();
                 context.print_progress(|| {
-format!("waits for an earlier command, which is making a release for {group}. To stop its build, on {here}: systemctl stop baton-build@{group}")
+format!("waits for an earlier command, which is making a release for {group}. To stop its build, on {server_name}: systemctl stop baton-build@{group}")
                 });
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let builds = context.client.builds(&group).await?;
-        let (variables, past) = (builds.variables, context.client.past_rollouts(group).await?);
-        let released = builds.releases.iter().map(|release| release.version.to_string());
-        let known = released.chain(past.into_iter().map(|rollout| rollout.version)).collect_set();
+        let (variables, past_rollouts) =
+            (builds.variables, context.client.past_rollouts(group).await?);
+        let built_versions = builds.releases.iter().map(|release| release.version.to_string());
+        let known_versions = built_versions
+            .chain(past_rollouts.into_iter().map(|rollout| rollout.version))
+            .collect_set();
         let fingerprint = upload.map(|upload| {
             serde_json::to_string(&(upload.to_string(), service, version, variables))
         });
@@ -77,7 +80,7 @@ format!("waits for an earlier command, which is making a release for {group}. To
             _lock: lock,
             last_upload_path: directory.join(format!("{group}.last")),
             fingerprint,
-            known_versions: known,
+            known_versions,
         })
     }
 
@@ -88,18 +91,19 @@ format!("waits for an earlier command, which is making a release for {group}. To
         context: &ClientContext,
     ) -> Result<Option<String>, CommandError> {
         let Some(fingerprint) = &self.fingerprint else { return Ok(None) };
-        let (last_upload, all) = (
+        let (last_upload, releases) = (
             fs::read_to_string(&self.last_upload_path).unwrap_or_default(),
             context.client.releases().await?,
         );
-        let found = all.iter().find(|release| {
+        let matching_release = releases.iter().find(|release| {
             release.registered
                 && release.staged_here
                 && last_upload.strip_prefix(fingerprint) == Some(&release.id)
         });
-        let Some(release) = found.filter(|found| {
-            all.iter()
-                .all(|other| other.service != found.service || other.sequence <= found.sequence)
+        let Some(release) = matching_release.filter(|candidate| {
+            releases.iter().all(|other| {
+                other.service != candidate.service || other.sequence <= candidate.sequence
+            })
         }) else {
             return Ok(None);
         };
@@ -114,14 +118,16 @@ format!("waits for an earlier command, which is making a release for {group}. To
         context: &ClientContext,
         group: &GroupName,
     ) -> Result<(), CommandError> {
-        let past = context.client.past_rollouts(group).await?;
-        let Some(other) = past.first().filter(|last| !self.known_versions.contains(&last.version))
+        let past_rollouts = context.client.past_rollouts(group).await?;
+        let Some(newer_rollout) = past_rollouts
+            .first()
+            .filter(|last_rollout| !self.known_versions.contains(&last_rollout.version))
         else {
             return Ok(());
         };
         let message = format!(
             "{} was deployed to {group} during this build, and may be newer, so these files are not deployed. To replace it, run the same command again",
-            other.version
+            newer_rollout.version
         );
         Err(CommandError { message, exit: Exit::Conflict })
     }
@@ -135,21 +141,21 @@ format!("waits for an earlier command, which is making a release for {group}. To
     }
 }
 
-/// Joins the end of a queue, which is a directory with one locked file for each process. Returns
-/// this process's file, and the files ahead of it.
+/// Joins the end of a queue, which is a directory with one locked file (a ticket) for each process.
+/// Returns this process's ticket, and the tickets ahead of it.
 fn enqueue(queue: &Path) -> io::Result<(File, Vec<File>)> {
     let directory = FileAccess::Private.ensure_directory(queue).and_then(|()| File::open(queue))?;
     directory.lock()?;
-    let mut earlier = Vec::new();
+    let mut earlier_tickets = Vec::new();
     for entry in fs::read_dir(queue)? {
         let path = entry?.path();
         match File::open(&path)? {
-            ticket if is_locked(&ticket) => earlier.push(ticket),
+            ticket if is_locked(&ticket) => earlier_tickets.push(ticket),
             _ => fs::remove_file(path)?,
         }
     }
-    let own = FileAccess::Private.create_file(queue.join(std::process::id().to_string()))?;
-    own.lock().map(|()| (own, earlier))
+    let own_ticket = FileAccess::Private.create_file(queue.join(std::process::id().to_string()))?;
+    own_ticket.lock().map(|()| (own_ticket, earlier_tickets))
 }
 
 fn is_locked(ticket: &File) -> bool {

@@ -50,9 +50,9 @@ pub fn client(servers: &[String]) -> Result<ApiClient, CommandError> {
 pub fn only_group(server: &RemoteServer) -> Result<GroupName, CommandError> {
     let Rights { deployments, groups, .. } = &server.signer().credential().rights;
     if let (Scope::Only(deployments), Scope::Only(groups)) = (deployments, groups)
-        && let [only] = Vec::from_iter(deployments.union(groups))[..]
+        && let [group] = Vec::from_iter(deployments.union(groups))[..]
     {
-        return Ok(only.clone());
+        return Ok(group.clone());
     }
     Err(CommandError::refused("the key is not for exactly one group: name the group with -g"))
 }
@@ -62,15 +62,16 @@ pub fn only_group(server: &RemoteServer) -> Result<GroupName, CommandError> {
 pub(crate) fn check(
     context: &ClientContext,
     server: &RemoteServer,
-    request: &DeployOptions,
+    options: &DeployOptions,
     source: &ReleaseSource,
 ) -> Result<(), CommandError> {
     if source.path.is_file() {
         ReleaseFile::open(&source.path).map_err(CommandError::refused)?;
     } else if !definition::would_copy_from_project(context, &source.path) {
-        let named = check_runnable(&source.path, true).map_err(CommandError::refused)?;
-        if let Some(service) = request.service.as_ref().or(named.as_ref()) {
-            release::check(server.signer().credential(), service).map_err(CommandError::refused)?;
+        let file_service = check_runnable(&source.path, true).map_err(CommandError::refused)?;
+        if let Some(service) = options.service.as_ref().or(file_service.as_ref()) {
+            release::check_publisher(server.signer().credential(), service)
+                .map_err(CommandError::refused)?;
         }
     }
     Ok(())
@@ -80,62 +81,68 @@ pub(crate) fn check(
 pub(crate) async fn sign_and_upload(
     context: &ClientContext,
     server: &RemoteServer,
-    request: &DeployOptions,
+    options: &DeployOptions,
     source: &ReleaseSource,
     preflight: &DeployPreflight,
 ) -> Result<SelectedRelease, CommandError> {
-    omissions::warn_omitted(context, &request.group, &source.path, false);
-    let repeats = preflight.in_progress.clone().map(|version| (version, &preflight.plan));
-    let may_queue = repeats.is_some() && request.queue.is_some();
-    match upload(context, server, source, request, repeats).await {
+    omissions::warn_omitted(context, &options.group, &source.path, false);
+    let running_rollout =
+        preflight.version_in_progress.clone().map(|version| (version, &preflight.plan));
+    let may_queue = running_rollout.is_some() && options.queue_timeout.is_some();
+    match upload(context, server, source, options, running_rollout).await {
         // The files differ from those of the running rollout. A queued deployment uploads them
         // while it waits.
-        Err(failed) if may_queue && failed.exit == Exit::Conflict => {
-            upload(context, server, source, request, None).await
+        Err(error) if may_queue && error.exit == Exit::Conflict => {
+            upload(context, server, source, options, None).await
         }
         release => release,
     }
 }
 
 /// Makes a release of the source, and sends the chunks that the mesh is missing. If a version is
-/// `in_progress`, any other release fails with the conflict in the accompanying plan.
+/// `version_in_progress`, any other release fails with the conflict in the accompanying plan.
 async fn upload(
     context: &ClientContext,
     server: &RemoteServer,
     source: &ReleaseSource,
-    request: &DeployOptions,
+    options: &DeployOptions,
     in_progress: Option<(Version, &RolloutPlan)>,
 ) -> Result<SelectedRelease, CommandError> {
-    let check = |version: Option<&Version>| match &in_progress {
-        Some((current, plan)) if version != Some(current) => plan::check_conflict(plan),
+    let check_version = |version: Option<&Version>| match &in_progress {
+        Some((running_version, plan)) if version != Some(running_version) => {
+            plan::check_conflict(plan)
+        }
         _ => Ok(()),
     };
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(CommandError::refused)?;
         let header = file.signed.header().map_err(CommandError::refused)?;
-        check(Some(&header.version))?;
+        check_version(Some(&header.version))?;
         let response =
             server.send_file(routes::upload(), &source.path, progress_callback(context)).await?;
         return Ok(SelectedRelease::from_header(&header, registered_id(response)?));
     }
-    let commit =
+    let short_commit =
         source.origin.as_ref().filter(|origin| !origin.is_modified).map(Origin::short_commit);
-    let commit = commit.map(str::parse).transpose().map_err(CommandError::error)?;
-    let named = request.version.clone().or_else(|| source.version.clone()).or(commit);
-    if let Some(version) = named.or_else(|| Some(in_progress.as_ref()?.0.clone())) {
-        check(Some(&version))?;
-        return upload_as(context, server, (source, request), version, || check(None)).await;
+    let commit_version = short_commit.map(str::parse).transpose().map_err(CommandError::error)?;
+    let requested_version =
+        options.version.clone().or_else(|| source.version.clone()).or(commit_version);
+    if let Some(version) = requested_version.or_else(|| Some(in_progress.as_ref()?.0.clone())) {
+        check_version(Some(&version))?;
+        return upload_as(context, server, (source, options), version, || check_version(None))
+            .await;
     }
     // A key cannot list versions, so only a rejection shows that another command has taken the
     // version for this second.
-    let mut taken = Vec::new();
+    let mut taken_versions = Vec::new();
     loop {
-        let version = timestamp_version(taken.clone());
-        match upload_as(context, server, (source, request), version.clone(), || Ok(())).await {
-            Err(failed)
-                if failed.message.contains(VERSION_TAKEN) && taken.len() < VERSION_ATTEMPTS =>
+        let version = timestamp_version(taken_versions.clone());
+        match upload_as(context, server, (source, options), version.clone(), || Ok(())).await {
+            Err(error)
+                if error.message.contains(VERSION_TAKEN)
+                    && taken_versions.len() < VERSION_ATTEMPTS =>
             {
-                taken.push(version);
+                taken_versions.push(version);
                 // The sequence number is also a time in seconds, and must be higher than the other
                 // release's.
                 tokio::time::sleep(Duration::from_millis(
@@ -143,7 +150,7 @@ async fn upload(
                 ))
                 .await;
             }
-            uploaded => return uploaded,
+            result => return result,
         }
     }
 }
@@ -153,44 +160,45 @@ async fn upload(
 async fn upload_as(
     context: &ClientContext,
     server: &RemoteServer,
-    (source, request): (&ReleaseSource, &DeployOptions),
+    (source, options): (&ReleaseSource, &DeployOptions),
     version: Version,
     check_new: impl Fn() -> Result<(), CommandError>,
 ) -> Result<SelectedRelease, CommandError> {
-    let new = NewRelease {
+    let new_release = NewRelease {
         directory: source.path.clone(),
-        service: request.service.clone(),
+        service: options.service.clone(),
         version,
         // Without a version, the commit would be used as the version, and two directories from one
         // CI job would count as one release.
         origin: source
             .origin
             .clone()
-            .or_else(|| request.version.as_ref().and_then(|_| ci::origin())),
+            .or_else(|| options.version.as_ref().and_then(|_| ci::origin())),
     };
-    let release = SignedRelease::make(server.signer(), new, &std::env::temp_dir())?;
-    let named = format!("{} {}", release.header().service, release.header().version);
+    let release = SignedRelease::make(server.signer(), new_release, &std::env::temp_dir())?;
+    let release_name = format!("{} {}", release.header().service, release.header().version);
     let file = release.temporary_file();
     release.write(Some(&Bitmap::empty(release.chunk_count())), &file)?;
-    let chunks = match server
+    let missing_chunks = match server
         .send_file(routes::offer(), &file, |_, _| {})
         .await
-        .or_else(|failed| check_new().and(Err(failed)))?
+        .or_else(|error| check_new().and(Err(error)))?
     {
         OfferResponse::Known { release: id, is_identical } => {
+            // Different files with neither a version nor a clean commit count as a new release.
             if !is_identical
-                && request.version.is_none()
+                && options.version.is_none()
                 && source.origin.as_ref().is_none_or(|origin| origin.is_modified)
             {
                 check_new()?;
             }
-            let files = match is_identical {
+            let suffix = match is_identical {
                 true => "",
                 false => {
                     ", from another build of this commit, so the new files are not used. To deploy them, choose another version"
                 }
             };
-            let text = format!("release {named} is in the mesh already{files}");
+            let text = format!("release {release_name} is in the mesh already{suffix}");
             if is_identical || context.console.is_human_readable() {
                 context.print_progress(|| text);
             } else {
@@ -201,14 +209,14 @@ async fn upload_as(
         }
         OfferResponse::Missing(chunks) => check_new().map(|()| chunks)?,
     };
-    let seeded = match send(context, server, &release, &chunks, &file).await {
+    let seed_result = match send(context, server, &release, &missing_chunks, &file).await {
         // Some of the chunks that the server had are gone or damaged by now.
-        Err(failed) if failed.exit == Exit::Conflict && !chunks.is_full() => {
+        Err(error) if error.exit == Exit::Conflict && !missing_chunks.is_full() => {
             send(context, server, &release, &Bitmap::full(release.chunk_count()), &file).await
         }
         result => result,
     };
-    Ok(SelectedRelease::from_header(release.header(), registered_id(seeded?)?))
+    Ok(SelectedRelease::from_header(release.header(), registered_id(seed_result?)?))
 }
 
 async fn send(
@@ -226,7 +234,7 @@ async fn send(
             "release {} {} ({} files, {}): uploading {}",
             header.service,
             header.version,
-            header.files,
+            header.file_count,
             format_bytes(header.size_bytes),
             format_bytes(size)
         )
@@ -235,6 +243,6 @@ async fn send(
 }
 
 fn progress_callback(context: &ClientContext) -> impl Fn(u64, u64) + Send + Sync + use<> {
-    let meter = context.console.progress_bar();
-    move |done, total| meter.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
+    let progress_bar = context.console.progress_bar();
+    move |done, total| progress_bar.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
 }

@@ -25,30 +25,30 @@ pub(crate) struct DeployPreflight {
     pub(crate) plan: RolloutPlan,
     /// Version of a running rollout that the request may be repeating. If set, the check is
     /// deferred until the files are known.
-    pub(crate) in_progress: Option<Version>,
+    pub(crate) version_in_progress: Option<Version>,
 }
 
 impl DeployPreflight {
     pub(crate) async fn run(
         context: &ClientContext,
-        request: &DeployOptions,
+        options: &DeployOptions,
     ) -> Result<Self, CommandError> {
-        let plan = plan::for_request(context, request, None).await?;
-        let in_progress = match request.direction {
+        let plan = plan::for_request(context, options, None).await?;
+        let running_version = match options.direction {
             RolloutDirection::Once => None, // a follower tries no release twice
-            _ => version_in_progress(context, request, &plan).await,
+            _ => version_in_progress(context, options, &plan).await,
         };
-        let preflight = Self { plan, in_progress };
-        if preflight.in_progress.is_none() {
-            preflight.check(context, request)?;
+        let preflight = Self { plan, version_in_progress: running_version };
+        if preflight.version_in_progress.is_none() {
+            preflight.check(context, options)?;
         }
         Ok(preflight)
     }
 
-    fn check(&self, context: &ClientContext, request: &DeployOptions) -> Result<(), CommandError> {
-        plan::check_plan(&self.plan, request)?;
+    fn check(&self, context: &ClientContext, options: &DeployOptions) -> Result<(), CommandError> {
+        plan::check_plan(&self.plan, options)?;
         let blocker =
-            changes::first_deploy_blocker(&context.data_dir, &request.group, &request.what);
+            changes::first_deploy_blocker(&context.data_dir, &options.group, &options.input_name);
         blocker
             .filter(|_| context.client.remote().is_none())
             .map_or(Ok(()), |reason| Err(CommandError::refused(reason)))
@@ -59,12 +59,12 @@ impl DeployPreflight {
     pub(crate) async fn repeated_release(
         &self,
         context: &ClientContext,
-        request: &DeployOptions,
+        options: &DeployOptions,
         source: &ReleaseSource,
     ) -> Result<Option<String>, CommandError> {
-        let Some(version) = &self.in_progress else { return Ok(None) };
-        match matching_release(context, request, source, version).await {
-            None => self.check(context, request).map(|()| None),
+        let Some(version) = &self.version_in_progress else { return Ok(None) };
+        match matching_release(context, options, source, version).await {
+            None => self.check(context, options).map(|()| None),
             release => Ok(release),
         }
     }
@@ -78,13 +78,15 @@ async fn conflicting_rollout(context: &ClientContext, plan: &RolloutPlan) -> Opt
 /// Returns the version of the conflicting rollout, unless the request cannot refer to that release.
 async fn version_in_progress(
     context: &ClientContext,
-    request: &DeployOptions,
+    options: &DeployOptions,
     plan: &RolloutPlan,
 ) -> Option<Version> {
     let version = conflicting_rollout(context, plan).await?.version;
     // A rebuild of a version adds a suffix to it.
-    let may_match =
-        request.version.as_ref().is_none_or(|named| version.starts_with(named.as_str()));
+    let may_match = options
+        .version
+        .as_ref()
+        .is_none_or(|requested_version| version.starts_with(requested_version.as_str()));
     version.parse().ok().filter(|_| may_match)
 }
 
@@ -92,26 +94,31 @@ async fn version_in_progress(
 /// nothing.
 async fn matching_release(
     context: &ClientContext,
-    request: &DeployOptions,
+    options: &DeployOptions,
     source: &ReleaseSource,
     version: &Version,
 ) -> Option<String> {
     if definition::needs_build(source).ok()? {
-        let earlier = build::earlier_build(context, source, request.build_target()).await?;
-        return (earlier.version == *version).then(|| earlier.id.to_string());
+        let earlier_build = build::earlier_build(context, source, options.build_target()).await?;
+        return (earlier_build.version == *version).then(|| earlier_build.id.to_string());
     }
     if source.path.is_file() {
         return Some(ReleaseFile::open(&source.path).ok()?.signed)
             .filter(|signed| signed.header().is_ok_and(|header| header.version == *version))
             .map(|signed| signed.id().to_string());
     }
-    if request.version.as_ref().or(source.version.as_ref()).is_some_and(|named| named != version) {
+    if options
+        .version
+        .as_ref()
+        .or(source.version.as_ref())
+        .is_some_and(|requested_version| requested_version != version)
+    {
         return None;
     }
     // The store refuses other files under a version that exists.
-    let seeded =
-        seeding::seed(context, source, request.service.clone(), Some(version.clone())).await;
-    Some(seeded.ok()?.release)
+    let seed_result =
+        seeding::seed(context, source, options.service.clone(), Some(version.clone())).await;
+    Some(seed_result.ok()?.release)
 }
 
 /// Returns the conflicting rollout, if it deploys the planned release.
@@ -124,24 +131,29 @@ pub(super) async fn repeated_rollout(
         .filter(|rollout| plan.version.as_ref() == Some(&rollout.version))
 }
 
-/// If the mesh has responded with the rollout that existed `before`, prints whether that rollout is
-/// retried or already running.
+/// If the mesh has responded with the rollout that already existed (`rollout_before`), prints
+/// whether that rollout is retried or already running.
 pub(super) async fn report_repetition(
     context: &ClientContext,
-    before: Option<RolloutView>,
+    rollout_before: Option<RolloutView>,
     accepted: &Accepted,
 ) {
-    let Some(before) = before.filter(|rollout| accepted.rollout.as_ref() == Some(&rollout.id))
+    let Some(rollout_before) =
+        rollout_before.filter(|rollout| accepted.rollout.as_ref() == Some(&rollout.id))
     else {
         return;
     };
-    let now =
-        context.client.rollout(&before.group, &RolloutQuery { id: accepted.rollout.clone() }).await;
-    let state = match before.awaits_correction && now.is_ok_and(|now| !now.awaits_correction) {
+    let rollout_now = context
+        .client
+        .rollout(&rollout_before.group, &RolloutQuery { id: accepted.rollout.clone() })
+        .await;
+    let state = match rollout_before.awaits_correction
+        && rollout_now.is_ok_and(|rollout| !rollout.awaits_correction)
+    {
         true => "had failed, and is tried again",
         false => "is under way already",
     };
-    context.print_progress(|| format!("the {} {state}", before.title()));
+    context.print_progress(|| format!("the {} {state}", rollout_before.title()));
 }
 
 /// Rejects the retry of a failed rollout if it would discard a database. A container may have

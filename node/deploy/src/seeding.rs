@@ -35,7 +35,7 @@ pub(super) async fn run(
 ) -> Result<SeedResult, CommandError> {
     let client = &context.client;
     let mut seeding = pin!(client.seed(request));
-    let (meter, mut is_reported) = (context.console.progress_bar(), false);
+    let (progress_bar, mut is_reported) = (context.console.progress_bar(), false);
     let mut timer = ProgressTimer::new(Instant::now());
     loop {
         tokio::select! {
@@ -45,7 +45,7 @@ pub(super) async fn run(
                 let here = seeds.iter().find(|it| Path::new(&it.source) == request.source);
                 let Some(seed) = here else { continue };
                 let size = format_bytes(seed.bytes);
-                if let Some(meter) = &meter {
+                if let Some(meter) = &progress_bar {
                     let label = format!("files packed, {} of {size}", format_bytes(seed.bytes_done));
                     meter.show(seed.files_done, seed.files, &label);
                 } else if !std::mem::replace(&mut is_reported, true) {
@@ -58,13 +58,13 @@ pub(super) async fn run(
     }
 }
 
-pub fn describe(seeded: &SeedResult) -> String {
-    let known = if seeded.known { "; it was here already" } else { "" };
+pub fn describe(result: &SeedResult) -> String {
+    let suffix = if result.known { "; it was here already" } else { "" };
     format!(
-        "release {} {} ({} files, {}){known}",
-        seeded.service,
-        seeded.version,
-        seeded.files,
-        format_bytes(seeded.size_bytes)
+        "release {} {} ({} files, {}){suffix}",
+        result.service,
+        result.version,
+        result.files,
+        format_bytes(result.size_bytes)
     )
 }

@@ -51,33 +51,38 @@ pub struct NewRelease {
 pub struct SignedRelease {
     store: Store,
     packed: PackedRelease,
-    scratch: TempDir,
+    temp_dir: TempDir,
 }
 
 impl SignedRelease {
     /// Makes a release of a directory, and signs it. The temporary store is created in `parent`.
-    pub fn make(signer: &Signer, new: NewRelease, parent: &Path) -> Result<Self, CommandError> {
+    pub fn make(
+        signer: &Signer,
+        new_release: NewRelease,
+        parent: &Path,
+    ) -> Result<Self, CommandError> {
         let now = unix_time().as_secs();
         let credential = signer.credential();
         if credential.is_expired_at(UnixTime(now)) {
             return Err(CommandError::refused(ReleaseError::Expired(credential.name.clone())));
         }
-        let named = check_runnable(&new.directory, true).map_err(CommandError::refused)?;
-        if let Some(service) = new.service.as_ref().or(named.as_ref()) {
-            release::check(credential, service).map_err(CommandError::refused)?;
+        let file_service =
+            check_runnable(&new_release.directory, true).map_err(CommandError::refused)?;
+        if let Some(service) = new_release.service.as_ref().or(file_service.as_ref()) {
+            release::check_publisher(credential, service).map_err(CommandError::refused)?;
         }
         let request = PackRequest {
-            source: new.directory,
-            service: new.service,
-            version: new.version,
+            source: new_release.directory,
+            service: new_release.service,
+            version: new_release.version,
             // Each release needs a higher sequence number than earlier ones, which this machine
             // does not know.
             sequence: Sequence(now),
             expires: None,
-            origin: new.origin,
+            origin: new_release.origin,
             build: None,
-            except: Vec::new(),
-            known: Vec::new(),
+            excluded_paths: Vec::new(),
+            known_releases: Vec::new(),
         };
         let scratch = access::temporary_directory(parent, ".baton-sign-");
         let scratch = scratch
@@ -85,7 +90,7 @@ impl SignedRelease {
         let store = Store::open(scratch.path()).map_err(CommandError::error)?;
         let packed = store.pack(&request, &|_| {}).map_err(CommandError::refused)?;
         let signatures = signer.sign_frame(packed.signed.bytes.clone()).signatures;
-        let release = Self { store, packed, scratch };
+        let release = Self { store, packed, temp_dir: scratch };
         release.store.set_signatures(release.id(), signatures).map_err(CommandError::error)?;
         Ok(release)
     }
@@ -106,26 +111,26 @@ impl SignedRelease {
     /// Writes the release to a file atomically, with the given `chunks`, or with all chunks for
     /// `None`.
     pub fn write(&self, chunks: Option<&Bitmap>, file: &Path) -> Result<(), CommandError> {
-        let new = self.scratch.path().join("new.release");
-        let written = match chunks {
-            Some(chunks) => self.store.export_chunks(self.id(), chunks, &new),
-            None => self.store.export(self.id(), &new),
+        let temporary_path = self.temp_dir.path().join("new.release");
+        let write_result = match chunks {
+            Some(chunks) => self.store.export_chunks(self.id(), chunks, &temporary_path),
+            None => self.store.export(self.id(), &temporary_path),
         };
-        written.map_err(CommandError::refused)?;
-        std::fs::rename(new, file)
+        write_result.map_err(CommandError::refused)?;
+        std::fs::rename(temporary_path, file)
             .map_err(|error| CommandError::refused(format!("{}: {error}", file.display())))
     }
 
     /// Returns a path for a temporary file, which is removed together with the release.
     pub fn temporary_file(&self) -> PathBuf {
-        self.scratch.path().join("upload.release")
+        self.temp_dir.path().join("upload.release")
     }
 }
 
 impl Drop for SignedRelease {
     fn drop(&mut self) {
-        // Only the store can empty its read-only directories. It keeps a release until that has
-        // been in use once, hence the two passes.
+        // Only the store can empty its read-only directories. It deletes a new release only after
+        // one call of `retain` has named it, hence the two calls.
         for keep in [BTreeSet::from([self.packed.id]), BTreeSet::new()] {
             let _ = self.store.retain(&keep);
         }

@@ -28,20 +28,20 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(30);
 pub async fn wait(
     context: &ClientContext,
     group: &GroupName,
-    id: Option<String>,
+    rollout_id: Option<String>,
     timeout: Duration,
 ) -> CommandResult {
-    follow(context, context.console.rollout_reporter(), group, id, timeout).await
+    watch_rollout(context, context.console.rollout_reporter(), group, rollout_id, timeout).await
 }
 
 /// Like [`wait`], for a command that prints a result of its own.
 pub async fn wait_silently(
     context: &ClientContext,
     group: &GroupName,
-    id: Option<String>,
+    rollout_id: Option<String>,
     timeout: Duration,
 ) -> CommandResult {
-    follow(context, Box::new(SilentReporter), group, id, timeout).await
+    watch_rollout(context, Box::new(SilentReporter), group, rollout_id, timeout).await
 }
 
 pub(crate) struct SilentReporter;
@@ -52,36 +52,39 @@ impl RolloutReporter for SilentReporter {
     fn finish(&mut self, _: &RolloutView) {}
 }
 
-async fn follow(
+async fn watch_rollout(
     context: &ClientContext,
-    mut report: Box<dyn RolloutReporter>,
+    mut reporter: Box<dyn RolloutReporter>,
     group: &GroupName,
-    id: Option<String>,
+    rollout_id: Option<String>,
     timeout: Duration,
 ) -> CommandResult {
     let deadline = Instant::now() + timeout;
-    let mut id = id;
+    let mut rollout_id = rollout_id;
     let (mut blocked_since, mut leaderless_since) = (None, None);
-    let (mut seen_at, mut reason) = (Instant::now(), None);
+    let (mut last_response_at, mut reason_suffix) = (Instant::now(), None);
     loop {
-        match context.client.rollout(group, &RolloutQuery { id: id.clone() }).await {
+        match context.client.rollout(group, &RolloutQuery { id: rollout_id.clone() }).await {
             Ok(mut view) => {
-                seen_at = Instant::now();
-                report.update(&view);
-                reason = view.reason.as_deref().map(|it| format!(" ({})", first_line(it)));
+                last_response_at = Instant::now();
+                reporter.update(&view);
+                reason_suffix = view.reason.as_deref().map(|it| format!(" ({})", first_line(it)));
                 // Keep the id: a later rollout of this group is somebody else's.
-                id.get_or_insert_with(|| view.id.clone());
+                rollout_id.get_or_insert_with(|| view.id.clone());
                 if let Some(exit) = exit_code(view.phase, view.back, view.paused_by_person) {
                     if exit == Exit::Done {
                         // The rollout is done even if this request fails. An older daemon does not
                         // support it.
                         view.sites = context.client.sites(group).await.unwrap_or_default();
                     }
-                    report.finish(&view);
+                    reporter.finish(&view);
                     return Ok(exit);
                 }
                 if has_persisted(&mut leaderless_since, view.leader.is_none(), LEADERLESS_TIMEOUT) {
-                    return Err(CommandError { message: no_quorum(group), exit: Exit::NoQuorum });
+                    return Err(CommandError {
+                        message: no_quorum_message(group),
+                        exit: Exit::NoQuorum,
+                    });
                 }
                 let blocked_timeout =
                     if view.awaits_dependency { DEPENDENCY_TIMEOUT } else { BLOCKED_TIMEOUT };
@@ -90,20 +93,20 @@ async fn follow(
                     view.phase == RolloutState::Blocked,
                     blocked_timeout,
                 ) {
-                    report.finish(&view);
+                    reporter.finish(&view);
                     return Ok(Exit::Paused);
                 }
             }
             // Without an id, there is no rollout to wait for. With one, the rollout may not have
             // reached this node yet.
-            Err(failed) if id.is_none() && failed.exit == Exit::Refused => return Err(failed),
-            Err(failed) if seen_at.elapsed() > UNREACHABLE_TIMEOUT => return Err(failed),
+            Err(error) if rollout_id.is_none() && error.exit == Exit::Refused => return Err(error),
+            Err(error) if last_response_at.elapsed() > UNREACHABLE_TIMEOUT => return Err(error),
             Err(_) => {}
         }
         if Instant::now() >= deadline {
             let text = format!(
                 "the rollout is still in progress{}. To continue waiting: baton rollout show -g {group} --wait",
-                reason.unwrap_or_default()
+                reason_suffix.unwrap_or_default()
             );
             return Err(CommandError { message: text, exit: Exit::TimedOut });
         }
@@ -126,7 +129,7 @@ fn has_persisted(since: &mut Option<Instant>, holds: bool, duration: Duration) -
     since.get_or_insert_with(Instant::now).elapsed() >= duration
 }
 
-fn no_quorum(group: &GroupName) -> String {
+fn no_quorum_message(group: &GroupName) -> String {
     format!(
         "no quorum: there has been no leader for {LEADERLESS_TIMEOUT:?}, because too few voters reach each other \
          (baton status). Services keep running, and no other service is restarted until there is a leader. To \

@@ -57,7 +57,7 @@ impl FileAccess {
         path.parent().map_or(Ok(()), |parent| Self::Public.ensure_directory(parent))?;
         match self.create_new_directory(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-            made => made,
+            result => result,
         }
     }
 
@@ -111,11 +111,11 @@ impl FileAccess {
     /// Removes from an existing directory all permissions that this mode does not grant. Writes
     /// nothing if there are none.
     pub fn restrict_directory(self, path: &Path) -> io::Result<()> {
-        let (mode, allowed) =
+        let (mode, allowed_bits) =
             (fs::metadata(path)?.permissions().mode() & 0o7777, self.directory_mode());
-        match mode & !allowed {
+        match mode & !allowed_bits {
             0 => Ok(()),
-            _ => fs::set_permissions(path, Permissions::from_mode(mode & allowed)),
+            _ => fs::set_permissions(path, Permissions::from_mode(mode & allowed_bits)),
         }
     }
 }
@@ -123,15 +123,15 @@ impl FileAccess {
 /// Creates a directory with the mode that a release specifies.
 pub fn create_directory_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().mode(mode).create(path)?;
-    let made = path.symlink_metadata()?.permissions().mode() & 0o7777;
-    if made & mode == mode {
+    let actual_mode = path.symlink_metadata()?.permissions().mode() & 0o7777;
+    if actual_mode & mode == mode {
         return Ok(());
     }
     // The umask has cleared some bits. Set them through a handle, because the parent's owner could
     // have replaced the directory with a symlink.
     let directory =
         File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
-    ignore_unsupported_modes(directory.set_permissions(Permissions::from_mode(made | mode)))
+    ignore_unsupported_modes(directory.set_permissions(Permissions::from_mode(actual_mode | mode)))
 }
 
 /// Creates a private directory relative to an open one. One system call suffices, because a umask
@@ -150,14 +150,14 @@ pub fn create_file_at(directory: &File, path: &Path, mode: u32) -> io::Result<Fi
 
 /// Ignores the error of a file system without Unix modes, such as on a USB stick or a Windows
 /// drive.
-fn ignore_unsupported_modes(changed: io::Result<()>) -> io::Result<()> {
-    match changed {
+fn ignore_unsupported_modes(result: io::Result<()>) -> io::Result<()> {
+    match result {
         Err(error)
             if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported) =>
         {
             Ok(())
         }
-        changed => changed,
+        result => result,
     }
 }
 

@@ -45,8 +45,10 @@ impl ContainerEngine {
         let paths = directories.map(|directory| directory.join(self.to_string()));
         // Prefer a package to a snap: Ubuntu's installer offers Docker as a snap, which stays when
         // the package is installed too.
-        let found = paths.filter(|path| path.is_absolute() && path.is_file());
-        found.min_by_key(|path| is_snap(path)).ok_or_else(|| format!("{self} is not installed"))
+        let candidates = paths.filter(|path| path.is_absolute() && path.is_file());
+        candidates
+            .min_by_key(|path| is_snap(path))
+            .ok_or_else(|| format!("{self} is not installed"))
     }
 
     /// Returns why the engine cannot run a release, although it is installed.
@@ -78,14 +80,15 @@ impl ContainerEngine {
         // Use a pipe, because a snap has a private /var/tmp.
         let write_error = |error: std::io::Error| format!("{}: {error}", archive.display());
         let mut file = FileAccess::Private.create_file(archive).map_err(write_error)?;
-        let (mut bytes, pipe) = std::io::pipe().map_err(write_error)?;
-        let copied = tokio::task::spawn_blocking(move || std::io::copy(&mut bytes, &mut file));
-        let saved = self
-            .run(&["save", "--", image], (Stdio::null(), pipe.into()), IMAGE_COPY_TIMEOUT)
+        let (mut pipe_reader, pipe_writer) = std::io::pipe().map_err(write_error)?;
+        let copy_task =
+            tokio::task::spawn_blocking(move || std::io::copy(&mut pipe_reader, &mut file));
+        let save_result = self
+            .run(&["save", "--", image], (Stdio::null(), pipe_writer.into()), IMAGE_COPY_TIMEOUT)
             .await;
         // Check the copy first: a full disk closes the pipe, which makes the engine fail too.
-        copied.await.map_err(|error| error.to_string())?.map_err(write_error)?;
-        saved.map(drop)
+        copy_task.await.map_err(|error| error.to_string())?.map_err(write_error)?;
+        save_result.map(drop)
     }
 
     /// Runs a command that writes a tar archive to a pipe.
@@ -116,7 +119,7 @@ impl ContainerEngine {
         (input, output): (Stdio, Stdio),
         timeout_duration: Duration,
     ) -> Result<String, String> {
-        let failed = |reason: &str| {
+        let error_message = |reason: &str| {
             format!("{self} {}: {}", arguments.first().unwrap_or(&""), reason.trim())
         };
         let child = Command::new(self.executable()?)
@@ -126,15 +129,15 @@ impl ContainerEngine {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .map_err(|error| failed(&error.to_string()))?;
+            .map_err(|error| error_message(&error.to_string()))?;
         let output = timeout(timeout_duration, child.wait_with_output())
             .await
-            .map_err(|_| failed(&format!("no answer within {timeout_duration:?}")))?;
-        let output = output.map_err(|error| failed(&error.to_string()))?;
+            .map_err(|_| error_message(&format!("no answer within {timeout_duration:?}")))?;
+        let output = output.map_err(|error| error_message(&error.to_string()))?;
         match (output.status.success(), output.stderr.is_empty()) {
             (true, _) => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-            (false, true) => Err(failed(&output.status.to_string())),
-            (false, false) => Err(failed(&String::from_utf8_lossy(&output.stderr))),
+            (false, true) => Err(error_message(&output.status.to_string())),
+            (false, false) => Err(error_message(&String::from_utf8_lossy(&output.stderr))),
         }
     }
 }
@@ -169,10 +172,11 @@ impl FromStr for ContainerEngine {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL
+        let matching_engine = Self::ALL
             .into_iter()
             .find(|engine| text.trim().eq_ignore_ascii_case(&engine.to_string()));
-        found.ok_or_else(|| format!("\"{text}\" is not an engine: write docker or podman"))
+        matching_engine
+            .ok_or_else(|| format!("\"{text}\" is not an engine: write docker or podman"))
     }
 }
 

@@ -173,8 +173,8 @@ impl StoreError {
                 Some(needed.saturating_sub(*available).max(1))
             }
             Self::Io { cause, .. } => {
-                let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
-                full.contains(&cause.kind()).then_some(1)
+                let disk_full_kinds = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
+                disk_full_kinds.contains(&cause.kind()).then_some(1)
             }
             _ => None,
         }

@@ -105,31 +105,32 @@ impl AtomicWriter {
         check: impl FnOnce(&Path) -> io::Result<()>,
         mut on_step: impl FnMut(ReplaceStep<'_>),
     ) -> io::Result<()> {
-        let mut new = OsString::from(file);
-        new.push(".baton-new");
-        let new = Path::new(&new);
+        let mut temporary_name = OsString::from(file);
+        temporary_name.push(".baton-new");
+        let temporary_path = Path::new(&temporary_name);
         // The directory may belong to another user, who could have put a symlink here. Only a newly
         // created file is safe to write.
-        match std::fs::remove_file(new) {
-            Ok(()) => on_step(ReplaceStep::Removed(new)),
+        match std::fs::remove_file(temporary_path) {
+            Ok(()) => on_step(ReplaceStep::Removed(temporary_path)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Err(_) => {}
         }
-        let mut temporary = self.access.unwrap_or(FileAccess::Private).create_new_file(new)?;
-        temporary.write_all(bytes)?;
+        let mut temporary_file =
+            self.access.unwrap_or(FileAccess::Private).create_new_file(temporary_path)?;
+        temporary_file.write_all(bytes)?;
         if self.access.is_none() {
-            copy_owner_and_mode(&temporary, file)?;
+            copy_owner_and_mode(&temporary_file, file)?;
         }
-        on_step(ReplaceStep::Written(new));
+        on_step(ReplaceStep::Written(temporary_path));
         if self.is_durable {
-            temporary.sync_all()?;
-            on_step(ReplaceStep::Synced(new));
+            temporary_file.sync_all()?;
+            on_step(ReplaceStep::Synced(temporary_path));
         }
-        if let Err(error) = check(new) {
-            return std::fs::remove_file(new).and(Err(error));
+        if let Err(error) = check(temporary_path) {
+            return std::fs::remove_file(temporary_path).and(Err(error));
         }
-        std::fs::rename(new, file)?;
-        on_step(ReplaceStep::Renamed(new, file));
+        std::fs::rename(temporary_path, file)?;
+        on_step(ReplaceStep::Renamed(temporary_path, file));
         if self.is_durable {
             let directory =
                 file.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
@@ -140,16 +141,18 @@ impl AtomicWriter {
     }
 }
 
-/// Copies the owner and the mode of `old`. If `old` does not exist, makes `new` world-readable.
-fn copy_owner_and_mode(new: &File, old: &Path) -> io::Result<()> {
-    let old = std::fs::metadata(old).ok();
-    if let Some(old) = &old {
+/// Copies the owner and the mode of `old_path`. If `old_path` does not exist, makes `new_file`
+/// world-readable.
+fn copy_owner_and_mode(new_file: &File, old_path: &Path) -> io::Result<()> {
+    let old_metadata = std::fs::metadata(old_path).ok();
+    if let Some(old) = &old_metadata {
         // A service may read the file through its group. Only root can change the owner, so a
         // failure is ignored.
-        let _ = std::os::unix::fs::fchown(new, Some(old.uid()), Some(old.gid()));
+        let _ = std::os::unix::fs::fchown(new_file, Some(old.uid()), Some(old.gid()));
     }
-    new.set_permissions(
-        old.map_or(Permissions::from_mode(FileAccess::Public.file_mode()), |it| it.permissions()),
+    new_file.set_permissions(
+        old_metadata
+            .map_or(Permissions::from_mode(FileAccess::Public.file_mode()), |it| it.permissions()),
     )
 }
 

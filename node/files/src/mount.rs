@@ -12,9 +12,9 @@ pub fn id(file: &File) -> io::Result<u64> {
 
     use rustix::fs::{AtFlags, StatxFlags, statx};
 
-    let known = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok();
-    if let Some(known) = known.filter(|found| found.stx_mask & StatxFlags::MNT_ID.bits() != 0) {
-        return Ok(known.stx_mnt_id);
+    let status = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok();
+    if let Some(status) = status.filter(|status| status.stx_mask & StatxFlags::MNT_ID.bits() != 0) {
+        return Ok(status.stx_mnt_id);
     }
     // Before Linux 5.8, `statx` has no mount id, and only the slower /proc has it.
     let fdinfo = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
@@ -36,8 +36,8 @@ pub fn is_mount_point(directory: &File, name: &OsStr) -> bool {
     {
         use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
 
-        let found = statx(directory, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
-        found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+        let status = statx(directory, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+        status.is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
     }
     #[cfg(not(target_os = "linux"))]
     {

@@ -34,22 +34,22 @@ pub fn map_indices<T: Send, E: Send>(
     // Each thread takes a batch of adjacent items, because threads that create files in the same
     // directory would block each other.
     let batch_size = (count / (*THREADS * BATCHES_PER_THREAD)).max(1);
-    let next = AtomicUsize::new(0);
-    let done = Mutex::new((Vec::new(), None));
+    let next_index = AtomicUsize::new(0);
+    let batches_and_error = Mutex::new((Vec::new(), None));
     let worker = || {
         loop {
-            let first = next.fetch_add(batch_size, Ordering::Relaxed);
-            if first >= count {
+            let batch_start = next_index.fetch_add(batch_size, Ordering::Relaxed);
+            if batch_start >= count {
                 return;
             }
             let result: Result<Vec<T>, E> =
-                (first..count.min(first + batch_size)).map(&work).collect();
-            let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
+                (batch_start..count.min(batch_start + batch_size)).map(&work).collect();
+            let mut guard = batches_and_error.lock().unwrap_or_else(PoisonError::into_inner);
             match result {
-                Ok(values) => done.0.push((first, values)),
+                Ok(values) => guard.0.push((batch_start, values)),
                 Err(error) => {
-                    next.store(count, Ordering::Relaxed);
-                    done.1.get_or_insert(error);
+                    next_index.store(count, Ordering::Relaxed);
+                    guard.1.get_or_insert(error);
                 }
             }
         }
@@ -60,7 +60,8 @@ pub fn map_indices<T: Send, E: Send>(
         }
         worker();
     });
-    let (mut results, error) = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let (mut results, error) =
+        batches_and_error.into_inner().unwrap_or_else(PoisonError::into_inner);
     if let Some(error) = error {
         return Err(error);
     }
@@ -70,10 +71,10 @@ pub fn map_indices<T: Send, E: Send>(
 
 /// Walks a tree breadth-first. `visit` returns an item's children and its result.
 pub fn walk_breadth_first<I: Send + Sync, T: Send, E: Send>(
-    top: I,
+    root: I,
     visit: impl Fn(&I) -> Result<(Vec<I>, T), E> + Sync,
 ) -> Result<Vec<T>, E> {
-    let (mut level, mut results) = (vec![top], Vec::new());
+    let (mut level, mut results) = (vec![root], Vec::new());
     while !level.is_empty() {
         for (children, result) in map_items(&std::mem::take(&mut level), &visit)? {
             level.extend(children);

@@ -40,7 +40,7 @@ pub fn tree(path: impl AsRef<Path>) -> io::Result<()> {
     let Some(parent) = open_directory(&Path::new(".").join(parent))? else { return Ok(()) };
     let mut sweep = Sweep::new(&parent, None, SweepMode::Remove)?;
     sweep.visit(&parent, Path::new(name), None)?;
-    match sweep.found.mounts.first() {
+    match sweep.entries_by_owner.mounts.first() {
         Some(mount) => Err(io::Error::other(format!(
             "{} is a mount point",
             path.with_file_name(mount).display()
@@ -61,16 +61,16 @@ pub fn list_by_owner(directory: &Path, user: u32) -> io::Result<EntriesByOwner> 
 }
 
 fn sweep(directory: &Path, user: u32, mode: SweepMode) -> io::Result<EntriesByOwner> {
-    let Some(top) = open_directory(directory)? else { return Ok(EntriesByOwner::default()) };
-    let mut sweep = Sweep::new(&top, Some(user), mode)?;
-    sweep.visit_entries(&top, Path::new(""))?;
-    Ok(sweep.found)
+    let Some(root) = open_directory(directory)? else { return Ok(EntriesByOwner::default()) };
+    let mut sweep = Sweep::new(&root, Some(user), mode)?;
+    sweep.visit_entries(&root, Path::new(""))?;
+    Ok(sweep.entries_by_owner)
 }
 
 fn open_directory(path: &Path) -> io::Result<Option<File>> {
     match open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) {
         Err(Errno::NOENT) => Ok(None),
-        opened => Ok(Some(opened?.into())),
+        result => Ok(Some(result?.into())),
     }
 }
 
@@ -82,16 +82,21 @@ enum SweepMode {
 
 /// Walks one tree through open directory handles, so that nobody can swap a path during the walk.
 struct Sweep {
-    mount: u64,
+    mount_id: u64,
     /// Only this user's entries are removed. `None` removes all entries.
     user: Option<u32>,
     mode: SweepMode,
-    found: EntriesByOwner,
+    entries_by_owner: EntriesByOwner,
 }
 
 impl Sweep {
-    fn new(top: &File, user: Option<u32>, mode: SweepMode) -> io::Result<Self> {
-        Ok(Self { mount: mount::id(top)?, user, mode, found: EntriesByOwner::default() })
+    fn new(root: &File, user: Option<u32>, mode: SweepMode) -> io::Result<Self> {
+        Ok(Self {
+            mount_id: mount::id(root)?,
+            user,
+            mode,
+            entries_by_owner: EntriesByOwner::default(),
+        })
     }
 
     /// Returns whether all entries of the directory are removed, or would be.
@@ -104,7 +109,7 @@ impl Sweep {
                 (name != "." && name != "..").then(|| (name.to_owned(), entry.file_type())),
             );
         }
-        entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+        entries.sort_by(|(left, _), (right, _)| left.cmp(right));
         let mut all_removed = true;
         for (name, kind) in entries {
             all_removed &= self.visit(
@@ -123,7 +128,7 @@ impl Sweep {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
             // A single file can be mounted, too.
             Err(error) if error.kind() == ErrorKind::ResourceBusy => {
-                self.found.mounts.push(path.to_owned());
+                self.entries_by_owner.mounts.push(path.to_owned());
                 Ok(false)
             }
             result => result,
@@ -140,29 +145,30 @@ impl Sweep {
         let (kind, is_owned) = match (kind, self.user) {
             (Some(kind), None) => (kind, true),
             (_, user) => {
-                let (found, parent_metadata) =
+                let (stat, parent_metadata) =
                     (statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?, parent.metadata()?);
                 // If the user cannot write to the parent, the user did not create the entry: an
                 // admin has handed it over, such as an SSH key.
                 let is_owned = |user| {
-                    found.st_uid == user
+                    stat.st_uid == user
                         && (parent_metadata.uid() == user || parent_metadata.mode() & 0o022 != 0)
                 };
-                (FileType::from_raw_mode(found.st_mode), user.is_none_or(is_owned))
+                (FileType::from_raw_mode(stat.st_mode), user.is_none_or(is_owned))
             }
         };
-        let made_before = self.found.owned.len();
+        let owned_count_before = self.entries_by_owner.owned.len();
         if kind == FileType::Directory {
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let directory = File::from(openat(parent, name, flags, Mode::empty())?);
-            if mount::id(&directory)? != self.mount {
-                self.found.mounts.push(path.to_owned());
+            if mount::id(&directory)? != self.mount_id {
+                self.entries_by_owner.mounts.push(path.to_owned());
                 return Ok(false);
             }
             if !self.visit_entries(&directory, path)? {
                 return Ok(false);
             }
         }
+        // Report a mounted file with the error that its removal would cause.
         if self.mode == SweepMode::List
             && kind == FileType::RegularFile
             && mount::is_mount_point(parent, name)
@@ -170,12 +176,13 @@ impl Sweep {
             return Err(ErrorKind::ResourceBusy.into());
         }
         if !is_owned {
-            self.found.foreign.push(path.to_owned());
+            self.entries_by_owner.foreign.push(path.to_owned());
             return Ok(false);
         }
-        self.found.owned.truncate(made_before);
+        // Only the topmost entry is listed, so drop those inside it.
+        self.entries_by_owner.owned.truncate(owned_count_before);
         match self.mode {
-            SweepMode::List => self.found.owned.push(path.to_owned()),
+            SweepMode::List => self.entries_by_owner.owned.push(path.to_owned()),
             SweepMode::Remove if kind == FileType::Directory => {
                 unlinkat(parent, name, AtFlags::REMOVEDIR)?
             }

@@ -41,13 +41,16 @@ pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceNam
             .then_some(file.service)
             .ok_or_else(|| StoreError::source(source, SourceError::NoImage));
     }
-    if spec.is_files && !has_content(source, Path::new(""), &Exclusions::load(source)?)? {
+    if spec.is_files_only && !has_content(source, Path::new(""), &Exclusions::load(source)?)? {
         return Err(StoreError::source(source, SourceError::NoFiles));
     }
-    let jobs = spec.jobs.iter().map(|job| &job.command);
-    let tasks = spec.tasks.iter().map(|task| &task.command).chain(jobs);
-    let mut executables =
-        spec.processes().map(|run| &run.command).chain(tasks).filter_map(|it| it.first());
+    let job_commands = spec.jobs.iter().map(|job| &job.command);
+    let task_and_job_commands = spec.tasks.iter().map(|task| &task.command).chain(job_commands);
+    let mut executables = spec
+        .processes()
+        .map(|run| &run.command)
+        .chain(task_and_job_commands)
+        .filter_map(|it| it.first());
     let exclusions = Exclusions::load(source)?;
     executables.try_for_each(|executable| check_executable(source, executable, &exclusions))?;
     Ok(file.service)
@@ -82,8 +85,8 @@ pub fn check_service<'a>(
 /// Rejects an executable in the directory that is missing or cannot be run.
 fn check_executable(source: &Path, name: &str, exclusions: &Exclusions) -> Result<(), StoreError> {
     let executable = source.join(name);
-    // Neither can be checked here: a bare name may be a system binary, and each node expands
-    // variables itself.
+    // An absolute path or a bare name may be a system binary, and each node expands variables
+    // itself. None of these can be checked here.
     let is_local = !name.starts_with('/') && (name.contains('/') || executable.is_file());
     if name.contains(char::is_whitespace)
         && !name.starts_with('/')
@@ -99,7 +102,7 @@ fn check_executable(source: &Path, name: &str, exclusions: &Exclusions) -> Resul
         return Err(StoreError::source(executable, SourceError::Excluded));
     }
     match executable.metadata() {
-        Ok(file) if file.is_file() && file.permissions().mode() & EXECUTE_BITS != 0 => {
+        Ok(metadata) if metadata.is_file() && metadata.permissions().mode() & EXECUTE_BITS != 0 => {
             match has_crlf_shebang(&executable) {
                 true => Err(StoreError::source(executable, SourceError::WindowsLineEndings)),
                 false => Ok(()),
@@ -115,11 +118,11 @@ fn check_executable(source: &Path, name: &str, exclusions: &Exclusions) -> Resul
 fn has_crlf_shebang(executable: &Path) -> bool {
     /// The kernel reads no more of the shebang line.
     const LINE_BYTES_MAX: u64 = 256;
-    let mut start = Vec::new();
+    let mut first_bytes = Vec::new();
     let _ = fs::File::open(executable).and_then(|file| {
-        io::Read::read_to_end(&mut io::Read::take(file, LINE_BYTES_MAX), &mut start)
+        io::Read::read_to_end(&mut io::Read::take(file, LINE_BYTES_MAX), &mut first_bytes)
     });
-    let line = start
+    let line = first_bytes
         .split(|byte| *byte == b'\n')
         .next()
         .and_then(|first_line| first_line.strip_prefix(b"#!")?.strip_suffix(b"\r"));
@@ -131,7 +134,7 @@ fn has_crlf_shebang(executable: &Path) -> bool {
 }
 
 /// Returns the service and the tasks that a release of this directory would have. Makes the same
-/// checks as seeding does before it reads the files.
+/// checks as the creation of a release does before it reads the files.
 pub fn inspect(
     source: &Path,
     service_override: Option<ServiceName>,
@@ -159,7 +162,7 @@ pub fn read_service_file(source: &Path) -> Result<Option<String>, StoreError> {
     let path = source.join(SERVICE_FILE);
     let file = match path.canonicalize() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        found => found.at("read", &path)?,
+        result => result.at("read", &path)?,
     };
     let metadata = file.metadata().at("read", &path)?;
     if !metadata.is_file() || !file.starts_with(source.canonicalize().at("find", source)?) {

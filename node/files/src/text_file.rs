@@ -33,17 +33,20 @@ pub fn read_from(input: impl Read, bytes_max: u64) -> io::Result<String> {
 pub fn read_toml(path: &Path, bytes_max: u64) -> io::Result<String> {
     let text = read(path, bytes_max)?;
     let parse = |text: &str| text.parse::<toml::Table>().ok();
+    // If replacing the invalid bytes does not change the parsed table, they are all in comments.
     if !text.contains(is_escaped_byte) || parse(&text) == parse(&text.replace(is_escaped_byte, "?"))
     {
         return Ok(text);
     }
-    let line = |has: fn(&str) -> bool| text.lines().position(has);
-    let in_code = line(|text_line| {
+    let find_line = |predicate: fn(&str) -> bool| text.lines().position(predicate);
+    let line_outside_comments = find_line(|text_line| {
         text_line.split('#').next().is_some_and(|code| code.contains(is_escaped_byte))
     });
-    let line = in_code.or(line(|it| it.contains(is_escaped_byte))).unwrap_or_default() + 1;
+    let line_number =
+        line_outside_comments.or(find_line(|it| it.contains(is_escaped_byte))).unwrap_or_default()
+            + 1;
     Err(io::Error::other(format!(
-        "line {line} has a value that is not in UTF-8. Save the file in that encoding"
+        "line {line_number} has a value that is not in UTF-8. Save the file in that encoding"
     )))
 }
 

@@ -30,7 +30,7 @@ pub const RELEASE_MODE_BITS: u32 = 0o755;
 pub struct SourceListing {
     /// Files, directories and links, in the order of their paths.
     pub entries: Vec<ManifestEntry>,
-    /// Stamp of each entry, in the order of `entries`.
+    /// Stamp (metadata that reveals a change) of each entry, in the order of `entries`.
     pub stamps: Vec<FileStamp>,
     /// Entries with mode bits that a release does not carry.
     pub dropped_bits: Vec<SafePath>,
@@ -47,8 +47,8 @@ pub fn walk(source: &Path, except: &[PathBuf]) -> Result<SourceListing, StoreErr
     }
     let listing = list(source, except, &Exclusions::load(source)?)?;
     // Checks names, parents and links. The content of the files is not known yet.
-    let empty = listing.entries.iter().map(without_content).collect();
-    Manifest::new(ChunkParams::SMALL, None, empty)
+    let entries_without_content = listing.entries.iter().map(without_content).collect();
+    Manifest::new(ChunkParams::SMALL, None, entries_without_content)
         .map_err(|error| StoreError::source(source, error))?;
     Ok(listing)
 }
@@ -80,7 +80,7 @@ fn list_at_most(
     };
     // Counted while the directories are read, so that the limit also bounds the memory.
     let count = AtomicUsize::new(0);
-    let admit = |entry: &DirEntry| {
+    let should_include = |entry: &DirEntry| {
         let is_included = !is_excluded(entry);
         match is_included && count.fetch_add(1, Ordering::Relaxed) >= limit {
             true => Err(StoreError::source(source, SourceError::TooManyEntries(limit))),
@@ -89,8 +89,8 @@ fn list_at_most(
     };
     while !dirs.is_empty() {
         let batch = dirs.split_off(dirs.len().saturating_sub(DIRECTORY_BATCH_SIZE));
-        let listed = parallel::map_items(&batch, |dir| read_entries(dir, admit))?;
-        for (path, metadata) in listed.into_iter().flatten() {
+        let entries_by_dir = parallel::map_items(&batch, |dir| read_entries(dir, should_include))?;
+        for (path, metadata) in entries_by_dir.into_iter().flatten() {
             listing.add(source, &path, &metadata)?;
             if metadata.is_dir() {
                 dirs.push(path);
@@ -100,40 +100,42 @@ fn list_at_most(
     if listing.files == 0 {
         return Err(StoreError::source(source, SourceError::Empty));
     }
-    let mut stamped = Vec::from_iter(listing.entries.drain(..).zip(listing.stamps.drain(..)));
-    stamped.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
-    (listing.entries, listing.stamps) = stamped.into_iter().unzip();
+    let mut entries_with_stamps =
+        Vec::from_iter(listing.entries.drain(..).zip(listing.stamps.drain(..)));
+    entries_with_stamps.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
+    (listing.entries, listing.stamps) = entries_with_stamps.into_iter().unzip();
     Ok(listing)
 }
 
 pub fn sorted_entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
-    let read = fs::read_dir(dir).at("list", dir)?;
+    let entries = fs::read_dir(dir).at("list", dir)?;
     let mut paths = Vec::new();
-    for entry in read {
+    for entry in entries {
         paths.push(entry.at("list", dir)?.path());
     }
     paths.sort();
     Ok(paths)
 }
 
-/// Returns the entries of one directory that `admit` accepts, with their metadata, sorted by name.
+/// Returns the entries of one directory that `should_include` accepts, with their metadata, sorted
+/// by name.
 fn read_entries(
     dir: &Path,
-    admit: impl Fn(&DirEntry) -> Result<bool, StoreError>,
+    should_include: impl Fn(&DirEntry) -> Result<bool, StoreError>,
 ) -> Result<Vec<(PathBuf, Metadata)>, StoreError> {
-    let mut listed = Vec::new();
+    let mut entries = Vec::new();
     for entry in fs::read_dir(dir).at("list", dir)? {
         let entry = entry.at("list", dir)?;
-        if admit(&entry)? {
-            listed.push(entry);
+        if should_include(&entry)? {
+            entries.push(entry);
         }
     }
-    listed.sort_by_cached_key(DirEntry::file_name);
+    entries.sort_by_cached_key(DirEntry::file_name);
     let with_metadata = |entry: &DirEntry| {
         let path = entry.path();
         entry.metadata().at("look at", &path).map(|metadata| (path, metadata))
     };
-    listed.iter().map(with_metadata).collect()
+    entries.iter().map(with_metadata).collect()
 }
 
 impl SourceListing {
@@ -176,7 +178,7 @@ fn entry_kind(source: &Path, path: &Path, metadata: &Metadata) -> Result<EntryKi
 /// creates such a link.
 fn relative_link_target(source: &Path, link: &Path, target: &Path) -> Option<PathBuf> {
     let roots = [source.canonicalize().ok()?, std::path::absolute(source).ok()?];
-    let relative = roots.iter().find_map(|top| target.strip_prefix(top).ok())?;
+    let relative = roots.iter().find_map(|root| target.strip_prefix(root).ok())?;
     let parents = link.strip_prefix(source).ok()?.parent()?.iter();
     let relative_target: PathBuf = parents.map(|_| "..".as_ref()).chain(relative).collect();
     Some(if relative_target.as_os_str().is_empty() { ".".into() } else { relative_target })

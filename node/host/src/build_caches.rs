@@ -32,12 +32,15 @@ pub fn remove(group: &GroupName) -> io::Result<EntriesByOwner> {
 /// the files in it. systemd would change the owner of those files too, and they would then count as
 /// build caches.
 pub fn take_over_home(group: &GroupName) -> io::Result<()> {
+    // The trailing slash makes `find` follow the home directory if it is a symlink.
     let home = home(group).join("");
     if !home.metadata().is_ok_and(|metadata| metadata.uid() == 0) {
         return Ok(());
     }
     let owner = Owner::from_name(&user::build_user(group.as_str()))?;
     let mut find = Command::new("find");
+    // Select root's entries except symlinks, skip mount points, and give the build user's group
+    // read access. Directories also become group-writable and sticky.
     find.arg(&home).args(["-xdev", "-mindepth", "1", "-user", "root", "!", "-type", "l"]);
     find.args(["(", "-type", "d", "-exec", "mountpoint", "-q", "{}", ";", "-prune", "-o"]);
     find.args([

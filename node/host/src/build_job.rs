@@ -1,10 +1,11 @@
 //! Build jobs on this server. Each job is a process with a directory under `/run`, through which
-//! CLI commands and the daemon watch it.
+//! CLI commands and the daemon watch it. A job is either local (submitted by a command on this
+//! server) or remote (submitted by a client outside the mesh, which is identified by its key).
 //!
 //! File locks show whether a process is alive, so it does not matter how the process ended. The
-//! command that owns a job holds a lock on a file in `watchers`, and an unlocked file there cancels
-//! the job. A command removes its file only when it has lost its connection; the next command then
-//! becomes the owner. All other commands only read the output.
+//! command that owns a job holds a lock on a file in the job's `watchers` directory, and an
+//! unlocked file there cancels the job. A command removes its file only when it has lost its
+//! connection; the next command then becomes the owner. All other commands only read the output.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -33,16 +34,16 @@ const SPEC: &str = "spec";
 const OUTPUT: &str = "output";
 const RESULT: &str = "result";
 const WATCHERS: &str = "watchers";
-const SHARED: &str = "shared";
-const POLLED: &str = "polled";
-const UNSIGNED: &str = "unsigned";
-const SIGNED: &str = "signed";
+const SHARED_MARKER: &str = "shared";
+const LAST_POLL_MARKER: &str = "polled";
+const UNSIGNED_HEADER: &str = "unsigned";
+const SIGNED_HEADER: &str = "signed";
 
 /// Limits on running or waiting jobs: for local commands, for all remote keys together, and for
 /// each remote key.
 const LOCAL_JOBS_MAX: usize = 16;
-const KEY_JOBS_MAX: usize = 16;
-const JOBS_PER_KEY: usize = 4;
+const REMOTE_JOBS_MAX: usize = 16;
+const JOBS_PER_KEY_MAX: usize = 4;
 
 /// Number of finished jobs to keep, because a command may not have read the result yet.
 const FINISHED_JOBS_MAX: usize = 8;
@@ -84,7 +85,7 @@ pub enum BuildTask {
 
 impl BuildTask {
     /// Returns the remote key that submitted the job, or `None` for a local job.
-    pub fn key(&self) -> Option<KeyId> {
+    pub fn remote_key(&self) -> Option<KeyId> {
         match self {
             Self::Own { .. } => None,
             Self::ForKey(credential, ..) => Some(credential.key),
@@ -114,7 +115,8 @@ pub fn all() -> impl Iterator<Item = BuildJob> {
 }
 
 /// Starts a job, or attaches to an identical one that is running. `node` is the node's data
-/// directory and socket. A local job is canceled when the returned file is closed. Blocks.
+/// directory and socket. A local job is canceled when the returned file is closed. Does blocking
+/// I/O.
 pub fn submit(
     spec: &BuildJobSpec,
     node: (&Path, &Path),
@@ -129,39 +131,41 @@ pub fn submit(
     for job in finished.iter().rev().skip(FINISHED_JOBS_MAX) {
         baton_files::remove::tree(job.path("")).map_err(io_failure)?;
     }
-    let key = spec.task.key();
-    let attach =
-        |job: BuildJob| key.is_none().then(|| job.attach()).transpose().map_err(io_failure);
+    let remote_key = spec.task.remote_key();
+    let attach_if_local =
+        |job: BuildJob| remote_key.is_none().then(|| job.attach()).transpose().map_err(io_failure);
     let running = Vec::from_iter(running.into_iter().filter_map(|job| Some((job, job.spec()?))));
-    let same_submitter =
-        Vec::from_iter(running.iter().filter(|(_, other)| other.task.key() == key));
+    let same_submitter = Vec::from_iter(
+        running.iter().filter(|(_, other_spec)| other_spec.task.remote_key() == remote_key),
+    );
     if let Some((job, _)) = same_submitter
         .iter()
-        .find(|(job, other)| other.fingerprint == spec.fingerprint && !job.is_canceled())
+        .find(|(job, other_spec)| other_spec.fingerprint == spec.fingerprint && !job.is_canceled())
     {
-        let attached = match job.has_owner() {
+        let owner_lock = match job.has_owner() {
             true => FileAccess::Private
-                .write(job.path(SHARED), "")
+                .write(job.path(SHARED_MARKER), "")
                 .map(|()| None)
                 .map_err(io_failure)?,
-            false => attach(*job)?,
+            false => attach_if_local(*job)?,
         };
-        return Ok((SubmitResponse { id: job.0, is_repeated: true }, attached));
+        return Ok((SubmitResponse { id: job.0, is_repeated: true }, owner_lock));
     }
     // A killed pipeline leaves its job behind, which must not hold up the next one.
-    for (job, other) in &same_submitter {
-        if let (BuildTask::ForKey(_, group, _), BuildTask::ForKey(_, new, _)) =
-            (&other.task, &spec.task)
-            && group == new
-            && !job.is_polled()
+    for (job, other_spec) in &same_submitter {
+        if let (BuildTask::ForKey(_, group, _), BuildTask::ForKey(_, new_group, _)) =
+            (&other_spec.task, &spec.task)
+            && group == new_group
+            && !job.was_polled_recently()
         {
             job.cancel()?;
         }
     }
-    let remote_jobs = running.iter().filter(|(_, other)| other.task.key().is_some()).count();
-    let is_full = match key {
+    let remote_jobs =
+        running.iter().filter(|(_, other_spec)| other_spec.task.remote_key().is_some()).count();
+    let is_full = match remote_key {
         None => same_submitter.len() >= LOCAL_JOBS_MAX,
-        Some(_) => same_submitter.len() >= JOBS_PER_KEY || remote_jobs >= KEY_JOBS_MAX,
+        Some(_) => same_submitter.len() >= JOBS_PER_KEY_MAX || remote_jobs >= REMOTE_JOBS_MAX,
     };
     if is_full {
         let message =
@@ -175,9 +179,9 @@ pub fn submit(
         .map_err(io_failure)?;
     job.write(SPEC, spec)?;
     job.record_poll()?;
-    let attached = attach(job)?;
+    let owner_lock = attach_if_local(job)?;
     job.start(node).map_err(io_failure)?;
-    Ok((SubmitResponse { id: job.0, is_repeated: false }, attached))
+    Ok((SubmitResponse { id: job.0, is_repeated: false }, owner_lock))
 }
 
 impl BuildJob {
@@ -223,14 +227,18 @@ impl BuildJob {
         is_locked(&self.path(LOCK)) == Some(true) && !self.path(RESULT).exists()
     }
 
-    fn own_watcher(self) -> PathBuf {
+    fn own_watcher_file(self) -> PathBuf {
         self.path(WATCHERS).join(std::process::id().to_string())
     }
 
+    /// Makes this process the job's owner. The file is locked before it is moved into `watchers`,
+    /// because an unlocked file there would cancel the job.
     fn attach(self) -> io::Result<File> {
-        let new = self.path("watcher");
-        let file = FileAccess::Private.create_file(&new)?;
-        file.lock().and_then(|()| fs::rename(new, self.own_watcher())).map(|()| file)
+        let temporary_path = self.path("watcher");
+        let file = FileAccess::Private.create_file(&temporary_path)?;
+        file.lock()
+            .and_then(|()| fs::rename(temporary_path, self.own_watcher_file()))
+            .map(|()| file)
     }
 
     fn has_owner(self) -> bool {
@@ -240,12 +248,12 @@ impl BuildJob {
     /// Returns whether the job's owner is still attached, and a second command has also watched the
     /// job.
     pub fn is_shared(self) -> bool {
-        self.path(SHARED).exists() && self.has_owner()
+        self.path(SHARED_MARKER).exists() && self.has_owner()
     }
 
     /// Stops watching the job, so that it keeps running after this process exits.
     pub fn detach(self) {
-        let _ = fs::remove_file(self.own_watcher());
+        let _ = fs::remove_file(self.own_watcher_file());
     }
 
     pub fn cancel(self) -> Result<(), CommandError> {
@@ -261,14 +269,14 @@ impl BuildJob {
     /// Appends a line to the output. `kind` is the variant of `BuildOutputLine` to use.
     pub fn print(self, kind: fn(String) -> BuildOutputLine, text: &str) -> io::Result<()> {
         let mut file = FileAccess::Private.open_for_append(self.path(OUTPUT))?;
-        let room = OUTPUT_BYTES_MAX.saturating_sub(file.metadata()?.len());
-        if room == 0 {
+        let bytes_left = OUTPUT_BYTES_MAX.saturating_sub(file.metadata()?.len());
+        if bytes_left == 0 {
             return Ok(());
         }
-        let encoded = |line| serde_json::to_string(&line).map(|line| line + "\n");
-        let mut lines = encoded(kind(text.chars().take(LINE_CHARS_MAX).collect()))?;
-        if lines.len() as u64 >= room {
-            lines += &encoded(BuildOutputLine::Error(
+        let encode = |line| serde_json::to_string(&line).map(|line| line + "\n");
+        let mut lines = encode(kind(text.chars().take(LINE_CHARS_MAX).collect()))?;
+        if lines.len() as u64 >= bytes_left {
+            lines += &encode(BuildOutputLine::Error(
                 "the output is too long, and its rest is left out".to_owned(),
             ))?;
         }
@@ -281,8 +289,8 @@ impl BuildJob {
     }
 
     /// Returns the output from an offset on, and the state after it.
-    pub fn progress(self, from: u64) -> Result<BuildJobProgress, CommandError> {
-        let killed = || {
+    pub fn progress(self, offset: u64) -> Result<BuildJobProgress, CommandError> {
+        let killed_state = || {
             JobState::Failed(CommandError::error(
                 "the build's job was killed; run the same command again",
             ))
@@ -290,53 +298,58 @@ impl BuildJob {
         // Read the state before the output, so that no line can be written between the last page
         // and the result.
         let state = match self.is_running() {
-            true => self.read(UNSIGNED).map_or(JobState::Running, JobState::AwaitsSignature),
-            false => self.read(RESULT).unwrap_or_else(killed),
+            true => self.read(UNSIGNED_HEADER).map_or(JobState::Running, JobState::AwaitsSignature),
+            false => self.read(RESULT).unwrap_or_else(killed_state),
         };
         let (mut file, mut page) = (File::open(self.path(OUTPUT)).map_err(io_failure)?, Vec::new());
-        file.seek(SeekFrom::Start(from))
+        file.seek(SeekFrom::Start(offset))
             .and_then(|_| file.take(PAGE_BYTES).read_to_end(&mut page))
             .map_err(io_failure)?;
-        let whole =
+        let complete_lines =
             page.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
         Ok(BuildJobProgress {
-            lines: whole.clone().filter_map(|line| serde_json::from_slice(line).ok()).collect(),
-            next: from + whole.map(|line| line.len() as u64).sum::<u64>(),
+            lines: complete_lines
+                .clone()
+                .filter_map(|line| serde_json::from_slice(line).ok())
+                .collect(),
+            next: offset + complete_lines.map(|line| line.len() as u64).sum::<u64>(),
+            // After a full page more output may follow, so the client must keep reading.
             state: if (page.len() as u64) < PAGE_BYTES { state } else { JobState::Running },
         })
     }
 
     /// Records that the remote client is still polling.
     pub fn record_poll(self) -> Result<(), CommandError> {
-        FileAccess::Private.write(self.path(POLLED), "\n").map_err(io_failure)
+        FileAccess::Private.write(self.path(LAST_POLL_MARKER), "\n").map_err(io_failure)
     }
 
     /// Returns whether the remote client has polled recently.
-    pub fn is_polled(self) -> bool {
-        self.modified(POLLED)
+    pub fn was_polled_recently(self) -> bool {
+        self.modified(LAST_POLL_MARKER)
             .is_some_and(|at| at.elapsed().unwrap_or_default() < CLIENT_POLL_TIMEOUT)
     }
 
     /// Stores the header that the remote client has signed.
     pub fn store_signature(self, header: &SignedHeader) -> Result<(), CommandError> {
-        self.write(SIGNED, header)
+        self.write(SIGNED_HEADER, header)
     }
 
     /// Waits for the remote client to sign a header. Returns `None` if the client is gone or takes
-    /// too long. Blocks.
+    /// too long. Does blocking I/O.
     pub fn await_signature(self, header: &SignedHeader) -> Option<SignedHeader> {
-        self.write(UNSIGNED, header).ok()?;
+        self.write(UNSIGNED_HEADER, header).ok()?;
         let (started, mut signed) = (Instant::now(), None);
         while signed.is_none()
             && self.is_running()
-            && self.is_polled()
+            && self.was_polled_recently()
             && started.elapsed() < SIGNATURE_TIMEOUT
         {
             std::thread::sleep(POLL_INTERVAL);
-            signed =
-                self.read::<SignedHeader>(SIGNED).filter(|signed| signed.bytes == header.bytes);
+            signed = self
+                .read::<SignedHeader>(SIGNED_HEADER)
+                .filter(|signed| signed.bytes == header.bytes);
         }
-        let _ = fs::remove_file(self.path(UNSIGNED));
+        let _ = fs::remove_file(self.path(UNSIGNED_HEADER));
         signed
     }
 }

@@ -38,30 +38,32 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     #[error(
-        "{address} does not answer: {why}. Run there: baton config set remote_listen 0.0.0.0:7402, and open the port to this machine"
+        "{address} does not answer: {reason}. Run there: baton config set remote_listen 0.0.0.0:7402, and open the port to this machine"
     )]
-    Unreachable { address: String, why: String },
-    #[error("{address} is no baton server, or breaks the connection off: {why}")]
-    Handshake { address: String, why: String },
+    Unreachable { address: String, reason: String },
+    #[error("{address} is no baton server, or breaks the connection off: {reason}")]
+    Handshake { address: String, reason: String },
 }
 
 /// Connects to a server (`host:port`) with the key of `signer`. Returns the server's authenticated
 /// key. The caller must check that this key belongs to the mesh.
 pub async fn connect(address: &str, signer: &Signer) -> Result<(NodeId, TlsStream), ConnectError> {
-    let unreachable = |why: String| ConnectError::Unreachable { address: address.to_owned(), why };
-    let failed = |why: String| ConnectError::Handshake { address: address.to_owned(), why };
+    let unreachable_error =
+        |reason: String| ConnectError::Unreachable { address: address.to_owned(), reason };
+    let handshake_error =
+        |reason: String| ConnectError::Handshake { address: address.to_owned(), reason };
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = stream.map_err(|_| unreachable("no answer in time".to_owned()))?;
-    let stream = stream.map_err(|error| unreachable(error.to_string()))?;
+    let stream = stream.map_err(|_| unreachable_error("no answer in time".to_owned()))?;
+    let stream = stream.map_err(|error| unreachable_error(error.to_string()))?;
     set_options(&stream);
-    let config = tls_config(signer.seed()).map_err(&failed)?;
-    let upgraded = config.upgrade_outbound(stream.compat(), "");
-    let (peer, stream) = timeout(CONNECT_TIMEOUT, upgraded)
+    let config = tls_config(signer.seed()).map_err(&handshake_error)?;
+    let handshake = config.upgrade_outbound(stream.compat(), "");
+    let (peer, stream) = timeout(CONNECT_TIMEOUT, handshake)
         .await
-        .map_err(|_| failed("no answer in time".to_owned()))?
-        .map_err(|error| failed(root_cause(&error)))?;
-    let node =
-        node_id_from_peer(&peer).ok_or_else(|| failed("its key has another type".to_owned()))?;
+        .map_err(|_| handshake_error("no answer in time".to_owned()))?
+        .map_err(|error| handshake_error(root_cause(&error)))?;
+    let node = node_id_from_peer(&peer)
+        .ok_or_else(|| handshake_error("its key has another type".to_owned()))?;
     Ok((node, stream.compat()))
 }
 
@@ -73,9 +75,9 @@ pub async fn identify_node(address: &str) -> Option<(NodeId, SocketAddr)> {
     getrandom::fill(&mut seed).ok()?;
     let handshake = async {
         let stream = TcpStream::connect(address).await.ok()?;
-        let reached = stream.peer_addr().ok()?;
+        let resolved_address = stream.peer_addr().ok()?;
         let (peer, _) = tls_config(seed).ok()?.upgrade_outbound(stream.compat(), "").await.ok()?;
-        Some((node_id_from_peer(&peer)?, reached))
+        Some((node_id_from_peer(&peer)?, resolved_address))
     };
     timeout(IDENTIFY_TIMEOUT, handshake).await.ok()?
 }

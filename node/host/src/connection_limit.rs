@@ -29,43 +29,43 @@ impl From<IpAddr> for ConnectionSource {
 #[derive(Debug)]
 pub struct ConnectionQuota<K, T> {
     capacity: usize,
-    /// Each of these sources has `places` connections to itself. All other sources share one such
-    /// allowance.
-    reserved: BTreeSet<ConnectionSource>,
+    /// Each of these sources may have `capacity` connections of its own. All other sources together
+    /// share another `capacity` connections.
+    reserved_sources: BTreeSet<ConnectionSource>,
     connections: BTreeMap<K, (ConnectionSource, T)>,
 }
 
 impl<K: Ord + Copy, T> ConnectionQuota<K, T> {
     pub fn new(capacity: usize) -> Self {
-        Self { capacity, reserved: BTreeSet::new(), connections: BTreeMap::new() }
+        Self { capacity, reserved_sources: BTreeSet::new(), connections: BTreeMap::new() }
     }
 
     /// Gives each of these sources an allowance of its own. Replaces the previous set.
     pub fn reserve(&mut self, sources: BTreeSet<ConnectionSource>) {
-        self.reserved = sources;
+        self.reserved_sources = sources;
     }
 
     /// Adds a connection. Returns the connection that is evicted to make room, which the caller
     /// must close.
     pub fn insert(&mut self, key: K, source: ConnectionSource, connection: T) -> Option<(K, T)> {
         self.connections.insert(key, (source, connection));
-        let is_reserved = self.reserved.contains(&source);
-        let competes = |other: &ConnectionSource| match is_reserved {
+        let is_reserved = self.reserved_sources.contains(&source);
+        let shares_allowance = |other: &ConnectionSource| match is_reserved {
             true => *other == source,
-            false => !self.reserved.contains(other),
+            false => !self.reserved_sources.contains(other),
         };
         let mut counts = BTreeMap::<ConnectionSource, usize>::new();
-        for (source, _) in self.connections.values().filter(|(it, _)| competes(it)) {
+        for (source, _) in self.connections.values().filter(|(it, _)| shares_allowance(it)) {
             *counts.entry(*source).or_default() += 1;
         }
         if counts.values().sum::<usize>() <= self.capacity {
             return None;
         }
-        let most = counts.values().max();
+        let highest_count = counts.values().max();
         let is_from_busiest =
-            |(_, (source, _)): &(&K, &(ConnectionSource, T))| counts.get(source) == most;
-        let oldest = self.connections.iter().find(is_from_busiest).map(|(key, _)| *key)?;
-        self.connections.remove(&oldest).map(|(_, connection)| (oldest, connection))
+            |(_, (source, _)): &(&K, &(ConnectionSource, T))| counts.get(source) == highest_count;
+        let oldest_key = self.connections.iter().find(is_from_busiest).map(|(key, _)| *key)?;
+        self.connections.remove(&oldest_key).map(|(_, connection)| (oldest_key, connection))
     }
 
     /// Removes a connection that has closed or authenticated.
@@ -105,13 +105,13 @@ impl ConnectionLimiter {
         serving: F,
     ) -> impl Future<Output = Result<F::Output, Aborted>> + use<F> {
         let (handle, registration) = AbortHandle::new_pair();
-        let mut shared = self.lock();
-        shared.last_key += 1;
-        let key = shared.last_key;
-        if let Some((_, displaced)) = shared.quota.insert(key, address.into(), handle) {
-            displaced.abort();
+        let mut state = self.lock();
+        state.last_key += 1;
+        let key = state.last_key;
+        if let Some((_, evicted_handle)) = state.quota.insert(key, address.into(), handle) {
+            evicted_handle.abort();
         }
-        drop(shared);
+        drop(state);
         let guard = QuotaGuard { limiter: self.clone(), key };
         async move {
             let _guard = guard;

@@ -66,7 +66,7 @@ pub fn is_installed(context: &ClientContext) -> bool {
 }
 
 /// Time after which an unreachable address is reported. It allows for several connection attempts.
-const REACH_TIMEOUT: Duration = Duration::from_secs(8);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Long enough for busy servers and an election. The daemon keeps trying afterwards.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -114,12 +114,12 @@ pub async fn await_admission(context: &ClientContext) -> Result<String, CommandE
         if let Ok(MeshStatus { node: Some(name), .. }) = status {
             return Ok(name);
         }
-        let refused = status.as_ref().is_ok_and(|it| it.refused.is_some());
+        let is_rejected = status.as_ref().is_ok_and(|it| it.refused.is_some());
         let is_progressing = status
             .as_ref()
             .is_ok_and(|current| current.connected > 1 || current.unreachable.is_empty());
-        let limit = if is_progressing { ADMISSION_TIMEOUT } else { REACH_TIMEOUT };
-        if refused || started.elapsed() >= limit {
+        let timeout = if is_progressing { ADMISSION_TIMEOUT } else { UNREACHABLE_TIMEOUT };
+        if is_rejected || started.elapsed() >= timeout {
             return Err(match status {
                 Ok(status) => CommandError::error(format!(
                     "{}\nThe daemon goes on trying: baton status",

@@ -42,8 +42,8 @@ impl DirPermissions {
     /// Returns permissions that keep all read access, but let only the daemon write.
     #[must_use]
     pub fn read_only(self) -> Self {
-        let own = if self.user == geteuid().as_raw() { 0o700 } else { 0 };
-        Self { mode: self.mode & 0o555 | own, ..self }
+        let owner_bits = if self.user == geteuid().as_raw() { 0o700 } else { 0 };
+        Self { mode: self.mode & 0o555 | owner_bits, ..self }
     }
 }
 
@@ -78,8 +78,8 @@ impl DirHandle {
 
     /// Opens the directory at a path relative to this one. Symlinks are checked as in
     /// [`Self::open_checked`].
-    pub fn open_relative(&self, path: &Path, make: CreateDirFn) -> io::Result<Self> {
-        let directory = resolve(&self.0, path, make, &mut { LINKS_MAX })?;
+    pub fn open_relative(&self, path: &Path, create_dir: CreateDirFn) -> io::Result<Self> {
+        let directory = resolve(&self.0, path, create_dir, &mut { LINKS_MAX })?;
         Self::open(&proc_fd_path(&directory).join("."))
     }
 
@@ -92,10 +92,10 @@ impl DirHandle {
             .or_else(|_| self.open_subdir_with(path, CREATE_NOTHING))
     }
 
-    /// Like [`Self::open_subdir`], but calls `make` to create missing directories.
-    pub fn open_subdir_with(&self, path: &Path, make: CreateDirFn) -> io::Result<Self> {
+    /// Like [`Self::open_subdir`], but uses the callback to create missing directories.
+    pub fn open_subdir_with(&self, path: &Path, create_dir: CreateDirFn) -> io::Result<Self> {
         path.iter().try_fold(Self(self.0.try_clone()?), |parent, name| {
-            make(&parent.join(name))?;
+            create_dir(&parent.join(name))?;
             let child = Self::open(&parent.join(name))?;
             match child.is_on_same_mount(&parent)? {
                 true => Ok(child),
@@ -164,10 +164,10 @@ impl DirHandle {
 
     /// Returns the mount points at this directory and below it, relative to it.
     pub fn mount_points(&self) -> io::Result<Vec<PathBuf>> {
-        let (here, all) = (self.real_path()?, mounts::points()?);
-        Ok(all
+        let (own_path, mount_points) = (self.real_path()?, mounts::points()?);
+        Ok(mount_points
             .iter()
-            .filter_map(|point| Some(point.strip_prefix(&here).ok()?.to_owned()))
+            .filter_map(|point| Some(point.strip_prefix(&own_path).ok()?.to_owned()))
             .collect())
     }
 }
@@ -178,11 +178,16 @@ fn proc_fd_path(file: &File) -> PathBuf {
 
 /// Resolves a path one component at a time. Another user's symlink may point only to something that
 /// this user owns, as Capistrano's `current` does.
-fn resolve(from: &File, path: &Path, make: CreateDirFn, links_left: &mut u32) -> io::Result<File> {
+fn resolve(
+    from: &File,
+    path: &Path,
+    create_dir: CreateDirFn,
+    links_left: &mut u32,
+) -> io::Result<File> {
     path.iter().try_fold(from.try_clone()?, |parent, name| {
         // The first component of an absolute path is `/`, which replaces the parent in `join`.
         let entry_path = proc_fd_path(&parent).join(name);
-        make(&entry_path)?;
+        create_dir(&entry_path)?;
         let entry = kernel::open_entry(&entry_path)?;
         let metadata = entry.metadata()?;
         if !metadata.is_symlink() {
@@ -191,9 +196,10 @@ fn resolve(from: &File, path: &Path, make: CreateDirFn, links_left: &mut u32) ->
         *links_left = links_left.checked_sub(1).ok_or(Errno::LOOP)?;
         let target = readlinkat(&entry, "", Vec::new())?;
         let target = Path::new(OsStr::from_bytes(target.as_bytes()));
-        let reached = resolve(&parent, target, CREATE_NOTHING, links_left)?;
-        if [0, geteuid().as_raw(), reached.metadata()?.uid()].contains(&metadata.uid()) {
-            return Ok(reached);
+        let target_file = resolve(&parent, target, CREATE_NOTHING, links_left)?;
+        // The link must belong to root, to the daemon's user, or to the owner of its target.
+        if [0, geteuid().as_raw(), target_file.metadata()?.uid()].contains(&metadata.uid()) {
+            return Ok(target_file);
         }
         Err(io::Error::other(format!(
             "{} is a link of another user than root, and leads to {}, which that user does not own. If that is intended, give the link to root with chown --no-dereference",

@@ -27,8 +27,8 @@ const FILES_MAX: usize = 1024 * 1024;
 /// Number of locks. A lock is held during a system call, so threads must seldom need the same one.
 const SHARDS: usize = 31;
 
-/// ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs (statfs(2)). Others may have no ctime, or that
-/// of another machine's clock.
+/// The `statfs` magic numbers of ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs. Other file
+/// systems may have no ctime, or take it from another machine's clock.
 const LOCAL_FILE_SYSTEMS: [u32; 7] =
     [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1, 0xf2f5_2010, 0x0102_1994, 0x794c_7630];
 
@@ -36,10 +36,10 @@ const LOCAL_FILE_SYSTEMS: [u32; 7] =
 /// instead has the timestamps of the machine that built it.
 pub fn has_reliable_ctime(file: &Path) -> bool {
     // The type of `f_type` differs between architectures.
-    let is_known = |system: StatFs| {
+    let is_local = |system: StatFs| {
         LOCAL_FILE_SYSTEMS.iter().any(|kind| i128::from(*kind) == i128::from(system.f_type))
     };
-    statfs(file).is_ok_and(is_known)
+    statfs(file).is_ok_and(is_local)
         && statvfs(file).is_ok_and(|mount| !mount.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
@@ -50,12 +50,12 @@ pub struct FileState {
     device: i128,
     inode: u64,
     size: i128,
-    modified: i128,
-    changed: i128,
+    mtime: i128,
+    ctime: i128,
 }
 
-fn nanoseconds(seconds: impl Into<i128>, rest: impl Into<i128>) -> i128 {
-    seconds.into() * 1_000_000_000 + rest.into()
+fn nanoseconds(seconds: impl Into<i128>, subsec_nanos: impl Into<i128>) -> i128 {
+    seconds.into() * 1_000_000_000 + subsec_nanos.into()
 }
 
 impl From<&Stat> for FileState {
@@ -64,8 +64,8 @@ impl From<&Stat> for FileState {
             device: file.st_dev.into(),
             inode: file.st_ino,
             size: file.st_size.into(),
-            modified: nanoseconds(file.st_mtime, file.st_mtime_nsec),
-            changed: nanoseconds(file.st_ctime, file.st_ctime_nsec),
+            mtime: nanoseconds(file.st_mtime, file.st_mtime_nsec),
+            ctime: nanoseconds(file.st_ctime, file.st_ctime_nsec),
         }
     }
 }
@@ -76,8 +76,8 @@ impl From<&Metadata> for FileState {
             device: file.dev().into(),
             inode: file.ino(),
             size: file.len().into(),
-            modified: nanoseconds(file.mtime(), file.mtime_nsec()),
-            changed: nanoseconds(file.ctime(), file.ctime_nsec()),
+            mtime: nanoseconds(file.mtime(), file.mtime_nsec()),
+            ctime: nanoseconds(file.ctime(), file.ctime_nsec()),
         }
     }
 }
@@ -87,7 +87,7 @@ impl FileState {
     /// the same clock tick would not.
     pub(crate) fn is_settled(self) -> bool {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        self.modified < now.saturating_sub(SETTLE_DURATION).as_nanos().cast_signed()
+        self.mtime < now.saturating_sub(SETTLE_DURATION).as_nanos().cast_signed()
     }
 }
 
@@ -98,7 +98,7 @@ type Shard = HashMap<u64, (u64, Hash)>;
 #[derive(Debug, Default)]
 pub struct HashCache {
     shards: Vec<Mutex<Shard>>,
-    digests: RandomState,
+    state_hasher: RandomState,
 }
 
 /// Result of reading a file regardless of the cache.
@@ -114,8 +114,8 @@ impl HashCache {
     /// Returns a cache for the files below a directory. It caches nothing if their timestamps are
     /// unreliable.
     pub fn for_directory(directory: &Path) -> Self {
-        let count = if has_reliable_ctime(directory) { SHARDS } else { 0 };
-        Self { shards: (0..count).map(|_| Mutex::default()).collect(), ..Self::default() }
+        let shard_count = if has_reliable_ctime(directory) { SHARDS } else { 0 };
+        Self { shards: (0..shard_count).map(|_| Mutex::default()).collect(), ..Self::default() }
     }
 
     fn shard(&self, inode: u64) -> Option<MutexGuard<'_, Shard>> {
@@ -126,7 +126,7 @@ impl HashCache {
     /// Returns the hash of a file, if it was read in this state.
     pub fn get(&self, state: FileState) -> Option<Hash> {
         let (digest, hash) = *self.shard(state.inode)?.get(&state.inode)?;
-        (digest == self.digests.hash_one(state)).then_some(hash)
+        (digest == self.state_hasher.hash_one(state)).then_some(hash)
     }
 
     /// Calls `read` to hash a file that was just observed in `state`, and caches the result.
@@ -141,7 +141,7 @@ impl HashCache {
                 shard.clear();
             }
             match hash.as_ref().ok().filter(|_| is_settled) {
-                Some(hash) => shard.insert(state.inode, (self.digests.hash_one(state), *hash)),
+                Some(hash) => shard.insert(state.inode, (self.state_hasher.hash_one(state), *hash)),
                 None => shard.remove(&state.inode),
             };
         }
@@ -152,8 +152,9 @@ impl HashCache {
     pub fn scrub(&self, file: &File, read: impl FnOnce() -> io::Result<Hash>) -> FileIntegrity {
         let stat = || file.metadata().ok().map(|metadata| FileState::from(&metadata));
         let Some(state) = stat() else { return FileIntegrity::AsExpected };
-        let (cached, actual) = (self.get(state), self.read(state, read).ok());
-        match cached.is_some() && actual != cached && stat() == Some(state) {
+        let (cached_hash, actual_hash) = (self.get(state), self.read(state, read).ok());
+        // A mismatch means corruption only if nobody changed the file while it was being read.
+        match cached_hash.is_some() && actual_hash != cached_hash && stat() == Some(state) {
             true => FileIntegrity::Corrupt,
             false => FileIntegrity::AsExpected,
         }
@@ -192,21 +193,22 @@ impl HashCache {
         stat: impl Fn() -> io::Result<Stat>,
         change: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<Stat> {
-        let mut before = FileState::from(&stat()?);
-        let inode = before.inode;
+        let mut state_before = FileState::from(&stat()?);
+        let inode = state_before.inode;
         let Some(mut shard) = self.shard(inode) else { return change().and_then(|()| stat()) };
-        let is_cached = |state, digest: &u64| *digest == self.digests.hash_one(state);
-        let mut cached = shard.get(&inode).copied();
+        let is_cached = |state, digest: &u64| *digest == self.state_hasher.hash_one(state);
+        let mut cached_entry = shard.get(&inode).copied();
         // Another thread may have linked the file between the `stat` call and taking the lock.
-        if cached.is_some_and(|(digest, _)| !is_cached(before, &digest)) {
-            before = FileState::from(&stat()?);
-            cached.take_if(|(digest, _)| !is_cached(before, digest));
+        if cached_entry.is_some_and(|(digest, _)| !is_cached(state_before, &digest)) {
+            state_before = FileState::from(&stat()?);
+            cached_entry.take_if(|(digest, _)| !is_cached(state_before, digest));
         }
         let new_stat = change().and_then(|()| stat())?;
-        let after = FileState::from(&new_stat);
-        let is_same = FileState { changed: before.changed, ..after } == before;
-        match cached.filter(|_| is_same && new_stat.st_nlink > 0) {
-            Some((_, hash)) => shard.insert(inode, (self.digests.hash_one(after), hash)),
+        let state_after = FileState::from(&new_stat);
+        let only_ctime_changed =
+            FileState { ctime: state_before.ctime, ..state_after } == state_before;
+        match cached_entry.filter(|_| only_ctime_changed && new_stat.st_nlink > 0) {
+            Some((_, hash)) => shard.insert(inode, (self.state_hasher.hash_one(state_after), hash)),
             None => shard.remove(&inode),
         };
         Ok(new_stat)

@@ -1,6 +1,7 @@
-//! Tracks files that differ from their release, but that the scrub has not repaired because they
-//! may be deliberate edits. A file is reported until its content matches the release again, or its
-//! tree is removed.
+//! Tracks files that differ from their release, but that the scrub (the periodic integrity check of
+//! the store) has not repaired because they may be deliberate edits. A file is reported until its
+//! content matches the release again, or its tree (the directory with the unpacked release) is
+//! removed.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -38,7 +39,8 @@ pub enum ExpectedContent {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ModifiedFiles {
     /// Path at which users see the tree.
-    top: PathBuf,
+    #[serde(rename = "top")]
+    visible_path: PathBuf,
     /// Directory with the files.
     tree: PathBuf,
     /// Symlink that points to `tree` for as long as the tree is in service.
@@ -53,37 +55,37 @@ struct ModifiedFile {
     /// Cached result of the last comparison. Every self-check repeats the query, and the file may
     /// be large.
     #[serde(skip)]
-    compared: Mutex<Option<(FileState, bool)>>,
+    last_comparison: Mutex<Option<(FileState, bool)>>,
 }
 
 impl ModifiedFiles {
     /// Returns an empty list for a directory.
     pub fn in_tree(tree: PathBuf) -> Self {
-        Self { top: tree.clone(), tree, link: None, files: Vec::new() }
+        Self { visible_path: tree.clone(), tree, link: None, files: Vec::new() }
     }
 
     /// Returns an empty list for the directory `name` next to `link`. Users see that directory at
-    /// `top`.
-    pub fn behind_link(top: PathBuf, link: PathBuf, name: &Path) -> Self {
-        Self { top, tree: link.with_file_name(name), link: Some(link), files: Vec::new() }
+    /// `visible_path`.
+    pub fn behind_link(visible_path: PathBuf, link: PathBuf, name: &Path) -> Self {
+        Self { visible_path, tree: link.with_file_name(name), link: Some(link), files: Vec::new() }
     }
 
     /// Adds a path within the tree.
     pub fn add(&mut self, path: &Path, expected: ExpectedContent) {
         if self.files.len() < FILES_MAX && !self.is_unused_bytecode(path) {
-            let compared = Mutex::default();
-            self.files.push(ModifiedFile { path: path.to_owned(), expected, compared });
+            let last_comparison = Mutex::default();
+            self.files.push(ModifiedFile { path: path.to_owned(), expected, last_comparison });
         }
     }
 
-    /// Returns the first file that still differs. Blocks.
-    pub fn first_remaining(&self) -> Option<PathBuf> {
+    /// Returns the first file that still differs. Does blocking I/O.
+    pub fn first_still_modified(&self) -> Option<PathBuf> {
         let file = self.files.iter().find(|file| !file.is_restored(&self.tree))?;
         let is_current = |link: &PathBuf| {
             fs::read_link(link).is_ok_and(|name| link.with_file_name(name) == self.tree)
         };
         (self.tree.exists() && self.link.as_ref().is_none_or(is_current))
-            .then(|| self.top.join(&file.path))
+            .then(|| self.visible_path.join(&file.path))
     }
 
     /// Returns whether a path is a cache that Python replaces by itself. Python trusts bytecode
@@ -92,6 +94,8 @@ impl ModifiedFiles {
     fn is_unused_bytecode(&self, path: &Path) -> bool {
         let has_hash = || {
             let (file, mut flags) = (open(&self.tree, path)?, [0; 4]);
+            // Bytes 4 to 7 of a `.pyc` file hold its flags, which are zero for timestamp-based
+            // bytecode.
             file.read_exact_at(&mut flags, 4).ok().map(|()| flags != [0; 4])
         };
         path.parent().is_some_and(|parent| parent.ends_with("__pycache__"))
@@ -104,8 +108,11 @@ impl ModifiedFile {
     fn is_restored(&self, tree: &Path) -> bool {
         let Ok(metadata) = tree.join(&self.path).symlink_metadata() else { return false };
         let state = FileState::from(&metadata);
-        let mut compared = self.compared.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, is_restored)) = compared.filter(|(earlier, _)| *earlier == state) {
+        let mut last_comparison =
+            self.last_comparison.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, is_restored)) =
+            last_comparison.filter(|(compared_state, _)| *compared_state == state)
+        {
             return is_restored;
         }
         let is_settled = state.is_settled();
@@ -118,15 +125,14 @@ impl ModifiedFile {
             ExpectedContent::Hash(hash) => file().is_some_and(|file| {
                 blake3::Hasher::new()
                     .update_reader(file)
-                    .is_ok_and(|read| read.finalize() == hash.0)
+                    .is_ok_and(|hasher| hasher.finalize() == hash.0)
             }),
-            ExpectedContent::Link(target) => {
-                fs::read_link(tree.join(&self.path)).is_ok_and(|read| read == *target)
-            }
+            ExpectedContent::Link(target) => fs::read_link(tree.join(&self.path))
+                .is_ok_and(|actual_target| actual_target == *target),
             ExpectedContent::Manifest(release) => read_manifest(tree, *release).is_ok(),
             ExpectedContent::Directory => metadata.is_dir(),
         };
-        *compared = is_settled.then_some((state, is_restored));
+        *last_comparison = is_settled.then_some((state, is_restored));
         is_restored
     }
 }
@@ -152,7 +158,7 @@ mod tests {
             fs::write(tree.path().join(path), bytes).unwrap();
             let mut differences = ModifiedFiles::in_tree(tree.path().to_owned());
             differences.add(path, ExpectedContent::Chunks(vec![ChunkRef::from_bytes(b"sound")]));
-            assert_eq!(differences.first_remaining().is_some(), is_reported);
+            assert_eq!(differences.first_still_modified().is_some(), is_reported);
         }
     }
 }

@@ -25,11 +25,11 @@ pub fn points() -> io::Result<Vec<PathBuf>> {
 }
 
 fn parse(text: &[u8]) -> Vec<Mount> {
-    let mount = |line: &[u8]| {
+    let parse_line = |line: &[u8]| {
         let mut fields = line.split(|it| *it == b' ').skip(3).map(unescape);
         Some(Mount { source: fields.next()?, point: fields.next()? })
     };
-    text.split(|it| *it == b'\n').filter_map(mount).collect()
+    text.split(|it| *it == b'\n').filter_map(parse_line).collect()
 }
 
 /// Replaces the octal codes that stand for spaces, tabs, line ends and backslashes.

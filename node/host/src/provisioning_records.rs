@@ -25,17 +25,20 @@ pub struct UnfinishedProvisioning {
     /// Whether baton has just installed nginx, whose welcome page must be removed.
     pub has_new_nginx: bool,
     /// Whether nginx may still need to reload its configuration.
-    pub changes_nginx: bool,
+    #[serde(rename = "changes_nginx")]
+    pub needs_nginx_reload: bool,
 }
 
-/// Records which of a group's config snippets baton itself has written.
+/// Records which of a group's config snippets (extra nginx and PHP-FPM directives) baton itself has
+/// written.
 #[derive(Default, Serialize, Deserialize)]
 pub struct WrittenSnippets {
     /// For each path, the hashes of the contents that baton may have written there.
     pub files: BTreeMap<String, BTreeSet<String>>,
-    /// Presets that an admin's snippets have replaced. They are restored when those snippets are
-    /// removed.
-    pub displaced: BTreeSet<String>,
+    /// Presets (baton's default snippets) that an admin's snippets have replaced. They are restored
+    /// when those snippets are removed.
+    #[serde(rename = "displaced")]
+    pub replaced_presets: BTreeSet<String>,
 }
 
 impl UnfinishedProvisioning {
@@ -78,8 +81,8 @@ pub fn load<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, String> {
 
 /// Replaces a record durably.
 pub fn store(file: &Path, value: &impl Serialize) -> Result<(), String> {
-    let stored = FileAccess::Private
+    let result = FileAccess::Private
         .ensure_directory(DIRECTORY)
         .and_then(|()| replace_private(file, &serde_json::to_string(value)?));
-    stored.map_err(|error| format!("{}: {error}", file.display()))
+    result.map_err(|error| format!("{}: {error}", file.display()))
 }

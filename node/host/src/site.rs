@@ -75,11 +75,11 @@ pub const DENIED_FILES: [&str; 34] = [
 
 impl SiteEdition {
     /// Detects the edition of a group's site on this server. An edited site counts as the second
-    /// edition as long as it includes the rules file. Blocks.
+    /// edition as long as it includes the rules file. Does blocking I/O.
     pub fn detect(group: &GroupName) -> Self {
-        let line = format!("include {};", include_path(group, "rules").display());
+        let include_line = format!("include {};", include_path(group, "rules").display());
         let text = std::fs::read_to_string(nginx_file(group)).unwrap_or_default();
-        if text.lines().any(|candidate| candidate.trim_start().starts_with(&line)) {
+        if text.lines().any(|candidate| candidate.trim_start().starts_with(&include_line)) {
             Self::Second
         } else {
             Self::First
@@ -126,7 +126,7 @@ pub fn nginx_file(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/conf.d/baton-site@{group}.conf").into()
 }
 
-/// Returns whether the group's site listens on `port`. Blocks.
+/// Returns whether the group's site listens on `port`. Does blocking I/O.
 pub fn has_port(group: &GroupName, port: impl std::fmt::Display) -> bool {
     std::fs::read_to_string(nginx_file(group))
         .is_ok_and(|text| text.contains(&format!("listen {port} ")))
@@ -155,11 +155,11 @@ pub fn web_user() -> &'static str {
 
 /// Returns the PHP-FPM executable. If several versions are installed, the newest is chosen.
 pub fn php_fpm() -> Option<PathBuf> {
-    let versioned = |path: PathBuf| {
+    let with_version = |path: PathBuf| {
         let version = path.file_name()?.to_str()?.strip_prefix("php-fpm")?;
         let parts = version.split_terminator('.').map(|it| it.parse::<u32>().ok());
         Some((parts.collect::<Option<Vec<_>>>()?, path))
     };
     let executables = Path::new("/usr/sbin").read_dir().ok()?.flatten();
-    executables.filter_map(|it| versioned(it.path())).max().map(|(_, path)| path)
+    executables.filter_map(|it| with_version(it.path())).max().map(|(_, path)| path)
 }

@@ -1,5 +1,10 @@
 //! The files on this server that hold a group's config snippets: directives that an admin adds to
 //! baton's nginx and PHP-FPM configuration.
+//!
+//! A snippet's path says what it configures:
+//! - `domain/…`: the nginx balancer that serves the group's domain
+//! - `site/…`: the nginx site that serves the group's files
+//! - `php.conf`: the group's PHP-FPM
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -28,74 +33,79 @@ pub struct PresetSnippet {
 }
 
 /// Upload size limit on a balancer.
-pub const DOMAIN_UPLOADS: PresetSnippet = PresetSnippet {
+pub const BALANCER_UPLOAD_LIMIT: PresetSnippet = PresetSnippet {
     path: "domain/uploads.conf",
     directive: "client_max_body_size",
-    text: upload_limit::DOMAIN_SNIPPET,
+    text: upload_limit::BALANCER_SNIPPET,
 };
 
 /// Upload size limit of a PHP site.
-pub const SITE_UPLOADS: PresetSnippet =
-    PresetSnippet { path: "site/uploads.conf", text: upload_limit::SITE_SNIPPET, ..DOMAIN_UPLOADS };
+pub const SITE_UPLOAD_LIMIT: PresetSnippet = PresetSnippet {
+    path: "site/uploads.conf",
+    text: upload_limit::SITE_SNIPPET,
+    ..BALANCER_UPLOAD_LIMIT
+};
 
 /// Turns off keepalive for the connections from an external balancer.
-pub const CONNECTIONS: PresetSnippet = PresetSnippet {
+pub const NO_KEEPALIVE: PresetSnippet = PresetSnippet {
     path: "domain/connections.conf",
     directive: "keepalive_timeout",
     text: "# A reload of nginx closes idle connections, and a request that the outer balancer sends just then fails. So none stays open.\nkeepalive_timeout 0;\n",
 };
 
-pub const PRESETS: [PresetSnippet; 3] = [DOMAIN_UPLOADS, SITE_UPLOADS, CONNECTIONS];
+pub const PRESETS: [PresetSnippet; 3] = [BALANCER_UPLOAD_LIMIT, SITE_UPLOAD_LIMIT, NO_KEEPALIVE];
 
 /// Whether a file is an unchanged preset.
 pub fn is_preset(path: &str, text: &str) -> bool {
     PRESETS.iter().any(|preset| preset.path == path && preset.text == text)
 }
 
-/// Whether a group setting has replaced a preset. Blocks.
+/// Returns whether the file generated from the group's settings sets the preset's directive, and so
+/// replaces the preset. Does blocking I/O.
 pub fn is_overridden(group: &GroupName, preset: &PresetSnippet) -> bool {
-    let text = local_path(group, preset.path)
+    let settings_text = local_path(group, preset.path)
         .and_then(|file| read_snippet(&file.with_file_name(format!("{SETTINGS_FILE_PREFIX}conf"))));
-    text.is_some_and(|text| text.contains(preset.directive))
+    settings_text.is_some_and(|text| text.contains(preset.directive))
 }
 
-/// Returns the directory of the snippets for the nginx proxy in front of a group.
-pub fn domain_directory(group: &GroupName) -> PathBuf {
+/// Returns the directory of the snippets for the nginx balancer in front of a group.
+pub fn balancer_snippets_directory(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/baton-domain/{group}").into()
 }
 
 /// Returns the snippet file for the group's PHP-FPM.
-pub fn php_file(group: &GroupName) -> PathBuf {
+pub fn php_snippet_file(group: &GroupName) -> PathBuf {
     format!("/etc/php/baton-{group}+own.conf").into()
 }
 
 /// Returns where a snippet such as `site/deny.conf` is stored on this server.
 pub fn local_path(group: &GroupName, path: &str) -> Option<PathBuf> {
     Some(match SnippetTarget::parse_path(path)? {
-        (SnippetTarget::Domain, name) => domain_directory(group).join(name),
+        (SnippetTarget::Domain, name) => balancer_snippets_directory(group).join(name),
         (SnippetTarget::Site, name) => site::snippets_directory(group).join(name),
-        (SnippetTarget::Php, _) => php_file(group),
+        (SnippetTarget::Php, _) => php_snippet_file(group),
     })
 }
 
 /// Reads a snippet file. An oversized file is truncated to one byte above the limit, so it is still
-/// recognized as too long. Blocks.
+/// recognized as too long. Does blocking I/O.
 pub fn read_snippet(path: &Path) -> Option<String> {
     let (file, mut bytes) = (path.is_file().then(|| File::open(path))?.ok()?, Vec::new());
     file.take(SNIPPETS_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the paths of the snippets whose content on this server is missing or different. Blocks.
+/// Returns the paths of the snippets whose content on this server is missing or different. Does
+/// blocking I/O.
 pub fn differing_paths(group: &GroupName, snippets: &ConfigSnippets) -> Vec<PathBuf> {
-    let differs = |(path, text): (&String, &Secret)| {
+    let path_if_different = |(path, text): (&String, &Secret)| {
         local_path(group, path).filter(|file| read_snippet(file).as_ref() != Some(&text.0))
     };
-    snippets.0.iter().filter_map(differs).collect()
+    snippets.0.iter().filter_map(path_if_different).collect()
 }
 
 /// Whether nginx is running with these snippets. Until provisioning has finished, nginx may not
-/// have loaded them, and they may still be reverted. Blocks.
+/// have loaded them, and they may still be reverted. Does blocking I/O.
 pub fn are_active(group: &GroupName, snippets: &ConfigSnippets) -> bool {
     snippets.0.is_empty()
         || (differing_paths(group, snippets).is_empty()
@@ -103,32 +113,34 @@ pub fn are_active(group: &GroupName, snippets: &ConfigSnippets) -> bool {
 }
 
 /// Returns the paths of the snippet files that baton has written, but that are not among the given
-/// snippets. Blocks.
+/// snippets. Does blocking I/O.
 pub fn obsolete_paths(group: &GroupName, snippets: &ConfigSnippets) -> Vec<PathBuf> {
     // An unreadable record is reported by the provisioning plan.
     let written = WrittenSnippets::load(group).unwrap_or_default();
-    let old = read_local(group)
+    let obsolete_snippets = read_local(group)
         .0
         .into_iter()
         .filter(|(path, text)| !snippets.0.contains_key(path) && written.contains(path, &text.0));
-    old.filter_map(|(path, _)| local_path(group, &path)).collect()
+    obsolete_snippets.filter_map(|(path, _)| local_path(group, &path)).collect()
 }
 
-/// Reads this server's snippets, except for unchanged presets. Blocks.
+/// Reads this server's snippets, except for unchanged presets. Does blocking I/O.
 pub fn read_local(group: &GroupName) -> ConfigSnippets {
     let mut paths = vec!["php.conf".to_owned()];
-    for (part, directory) in
-        [("domain", domain_directory(group)), ("site", site::snippets_directory(group))]
+    for (path_prefix, directory) in
+        [("domain", balancer_snippets_directory(group)), ("site", site::snippets_directory(group))]
     {
         let entries =
             fs::read_dir(directory).into_iter().flatten().flatten().take(2 * SNIPPET_FILES_MAX);
-        paths
-            .extend(entries.map(|entry| format!("{part}/{}", entry.file_name().to_string_lossy())));
+        paths.extend(
+            entries.map(|entry| format!("{path_prefix}/{}", entry.file_name().to_string_lossy())),
+        );
     }
+    // Files generated from the group's settings are not snippets.
     paths.retain(|path| !path.contains(&format!("/{SETTINGS_FILE_PREFIX}")));
-    let custom = paths.into_iter().filter_map(|path| {
+    let custom_snippets = paths.into_iter().filter_map(|path| {
         let text = read_snippet(&local_path(group, &path)?)?;
         (!is_preset(&path, &text)).then_some((path, Secret(text)))
     });
-    ConfigSnippets(custom.collect_map())
+    ConfigSnippets(custom_snippets.collect_map())
 }

@@ -20,12 +20,15 @@ const LITERAL_COMMANDS_SINCE: u32 = 242;
 /// First version with `LoadCredential=`. Earlier ones would start the service without its files.
 const CREDENTIALS_SINCE: u32 = 247;
 
-/// Restrictions that `systemd-run` refuses before these versions.
-const RESTRICTIONS: [(&str, u32); 2] = [("RestrictSUIDSGID=", 242), ("ProtectProc=", 247)];
+/// Sandboxing settings, each with the first systemd version whose `systemd-run` accepts it.
+const SANDBOX_SETTINGS_SINCE: [(&str, u32); 2] =
+    [("RestrictSUIDSGID=", 242), ("ProtectProc=", 247)];
 
 /// Returns whether this machine's systemd supports a sandboxing setting.
 pub fn supports(setting: &str) -> bool {
-    RESTRICTIONS.iter().all(|(name, since)| !setting.starts_with(name) || *VERSION >= *since)
+    SANDBOX_SETTINGS_SINCE
+        .iter()
+        .all(|(name, since)| !setting.starts_with(name) || *VERSION >= *since)
 }
 
 /// Rewrites a unit file to use only syntax that this machine's systemd supports.
@@ -44,14 +47,14 @@ fn adapt_unit_to(version: u32, text: &str) -> io::Result<Cow<'_, str>> {
     }
     Ok(text
         .split_inclusive('\n')
-        .map(|line| with_escapes(line).unwrap_or(line.to_owned()))
+        .map(|line| replace_literal_prefix(line).unwrap_or(line.to_owned()))
         .collect::<String>()
         .into())
 }
 
 /// Removes the prefix `:` from a command, and escapes each `$` as `$$` instead, which has the same
 /// effect.
-fn with_escapes(line: &str) -> Option<String> {
+fn replace_literal_prefix(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=').filter(|(key, _)| key.starts_with("Exec"))?;
     let (prefixes, command) = value.split_at(value.find(|it| !"\"-+!@:".contains(it))?);
     prefixes

@@ -44,6 +44,7 @@ fn parse_entry(line: &str, state: &str) -> Option<TcpTableEntry> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, peer) = (fields.next()?, fields.next()?);
     (fields.next()? == state).then_some(())?;
+    // Skip the columns for the queues, the timer, retransmits, the UID and the timeout.
     let inode = fields.nth(5)?.parse().ok()?;
     Some(TcpTableEntry { local: parse_address(local)?, peer: parse_address(peer)?, inode })
 }

@@ -9,16 +9,18 @@ const NAME_BYTES_MAX: usize = 31;
 
 /// Returns the name of the user for the service of a group. No two groups share one.
 pub fn service_user(group: &str) -> String {
-    name("baton-", group)
+    user_name("baton-", group)
 }
 
 /// Returns the name of the user for builds of a group's releases. No service runs as this user,
 /// whatever its group is called.
 pub fn build_user(group: &str) -> String {
-    name("baton_build-", group)
+    user_name("baton_build-", group)
 }
 
-fn name(prefix: &str, group: &str) -> String {
+/// Joins the prefix and the group's name. A hash replaces a name that is too long or contains a
+/// dot.
+fn user_name(prefix: &str, group: &str) -> String {
     let name = format!("{prefix}{group}");
     if name.len() <= NAME_BYTES_MAX && !name.contains('.') {
         return name;
@@ -97,15 +99,15 @@ impl ProcessUser {
             line.unwrap_or_default().split_ascii_whitespace()
         };
         // The real id comes first, and the effective one second.
-        let effective = |key| {
+        let effective_id = |key| {
             let id = ids(key).nth(1).and_then(|id| u32::from_str(id).ok());
             id.ok_or(io::ErrorKind::InvalidData)
         };
-        let others = ids("Groups:").collect::<Vec<_>>().join(",");
+        let supplementary_groups = ids("Groups:").collect::<Vec<_>>().join(",");
         Ok(Self {
-            user: effective("Uid:")?,
-            group: effective("Gid:")?,
-            supplementary_groups: others,
+            user: effective_id("Uid:")?,
+            group: effective_id("Gid:")?,
+            supplementary_groups,
             process: Some(process),
         })
     }
@@ -134,16 +136,16 @@ impl ProcessUser {
     /// Returns the `setpriv` arguments to put before a command so that it runs as this user. The
     /// standard library cannot set supplementary groups.
     pub fn command_prefix(&self) -> Vec<String> {
-        let Self { user, group, supplementary_groups: others, .. } = self;
-        let others = match others.as_str() {
+        let Self { user, group, supplementary_groups: extra_groups, .. } = self;
+        let groups_flag = match extra_groups.as_str() {
             "" => "--clear-groups".to_owned(),
-            others => format!("--groups={others}"),
+            group_ids => format!("--groups={group_ids}"),
         };
         let ids = [format!("--reuid={user}"), format!("--regid={group}")];
         ["setpriv".to_owned()]
             .into_iter()
             .chain(ids)
-            .chain([others, "--no-new-privs".to_owned(), "--".to_owned()])
+            .chain([groups_flag, "--no-new-privs".to_owned(), "--".to_owned()])
             .collect()
     }
 }
@@ -151,13 +153,13 @@ impl ProcessUser {
 /// Creates a system user with no home directory and no password, unless the user exists. An error
 /// holds the message of `systemd-sysusers`.
 pub fn ensure(user: &str) -> io::Result<()> {
-    let mut create = Command::new("systemd-sysusers");
-    create.arg("-").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut create = create.spawn()?;
-    if let Some(mut input) = create.stdin.take() {
+    let mut command = Command::new("systemd-sysusers");
+    command.arg("-").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut child = command.spawn()?;
+    if let Some(mut input) = child.stdin.take() {
         input.write_all(format!("u {user} - \"Runs what baton deploys\"\n").as_bytes())?;
     }
-    let output = create.wait_with_output()?;
+    let output = child.wait_with_output()?;
     match output.status.success() {
         true => Ok(()),
         false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),

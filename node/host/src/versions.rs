@@ -16,7 +16,7 @@ const FILE: &str = "versions";
 const RESERVED_MAX: usize = 64;
 
 /// Returns an automatic version that is not in `taken`, and that no other process on this server
-/// will get. Blocks.
+/// will get. Does blocking I/O.
 pub fn reserve(data_dir: &Path, taken: impl IntoIterator<Item = Version>) -> io::Result<Version> {
     let path = data_dir.join(FILE);
     let lock = FileAccess::Private.open_or_create(&path).and_then(|_| File::open(&path))?;
@@ -25,9 +25,9 @@ pub fn reserve(data_dir: &Path, taken: impl IntoIterator<Item = Version>) -> io:
     let mut reserved = Vec::from_iter(text.lines().filter_map(|line| line.parse::<Version>().ok()));
     let version = timestamp_version(taken.into_iter().chain(reserved.clone()));
     reserved.push(version.clone());
-    let latest = reserved.iter().skip(reserved.len().saturating_sub(RESERVED_MAX));
+    let latest_versions = reserved.iter().skip(reserved.len().saturating_sub(RESERVED_MAX));
     FileAccess::Private
-        .write(&path, String::from_iter(latest.map(|version| format!("{version}\n"))))?;
+        .write(&path, String::from_iter(latest_versions.map(|version| format!("{version}\n"))))?;
     Ok(version)
 }
 

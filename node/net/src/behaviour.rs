@@ -33,8 +33,8 @@ pub(super) enum ConnectionPurpose {
 
 const BULK_PROTOCOL: &str = "/baton/bulk/1";
 
-/// The protocol name of a control stream includes a level, so negotiation tells both ends the
-/// highest level that they share.
+/// The protocol name of a control stream includes a level (baton's protocol version), so
+/// negotiation tells both ends the highest level that they share.
 #[derive(Clone, Debug)]
 pub(super) struct WireProtocol {
     name: String,
@@ -65,7 +65,7 @@ pub(super) struct OpenedStream {
     pub(super) peer: PeerId,
     pub(super) connection: ConnectionId,
     pub(super) protocol: WireProtocol,
-    pub(super) outbound: bool,
+    pub(super) is_outbound: bool,
     pub(super) stream: Stream,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct OpenedStream {
 pub(super) const UNPROVEN_MAX: usize = 128;
 
 /// Limit for incoming connections on top of the members' own: unproven ones, and those of nodes
-/// that are not in the roster yet.
+/// that are not in the list of members yet.
 const INCOMING_MAX: usize = 512 + UNPROVEN_MAX;
 
 /// Limit for connections with one peer: twice the four that exist while one pair replaces another.
@@ -84,12 +84,12 @@ const PER_PEER_MAX: u32 = 8;
 pub(super) struct Behaviour {
     limits: connection_limits::Behaviour,
     /// Incoming connections whose peers have not proved their membership.
-    unproven: ConnectionQuota<ConnectionId, PeerId>,
-    dialed: BTreeMap<ConnectionId, ConnectionPurpose>,
+    unproven_connections: ConnectionQuota<ConnectionId, PeerId>,
+    dial_purposes: BTreeMap<ConnectionId, ConnectionPurpose>,
     /// Control connections that this node has dialed.
-    dialed_controls: BTreeMap<ConnectionId, PeerId>,
-    opened: VecDeque<OpenedStream>,
-    to_close: VecDeque<(PeerId, ConnectionId)>,
+    dialed_control_connections: BTreeMap<ConnectionId, PeerId>,
+    opened_streams: VecDeque<OpenedStream>,
+    connections_to_close: VecDeque<(PeerId, ConnectionId)>,
     waker: Option<std::task::Waker>,
 }
 
@@ -105,11 +105,11 @@ impl Default for Behaviour {
     fn default() -> Self {
         Self {
             limits: connection_limits::Behaviour::new(limits(0)),
-            unproven: ConnectionQuota::new(UNPROVEN_MAX),
-            dialed: BTreeMap::new(),
-            dialed_controls: BTreeMap::new(),
-            opened: VecDeque::new(),
-            to_close: VecDeque::new(),
+            unproven_connections: ConnectionQuota::new(UNPROVEN_MAX),
+            dial_purposes: BTreeMap::new(),
+            dialed_control_connections: BTreeMap::new(),
+            opened_streams: VecDeque::new(),
+            connections_to_close: VecDeque::new(),
             waker: None,
         }
     }
@@ -118,27 +118,27 @@ impl Default for Behaviour {
 impl Behaviour {
     /// Records the purpose of a dial.
     pub(super) fn register_dial(&mut self, connection: ConnectionId, purpose: ConnectionPurpose) {
-        self.dialed.insert(connection, purpose);
+        self.dial_purposes.insert(connection, purpose);
     }
 
     /// Records that the peer of a connection has proved its membership.
     pub(super) fn mark_proven(&mut self, connection: ConnectionId) {
-        self.unproven.remove(connection);
+        self.unproven_connections.remove(connection);
     }
 
     /// Raises the connection limit for the members, and reserves slots for their addresses: see
     /// [`ConnectionQuota::reserve`].
     pub(super) fn reserve(&mut self, members: usize, sources: BTreeSet<ConnectionSource>) {
         *self.limits.limits_mut() = limits(members);
-        self.unproven.reserve(sources);
+        self.unproven_connections.reserve(sources);
     }
 
     pub(super) fn forget_connection(&mut self, connection: ConnectionId) {
-        self.dialed_controls.remove(&connection);
+        self.dialed_control_connections.remove(&connection);
     }
 
     pub(super) fn forget_dial(&mut self, connection: ConnectionId) {
-        self.dialed.remove(&connection);
+        self.dial_purposes.remove(&connection);
     }
 }
 
@@ -168,12 +168,12 @@ impl NetworkBehaviour for Behaviour {
             local_address,
             remote_address,
         )?;
-        if let Some((displaced, peer)) =
-            self.unproven.insert(connection, ip_address(remote_address).into(), peer)
+        if let Some((evicted_connection, peer)) =
+            self.unproven_connections.insert(connection, ip_address(remote_address).into(), peer)
         {
-            self.to_close.push_back((peer, displaced));
+            self.connections_to_close.push_back((peer, evicted_connection));
         }
-        Ok(Handler { purpose_to_open: None, opened: None, failed: false })
+        Ok(Handler { purpose_to_open: None, opened_stream: None, has_failed: false })
     }
 
     fn handle_established_outbound_connection(
@@ -191,21 +191,21 @@ impl NetworkBehaviour for Behaviour {
             role,
             port,
         )?;
-        let purpose_to_open = self.dialed.remove(&connection);
+        let purpose_to_open = self.dial_purposes.remove(&connection);
         if purpose_to_open == Some(ConnectionPurpose::Control) {
             // This is another address of a node that is already connected. The other end would take
             // a second pair of connections as a replacement for the first, and close the first.
-            if self.dialed_controls.values().any(|connected| *connected == peer) {
+            if self.dialed_control_connections.values().any(|connected| *connected == peer) {
                 return Err(ConnectionDenied::new(super::CONNECTED_ALREADY));
             }
-            self.dialed_controls.insert(connection, peer);
+            self.dialed_control_connections.insert(connection, peer);
         }
-        Ok(Handler { purpose_to_open, opened: None, failed: false })
+        Ok(Handler { purpose_to_open, opened_stream: None, has_failed: false })
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         if let FromSwarm::ConnectionClosed(closed) = &event {
-            self.unproven.remove(closed.connection_id);
+            self.unproven_connections.remove(closed.connection_id);
         }
         self.limits.on_swarm_event(event);
     }
@@ -217,16 +217,16 @@ impl NetworkBehaviour for Behaviour {
         event: THandlerOutEvent<Self>,
     ) {
         match event {
-            Some((protocol, outbound, stream)) => {
-                self.opened.push_back(OpenedStream {
+            Some((protocol, is_outbound, stream)) => {
+                self.opened_streams.push_back(OpenedStream {
                     peer,
                     connection,
                     protocol,
-                    outbound,
+                    is_outbound,
                     stream,
                 });
             }
-            None => self.to_close.push_back((peer, connection)),
+            None => self.connections_to_close.push_back((peer, connection)),
         }
         if let Some(waker) = self.waker.take() {
             waker.wake();
@@ -237,10 +237,10 @@ impl NetworkBehaviour for Behaviour {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
-        if let Some(opened) = self.opened.pop_front() {
+        if let Some(opened) = self.opened_streams.pop_front() {
             return Poll::Ready(ToSwarm::GenerateEvent(opened));
         }
-        if let Some((peer_id, connection)) = self.to_close.pop_front() {
+        if let Some((peer_id, connection)) = self.connections_to_close.pop_front() {
             let connection = libp2p::swarm::CloseConnection::One(connection);
             return Poll::Ready(ToSwarm::CloseConnection { peer_id, connection });
         }
@@ -252,12 +252,14 @@ impl NetworkBehaviour for Behaviour {
 /// Handles one connection: opens its stream, or waits for the peer to open it.
 pub(super) struct Handler {
     purpose_to_open: Option<ConnectionPurpose>,
-    opened: Option<(WireProtocol, bool, Stream)>,
-    failed: bool,
+    /// The negotiated protocol, whether this node opened the stream, and the stream.
+    opened_stream: Option<(WireProtocol, bool, Stream)>,
+    has_failed: bool,
 }
 
 impl ConnectionHandler for Handler {
     type FromBehaviour = Infallible;
+    /// The opened stream, or `None` if the negotiation failed.
     type ToBehaviour = Option<(WireProtocol, bool, Stream)>;
     type InboundProtocol = ProtocolOffer;
     type OutboundProtocol = ProtocolOffer;
@@ -280,10 +282,10 @@ impl ConnectionHandler for Handler {
             let protocol = SubstreamProtocol::new(ProtocolOffer(Some(purpose)), ());
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
-        if let Some(opened) = self.opened.take() {
+        if let Some(opened) = self.opened_stream.take() {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Some(opened)));
         }
-        if core::mem::take(&mut self.failed) {
+        if core::mem::take(&mut self.has_failed) {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(None));
         }
         Poll::Pending
@@ -300,14 +302,14 @@ impl ConnectionHandler for Handler {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(opened) => {
                 let (protocol, stream) = opened.protocol;
-                self.opened = Some((protocol, false, stream));
+                self.opened_stream = Some((protocol, false, stream));
             }
             ConnectionEvent::FullyNegotiatedOutbound(opened) => {
                 let (protocol, stream) = opened.protocol;
-                self.opened = Some((protocol, true, stream));
+                self.opened_stream = Some((protocol, true, stream));
             }
             ConnectionEvent::DialUpgradeError(_) | ConnectionEvent::ListenUpgradeError(_) => {
-                self.failed = true;
+                self.has_failed = true;
             }
             _ => {}
         }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use baton_base::id::ReleaseId;
 
-/// Bytes of a bulk frame before the chunk: release, part, index.
+/// Bytes of a bulk frame before the chunk: the release ID, the part (0 for the manifest, 1 for the
+/// content), and the index.
 pub(super) const BULK_HEADER_BYTES: usize = 32 + 1 + 4;
 
 /// Chunk as sent over the network.
@@ -13,7 +14,7 @@ pub(super) const BULK_HEADER_BYTES: usize = 32 + 1 + 4;
 pub struct BulkFrame {
     pub release: ReleaseId,
     /// Whether the chunk is a piece of the manifest.
-    pub manifest: bool,
+    pub is_manifest_piece: bool,
     /// Index of the chunk within the manifest or the content.
     pub index: u32,
     /// Shared between the frames to several receivers.
@@ -27,7 +28,12 @@ impl BulkFrame {
         let (part, rest) = rest.split_first()?;
         let (index, _) = rest.split_first_chunk::<4>()?;
         let (release, bytes) = (ReleaseId(*release), Arc::new(bytes));
-        Some(Self { release, manifest: *part == 0, index: u32::from_le_bytes(*index), bytes })
+        Some(Self {
+            release,
+            is_manifest_piece: *part == 0,
+            index: u32::from_le_bytes(*index),
+            bytes,
+        })
     }
 
     /// Returns the bytes before the chunk, beginning with the length of the frame.
@@ -35,7 +41,7 @@ impl BulkFrame {
         let length = BULK_HEADER_BYTES + self.bytes.len();
         let mut header = u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes().to_vec();
         header.extend_from_slice(&self.release.0);
-        header.push(u8::from(!self.manifest));
+        header.push(u8::from(!self.is_manifest_piece));
         header.extend_from_slice(&self.index.to_le_bytes());
         header
     }
@@ -49,7 +55,7 @@ mod tests {
     fn bulk_header_encoding_is_stable() {
         let frame = BulkFrame {
             release: ReleaseId([7; 32]),
-            manifest: false,
+            is_manifest_piece: false,
             index: 300,
             bytes: vec![1; 10].into(),
         };

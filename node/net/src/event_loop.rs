@@ -59,7 +59,9 @@ struct PendingDial {
 enum TaskMessage {
     /// The connection's time to become part of a complete pair has run out.
     PairDeadline(ConnectionId),
+    /// The dialed address, the node that is expected there, and the result of the DNS lookup.
     Resolved(String, Option<NodeId>, Result<SocketAddr, String>),
+    /// The node, the generation of its connection pair, and the reason.
     StreamsClosed(NodeId, u64, String),
 }
 
@@ -81,21 +83,21 @@ pub(super) async fn start(
     channels: EventChannels,
 ) -> Result<Vec<SocketAddr>, NetError> {
     let handshake_slots = ConnectionLimiter::new(UNPROVEN_MAX);
-    let (mut swarm, me) = build_swarm(config, handshake_slots.clone())?;
-    let mut bound = Vec::new();
+    let (mut swarm, local_id) = build_swarm(config, handshake_slots.clone())?;
+    let mut bound_addresses = Vec::new();
     for address in &config.listen {
         let port = listen(&mut swarm, *address).await?;
-        bound.push(SocketAddr::new(address.ip(), port));
+        bound_addresses.push(SocketAddr::new(address.ip(), port));
     }
     // Unbounded, because there are two messages for each connection and one for each dial. libp2p
     // and the peer limit the number of both.
     let (task_messages, task_receiver) = mpsc::unbounded_channel();
     let (pairs, dials, open_timeout) =
-        (ConnectionPairs::new(me), BTreeMap::new(), config.open_timeout);
+        (ConnectionPairs::new(local_id), BTreeMap::new(), config.open_timeout);
     let task =
         EventLoop { swarm, handshake_slots, pairs, dials, channels, task_messages, open_timeout };
     tokio::spawn(task.run(commands, task_receiver));
-    Ok(bound)
+    Ok(bound_addresses)
 }
 
 /// Builds the libp2p swarm for the key in `config`, and returns it with this node's id.
@@ -103,18 +105,18 @@ fn build_swarm(
     config: &NetConfig,
     handshake_slots: ConnectionLimiter,
 ) -> Result<(Swarm<Behaviour>, NodeId), NetError> {
-    let setup = |error: &dyn std::fmt::Display| NetError::Setup(error.to_string());
+    let setup_error = |error: &dyn std::fmt::Display| NetError::Setup(error.to_string());
     let mut seed = config.key_seed;
-    let secret = ed25519::SecretKey::try_from_bytes(&mut seed).map_err(|it| setup(&it))?;
+    let secret = ed25519::SecretKey::try_from_bytes(&mut seed).map_err(|it| setup_error(&it))?;
     let key = Keypair::from(ed25519::Keypair::from(secret));
-    let me = node_id_from_key(&key.public())
+    let local_id = node_id_from_key(&key.public())
         .ok_or_else(|| NetError::Setup("not an Ed25519 key".into()))?;
-    let transport =
-        transport::build(&key, config.open_timeout, handshake_slots).map_err(|it| setup(&it))?;
+    let transport = transport::build(&key, config.open_timeout, handshake_slots)
+        .map_err(|it| setup_error(&it))?;
     let swarm_config =
         libp2p::swarm::Config::with_tokio_executor().with_idle_connection_timeout(IDLE_TIMEOUT);
     let peer = key.public().to_peer_id();
-    Ok((Swarm::new(transport, Behaviour::default(), peer, swarm_config), me))
+    Ok((Swarm::new(transport, Behaviour::default(), peer, swarm_config), local_id))
 }
 
 /// Listens on `address` and returns the port. Returns no address, because libp2p reports those of
@@ -122,16 +124,18 @@ fn build_swarm(
 async fn listen(swarm: &mut Swarm<Behaviour>, address: SocketAddr) -> Result<u16, NetError> {
     let listen_error = |reason: String| NetError::Listen { address, reason };
     // libp2p would share a port with another process, so this checks first whether one uses it.
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while let Err(error) = std::net::TcpListener::bind(address) {
-        if error.kind() != std::io::ErrorKind::AddrInUse || begun.elapsed() > PORT_RELEASE_TIMEOUT {
+        if error.kind() != std::io::ErrorKind::AddrInUse
+            || started_at.elapsed() > PORT_RELEASE_TIMEOUT
+        {
             return Err(listen_error(error.to_string()));
         }
         tokio::time::sleep(PORT_RELEASE_TIMEOUT / 20).await;
     }
     let listener =
         swarm.listen_on(to_multiaddr(address)).map_err(|it| listen_error(it.to_string()))?;
-    let bound = async {
+    let bound_port = async {
         loop {
             match swarm.select_next_some().await {
                 SwarmEvent::NewListenAddr { listener_id, address } if listener_id == listener => {
@@ -146,8 +150,10 @@ async fn listen(swarm: &mut Swarm<Behaviour>, address: SocketAddr) -> Result<u16
             }
         }
     };
-    let bound = tokio::time::timeout(LISTEN_TIMEOUT, bound).await;
-    bound.map_err(|_| listen_error("no answer from the system".to_owned()))?.map_err(listen_error)
+    let bound_port = tokio::time::timeout(LISTEN_TIMEOUT, bound_port).await;
+    bound_port
+        .map_err(|_| listen_error("no answer from the system".to_owned()))?
+        .map_err(listen_error)
 }
 
 impl EventLoop {
@@ -186,7 +192,7 @@ impl EventLoop {
         let task_messages = self.task_messages.clone();
         tokio::spawn(async move {
             let resolved = match tokio::net::lookup_host(&address).await {
-                Ok(mut all) => all.next().ok_or_else(|| "no such host".to_owned()),
+                Ok(mut addresses) => addresses.next().ok_or_else(|| "no such host".to_owned()),
                 Err(error) => Err(error.to_string()),
             };
             let _ = task_messages.send(TaskMessage::Resolved(address, expected_node, resolved));
@@ -199,18 +205,24 @@ impl EventLoop {
         expected_node: Option<NodeId>,
         resolved: Result<SocketAddr, String>,
     ) {
-        let connected = expected_node.is_some_and(|node| self.pairs.contains(node));
-        let resolved = if connected { Err(CONNECTED_ALREADY.to_owned()) } else { resolved };
+        let is_connected = expected_node.is_some_and(|node| self.pairs.contains(node));
+        let resolved = if is_connected { Err(CONNECTED_ALREADY.to_owned()) } else { resolved };
         match resolved {
             Err(reason) => self.emit(NetEvent::DialFailed { address, reason }).await,
             Ok(socket) => {
                 let peer = expected_node.and_then(to_peer_id);
-                self.open(address, to_multiaddr(socket), peer, ConnectionPurpose::Control).await;
+                self.open_connection(
+                    address,
+                    to_multiaddr(socket),
+                    peer,
+                    ConnectionPurpose::Control,
+                )
+                .await;
             }
         }
     }
 
-    async fn open(
+    async fn open_connection(
         &mut self,
         address: String,
         multiaddr: Multiaddr,
@@ -241,8 +253,8 @@ impl EventLoop {
     async fn dial_failed(&mut self, id: ConnectionId, reason: String) {
         self.swarm.behaviour_mut().forget_dial(id);
         if let Some(dial) = self.dials.remove(&id) {
-            let in_time = dial.started_at.elapsed() < self.open_timeout;
-            let reason = if in_time { reason } else { "timed out".to_owned() };
+            let is_within_timeout = dial.started_at.elapsed() < self.open_timeout;
+            let reason = if is_within_timeout { reason } else { "timed out".to_owned() };
             tracing::debug!(address = dial.address, purpose = ?dial.purpose, reason, "dial failed");
             self.emit(NetEvent::DialFailed { address: dial.address, reason }).await;
         }
@@ -294,7 +306,7 @@ impl EventLoop {
     }
 
     async fn handle_opened_stream(&mut self, opened: OpenedStream) {
-        let OpenedStream { peer, connection, protocol, outbound, stream } = opened;
+        let OpenedStream { peer, connection, protocol, is_outbound, stream } = opened;
         let purpose = protocol.purpose;
         let dial = self.dials.remove(&connection);
         let Some(node) = node_id_from_peer(&peer) else {
@@ -302,10 +314,10 @@ impl EventLoop {
             return;
         };
         let address = dial.as_ref().map(|dial| dial.address.clone());
-        match self.pairs.decide(node, outbound, purpose, address.clone(), Instant::now()) {
+        match self.pairs.decide(node, is_outbound, purpose, address.clone(), Instant::now()) {
             StreamDecision::Keep => {}
-            StreamDecision::Replace(old) => {
-                self.drop_pair(node, old, "replaced by a newer one").await
+            StreamDecision::Replace(old_pair) => {
+                self.drop_pair(node, old_pair, "replaced by a newer one").await
             }
             StreamDecision::Reject => {
                 self.swarm.close_connection(connection);
@@ -318,10 +330,11 @@ impl EventLoop {
         }
         let Some(pair) = self.pairs.get_mut(node) else { return };
         pair.connections.insert(purpose, connection);
-        pair.waiting.insert(purpose, stream);
+        pair.waiting_streams.insert(purpose, stream);
         pair.level = pair.level.max(protocol.level);
         if let Some(dial) = dial.filter(|dial| dial.purpose == ConnectionPurpose::Control) {
-            self.open(dial.address, dial.multiaddr, Some(peer), ConnectionPurpose::Bulk).await;
+            self.open_connection(dial.address, dial.multiaddr, Some(peer), ConnectionPurpose::Bulk)
+                .await;
         }
         self.start_if_complete(node).await;
     }
@@ -329,12 +342,12 @@ impl EventLoop {
     /// Hands a pair over to its tasks once both of its streams are open.
     async fn start_if_complete(&mut self, node: NodeId) {
         let Some(pair) = self.pairs.get_mut(node) else { return };
-        if pair.waiting.len() < 2 {
+        if pair.waiting_streams.len() < 2 {
             return;
         }
         let streams = (
-            pair.waiting.remove(&ConnectionPurpose::Control),
-            pair.waiting.remove(&ConnectionPurpose::Bulk),
+            pair.waiting_streams.remove(&ConnectionPurpose::Control),
+            pair.waiting_streams.remove(&ConnectionPurpose::Bulk),
         );
         let (Some(control), Some(bulk)) = streams else { return };
         pair.complete_since = Some(Instant::now());
@@ -395,15 +408,15 @@ fn describe_dial_error(error: &DialError) -> String {
         DialError::Denied { cause } => {
             cause.source().map_or_else(|| cause.to_string(), ToString::to_string)
         }
-        DialError::Transport(tried) => match tried.last() {
+        DialError::Transport(attempts) => match attempts.last() {
             Some((_, TransportError::Other(error))) => error.to_string(),
             _ => error.to_string(),
         },
         _ => error.to_string(),
     };
     let text = text.split(" (os error").next().unwrap_or_default();
-    let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
-    first.to_lowercase() + rest
+    let (first_char, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
+    first_char.to_lowercase() + rest
 }
 
 fn to_peer_id(node: NodeId) -> Option<PeerId> {

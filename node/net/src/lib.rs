@@ -78,7 +78,7 @@ pub enum NetEvent {
         node: NodeId,
         /// Address that was dialed, if this node dialed.
         address: Option<String>,
-        /// Highest level that both nodes understand.
+        /// Highest level (protocol version) that both nodes understand.
         level: Level,
     },
     /// Both connections are closed.
@@ -134,7 +134,7 @@ pub enum NetError {
 pub struct NetHandle {
     commands: mpsc::UnboundedSender<NetCommand>,
     send_queues: SendQueueMap,
-    listening: Vec<SocketAddr>,
+    listen_addresses: Vec<SocketAddr>,
 }
 
 pub(crate) type SendQueueMap = Arc<Mutex<BTreeMap<NodeId, SendQueue>>>;
@@ -176,14 +176,14 @@ impl Net {
             bulk_free_bytes: Arc::new(Semaphore::new(BULK_BYTES_MAX)),
             send_queues: Arc::clone(&send_queues),
         };
-        let listening = event_loop::start(&config, command_receiver, channels).await?;
-        Ok(Self { handle: NetHandle { commands, send_queues, listening }, events, bulk })
+        let listen_addresses = event_loop::start(&config, command_receiver, channels).await?;
+        Ok(Self { handle: NetHandle { commands, send_queues, listen_addresses }, events, bulk })
     }
 }
 
 impl NetHandle {
     pub fn listen_addresses(&self) -> &[SocketAddr] {
-        &self.listening
+        &self.listen_addresses
     }
 
     /// Opens both connections to `host:port`. The result is a `Connected` or `DialFailed` event.

@@ -24,15 +24,15 @@ const SETTLE_DURATION: Duration = DEFAULT_OPEN_TIMEOUT;
 /// Pair of connections to one node, complete or not.
 pub(super) struct ConnectionPair {
     /// Whether this node has dialed it.
-    pub(super) outbound: bool,
+    pub(super) is_outbound: bool,
     pub(super) address: Option<String>,
-    /// Highest level that both nodes understand.
+    /// Highest level (protocol version) that both nodes understand.
     pub(super) level: Level,
     /// Number that distinguishes pairs to the same node.
     pub(super) generation: u64,
     pub(super) connections: BTreeMap<ConnectionPurpose, ConnectionId>,
     /// Streams that wait for the pair's other stream to open.
-    pub(super) waiting: BTreeMap<ConnectionPurpose, Stream>,
+    pub(super) waiting_streams: BTreeMap<ConnectionPurpose, Stream>,
     /// Time since which both streams are open and in use.
     pub(super) complete_since: Option<Instant>,
 }
@@ -61,8 +61,8 @@ pub(super) enum StreamDecision {
 }
 
 impl ConnectionPairs {
-    pub(super) fn new(me: NodeId) -> Self {
-        Self { local_id: me, pairs: BTreeMap::new(), last_generation: 0 }
+    pub(super) fn new(local_id: NodeId) -> Self {
+        Self { local_id, pairs: BTreeMap::new(), last_generation: 0 }
     }
 
     pub(super) fn get_mut(&mut self, node: NodeId) -> Option<&mut ConnectionPair> {
@@ -87,20 +87,20 @@ impl ConnectionPairs {
     pub(super) fn decide(
         &mut self,
         node: NodeId,
-        outbound: bool,
+        is_outbound: bool,
         purpose: ConnectionPurpose,
         address: Option<String>,
         now: Instant,
     ) -> StreamDecision {
-        let preferred = |outbound: bool| outbound == (self.local_id < node);
+        let is_dialed_by_lower_id = |is_outbound: bool| is_outbound == (self.local_id < node);
         match self.pairs.get(&node) {
             None if purpose == ConnectionPurpose::Control => {
-                self.insert_pair(node, outbound, address);
+                self.insert_pair(node, is_outbound, address);
                 StreamDecision::Keep
             }
             // The control connection of this bulk connection is gone.
             None => StreamDecision::Reject,
-            Some(pair) if pair.outbound == outbound => {
+            Some(pair) if pair.is_outbound == is_outbound => {
                 if !pair.connections.contains_key(&purpose) {
                     return StreamDecision::Keep;
                 }
@@ -108,12 +108,12 @@ impl ConnectionPairs {
                     return StreamDecision::Reject;
                 }
                 // The other end dials again, so it has lost the old pair.
-                self.replace(node, outbound, address)
+                self.replace(node, is_outbound, address)
             }
             Some(pair) if purpose == ConnectionPurpose::Control => {
-                let is_redial = !outbound && pair.is_settled(now);
-                if is_redial || preferred(outbound) {
-                    return self.replace(node, outbound, address);
+                let is_redial = !is_outbound && pair.is_settled(now);
+                if is_redial || is_dialed_by_lower_id(is_outbound) {
+                    return self.replace(node, is_outbound, address);
                 }
                 StreamDecision::Reject
             }
@@ -121,21 +121,26 @@ impl ConnectionPairs {
         }
     }
 
-    fn replace(&mut self, node: NodeId, outbound: bool, address: Option<String>) -> StreamDecision {
-        let old = self.pairs.remove(&node);
-        self.insert_pair(node, outbound, address);
-        old.map_or(StreamDecision::Keep, StreamDecision::Replace)
+    fn replace(
+        &mut self,
+        node: NodeId,
+        is_outbound: bool,
+        address: Option<String>,
+    ) -> StreamDecision {
+        let old_pair = self.pairs.remove(&node);
+        self.insert_pair(node, is_outbound, address);
+        old_pair.map_or(StreamDecision::Keep, StreamDecision::Replace)
     }
 
-    fn insert_pair(&mut self, node: NodeId, outbound: bool, address: Option<String>) {
+    fn insert_pair(&mut self, node: NodeId, is_outbound: bool, address: Option<String>) {
         self.last_generation += 1;
         let pair = ConnectionPair {
-            outbound,
+            is_outbound,
             address,
             level: Level::LOWEST,
             generation: self.last_generation,
             connections: BTreeMap::new(),
-            waiting: BTreeMap::new(),
+            waiting_streams: BTreeMap::new(),
             complete_since: None,
         };
         self.pairs.insert(node, pair);

@@ -41,7 +41,8 @@ pub(super) struct SingleStreamMuxer {
 /// is not woken for a small part of it.
 pub(super) struct Stream {
     connection: Connection,
-    muxer: oneshot::Sender<Infallible>,
+    /// Never sent on. Each side detects through this channel that the other is gone.
+    muxer_signal: oneshot::Sender<Infallible>,
     /// Bytes that must be in the socket before the kernel wakes the reader.
     low_water_bytes: usize,
 }
@@ -52,9 +53,9 @@ fn closed_error() -> io::Error {
 
 impl SingleStreamMuxer {
     pub(super) fn new(connection: Connection, is_dialer: bool) -> Self {
-        let (muxer, stream_dropped) = oneshot::channel();
+        let (muxer_signal, stream_dropped) = oneshot::channel();
         Self {
-            stream: Some(Stream { connection, muxer, low_water_bytes: 1 }),
+            stream: Some(Stream { connection, muxer_signal, low_water_bytes: 1 }),
             is_dialer,
             stream_dropped,
         }
@@ -99,9 +100,10 @@ impl Stream {
     /// would otherwise wake for each packet, which costs more than decrypting, hashing and writing
     /// the chunk.
     fn set_low_water(&mut self, requested: usize) {
-        let certain = requested.saturating_sub(RECORD_BYTES_MAX).clamp(1, LOW_WATER_BYTES_MAX);
-        if std::mem::replace(&mut self.low_water_bytes, certain) != certain {
-            socket::set_receive_low_water(&self.connection.get_ref().0.0, certain);
+        let guaranteed_bytes =
+            requested.saturating_sub(RECORD_BYTES_MAX).clamp(1, LOW_WATER_BYTES_MAX);
+        if std::mem::replace(&mut self.low_water_bytes, guaranteed_bytes) != guaranteed_bytes {
+            socket::set_receive_low_water(&self.connection.get_ref().0.0, guaranteed_bytes);
         }
     }
 }
@@ -112,16 +114,16 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        if self.muxer.poll_canceled(context).is_ready() {
+        if self.muxer_signal.poll_canceled(context).is_ready() {
             return Poll::Ready(Err(closed_error()));
         }
         // TLS has a long error message for a peer that closes its socket without `close_notify`,
         // which all nodes do.
-        let shorten = |error: io::Error| match error.kind() {
+        let shorten_error = |error: io::Error| match error.kind() {
             io::ErrorKind::UnexpectedEof => closed_error(),
             _ => error,
         };
-        let read = Pin::new(&mut self.connection).poll_read(context, buffer).map_err(shorten);
+        let read = Pin::new(&mut self.connection).poll_read(context, buffer).map_err(shorten_error);
         if read.is_pending() {
             self.set_low_water(buffer.len());
         }

@@ -1,4 +1,6 @@
-//! Reads and writes the frames on a peer's two streams, and queues outgoing frames.
+//! Reads and writes the frames on a peer's two streams, and queues outgoing frames. One stream
+//! carries control frames, and the other chunks of releases (bulk). A ticket is the sender's number
+//! for a chunk.
 //!
 //! Until a peer has proved its membership and is admitted, it may send only a few small control
 //! frames.
@@ -57,15 +59,15 @@ pub(crate) struct SendQueue {
     /// Bytes that may still be queued.
     free_bytes: Arc<Semaphore>,
     bulk: mpsc::Sender<(u64, BulkFrame)>,
-    canceled: Arc<Mutex<BTreeSet<u64>>>,
+    canceled_tickets: Arc<Mutex<BTreeSet<u64>>>,
     admitted: watch::Sender<bool>,
 }
 
-/// Receiving ends of the queues of an [`SendQueue`].
+/// Receiving ends of the queues of a [`SendQueue`].
 pub(super) struct SendQueueReceiver {
     control: mpsc::Receiver<QueuedFrame>,
     bulk: mpsc::Receiver<(u64, BulkFrame)>,
-    canceled: Arc<Mutex<BTreeSet<u64>>>,
+    canceled_tickets: Arc<Mutex<BTreeSet<u64>>>,
     admitted: watch::Receiver<bool>,
 }
 
@@ -74,25 +76,25 @@ impl SendQueue {
         let (control, control_out) = mpsc::channel(CONTROL_QUEUE_MAX);
         let (bulk, bulk_out) = mpsc::channel(BULK_QUEUE_MAX);
         let (admitted, is_admitted) = watch::channel(false);
-        let canceled = Arc::<Mutex<BTreeSet<u64>>>::default();
+        let canceled_tickets = Arc::<Mutex<BTreeSet<u64>>>::default();
         let receiver = SendQueueReceiver {
             control: control_out,
             bulk: bulk_out,
-            canceled: Arc::clone(&canceled),
+            canceled_tickets: Arc::clone(&canceled_tickets),
             admitted: is_admitted,
         };
-        let room = Arc::new(Semaphore::new(CONTROL_QUEUE_BYTES_MAX));
-        (Self { control, free_bytes: room, bulk, canceled, admitted }, receiver)
+        let free_bytes = Arc::new(Semaphore::new(CONTROL_QUEUE_BYTES_MAX));
+        (Self { control, free_bytes, bulk, canceled_tickets, admitted }, receiver)
     }
 
     /// Returns false if the queue is full.
     pub(crate) fn send_control(&self, frame: Vec<u8>) -> bool {
         let bytes = u32::try_from(frame.len()).unwrap_or(u32::MAX);
-        let Ok(room) = Arc::clone(&self.free_bytes).try_acquire_many_owned(bytes) else {
+        let Ok(permit) = Arc::clone(&self.free_bytes).try_acquire_many_owned(bytes) else {
             return false;
         };
-        let queued = self.control.try_send(QueuedFrame { frame, _permit: room });
-        !matches!(queued, Err(mpsc::error::TrySendError::Full(_)))
+        let result = self.control.try_send(QueuedFrame { frame, _permit: permit });
+        !matches!(result, Err(mpsc::error::TrySendError::Full(_)))
     }
 
     pub(crate) fn send_bulk(&self, ticket: u64, frame: BulkFrame) -> bool {
@@ -100,10 +102,11 @@ impl SendQueue {
     }
 
     pub(crate) fn cancel_bulk(&self, ticket: u64) {
-        let mut canceled = self.canceled.lock().unwrap_or_else(PoisonError::into_inner);
-        canceled.insert(ticket);
-        while canceled.len() > BULK_QUEUE_MAX {
-            canceled.pop_first();
+        let mut canceled_tickets =
+            self.canceled_tickets.lock().unwrap_or_else(PoisonError::into_inner);
+        canceled_tickets.insert(ticket);
+        while canceled_tickets.len() > BULK_QUEUE_MAX {
+            canceled_tickets.pop_first();
         }
     }
 
@@ -123,18 +126,18 @@ pub(super) async fn run(
 ) -> String {
     let (control_in, control_out) = control.split();
     let (bulk_in, bulk_out) = bulk.split();
-    let SendQueueReceiver { control, bulk, canceled, admitted } = receiver;
-    let admitted = Admission { admitted, deadline: Instant::now() + admission_timeout };
+    let SendQueueReceiver { control, bulk, canceled_tickets: canceled, admitted } = receiver;
+    let admission = Admission { admitted, deadline: Instant::now() + admission_timeout };
     // Each direction of each stream has its own task, so that a peer that reads slowly does not
     // delay the frames that it sends.
     let mut tasks = tokio::task::JoinSet::new();
-    tasks.spawn(read_control(node, control_in, channels.clone(), admitted.clone()));
+    tasks.spawn(read_control(node, control_in, channels.clone(), admission.clone()));
     tasks.spawn(write_control(control_out, control));
     tasks.spawn(write_bulk(node, bulk_out, bulk, canceled, channels.events.clone()));
-    tasks.spawn(read_bulk(node, bulk_in, channels, admitted));
-    let ended = tasks.join_next().await;
+    tasks.spawn(read_bulk(node, bulk_in, channels, admission));
+    let first_result = tasks.join_next().await;
     tasks.abort_all();
-    match ended {
+    match first_result {
         Some(Ok(Err(error))) => error.to_string(),
         _ => "closed".to_owned(),
     }
@@ -171,10 +174,10 @@ struct Admission {
 
 impl Admission {
     async fn wait_until_admitted(&mut self) -> io::Result<()> {
-        let waited = timeout_at(self.deadline, self.admitted.wait_for(|it| *it)).await;
-        let late =
+        let result = timeout_at(self.deadline, self.admitted.wait_for(|it| *it)).await;
+        let timeout_error =
             || io::Error::new(io::ErrorKind::PermissionDenied, "it has not proved itself in time");
-        waited.map_err(|_| late())?.map(|_| ()).map_err(|_| late())
+        result.map_err(|_| timeout_error())?.map(|_| ()).map_err(|_| timeout_error())
     }
 
     /// Reads from a peer that may not be admitted yet. Fails if the peer is not admitted in time.
@@ -186,8 +189,8 @@ impl Admission {
         tokio::select! {
             biased;
             read = &mut read => read,
-            granted = self.wait_until_admitted() => {
-                granted?;
+            admission_result = self.wait_until_admitted() => {
+                admission_result?;
                 read.await
             }
         }
@@ -217,8 +220,8 @@ async fn read_control(
 }
 
 async fn forward_control(channels: &EventChannels, from: NodeId, bytes: Vec<u8>) -> io::Result<()> {
-    let room = reserve_queue_bytes(bytes.len(), &channels.event_free_bytes).await?;
-    let _ = channels.events.send(NetEvent::Control { from, bytes, queue_permit: room }).await;
+    let permit = reserve_queue_bytes(bytes.len(), &channels.event_free_bytes).await?;
+    let _ = channels.events.send(NetEvent::Control { from, bytes, queue_permit: permit }).await;
     Ok(())
 }
 
@@ -226,10 +229,10 @@ async fn forward_control(channels: &EventChannels, from: NodeId, bytes: Vec<u8>)
 /// complete, because otherwise a slow peer would block the others.
 async fn reserve_queue_bytes(
     bytes: usize,
-    room: &Arc<Semaphore>,
+    free_bytes: &Arc<Semaphore>,
 ) -> io::Result<OwnedSemaphorePermit> {
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-    Arc::clone(room).acquire_many_owned(bytes).await.map_err(io::Error::other)
+    Arc::clone(free_bytes).acquire_many_owned(bytes).await.map_err(io::Error::other)
 }
 
 async fn write_control(
@@ -237,13 +240,13 @@ async fn write_control(
     mut queue: mpsc::Receiver<QueuedFrame>,
 ) -> io::Result<()> {
     let mut buffer = Vec::new();
-    while let Some(queued) = queue.recv().await {
+    while let Some(queued_frame) = queue.recv().await {
         buffer.clear();
-        append(&mut buffer, &queued.frame);
+        append(&mut buffer, &queued_frame.frame);
         // All other waiting frames go into the same write.
         while buffer.len() < CONTROL_FRAME_BYTES_MAX {
-            let Ok(queued) = queue.try_recv() else { break };
-            append(&mut buffer, &queued.frame);
+            let Ok(queued_frame) = queue.try_recv() else { break };
+            append(&mut buffer, &queued_frame.frame);
         }
         stream.write_all(&buffer).await?;
         stream.flush().await?;
@@ -271,8 +274,8 @@ async fn read_bulk(
         stream.read_exact(&mut header).await?;
         let bytes = read_body(&mut stream, length).await?;
         let frame = BulkFrame::decode(&header, bytes).ok_or(io::ErrorKind::InvalidData)?;
-        let room = reserve_queue_bytes(frame.bytes.len(), &channels.bulk_free_bytes).await?;
-        let _ = channels.bulk.send(BulkEvent { from, frame, queue_permit: room }).await;
+        let permit = reserve_queue_bytes(frame.bytes.len(), &channels.bulk_free_bytes).await?;
+        let _ = channels.bulk.send(BulkEvent { from, frame, queue_permit: permit }).await;
     }
 }
 
@@ -280,28 +283,29 @@ async fn write_bulk(
     to: NodeId,
     mut stream: WriteHalf<Stream>,
     mut queue: mpsc::Receiver<(u64, BulkFrame)>,
-    canceled: Arc<Mutex<BTreeSet<u64>>>,
+    canceled_tickets: Arc<Mutex<BTreeSet<u64>>>,
     events: mpsc::Sender<NetEvent>,
 ) -> io::Result<()> {
-    while let Some(first) = queue.recv().await {
-        let (mut next, mut buffer, mut tickets) = (Some(first), Vec::new(), Vec::new());
-        while let Some((ticket, frame)) = next.take() {
-            let dropped = canceled.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket);
-            if dropped {
+    while let Some(first_chunk) = queue.recv().await {
+        let (mut next_chunk, mut buffer, mut tickets) = (Some(first_chunk), Vec::new(), Vec::new());
+        while let Some((ticket, frame)) = next_chunk.take() {
+            let is_canceled =
+                canceled_tickets.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket);
+            if is_canceled {
                 let _ = events.send(NetEvent::BulkDropped { to, ticket }).await;
                 break;
             }
             // Written alone, the header would take a packet of its own and wake the receiver
             // needlessly.
-            let (start, rest) = frame.bytes.split_at(frame.bytes.len().min(FIRST_WRITE_BYTES));
+            let (head, tail) = frame.bytes.split_at(frame.bytes.len().min(FIRST_WRITE_BYTES));
             buffer.extend_from_slice(&frame.header());
-            buffer.extend_from_slice(start);
+            buffer.extend_from_slice(head);
             tickets.push(ticket);
-            if !rest.is_empty() {
+            if !tail.is_empty() {
                 stream.write_all(&std::mem::take(&mut buffer)).await?;
-                stream.write_all(rest).await?;
+                stream.write_all(tail).await?;
             } else if buffer.len() < WRITE_BATCH_BYTES {
-                next = queue.try_recv().ok();
+                next_chunk = queue.try_recv().ok();
             }
         }
         stream.write_all(&buffer).await?;

@@ -45,13 +45,13 @@ pub(super) fn build(
 /// Upgrades a TCP connection. No layer is negotiated, because all nodes use the same ones.
 async fn set_up(stream: TcpStream, is_dialer: bool, tls: Tls) -> io::Result<Connection> {
     set_options(&stream.0);
-    let secured = if is_dialer {
+    let handshake_result = if is_dialer {
         tls.connect(stream).await
     } else {
         socket::await_first_bytes(&stream.0).await?;
         tls.accept(stream).await
     };
-    let (peer, stream) = secured.map_err(io::Error::other)?;
+    let (peer, stream) = handshake_result.map_err(io::Error::other)?;
     Ok((peer, StreamMuxerBox::new(SingleStreamMuxer::new(stream, is_dialer))))
 }
 
@@ -81,14 +81,14 @@ impl Transport for LimitedTransport {
         context: &mut Context<'_>,
     ) -> Poll<Event<Self::ListenerUpgrade, io::Error>> {
         let event = std::task::ready!(Pin::new(&mut self.transport).poll(context));
-        let from = match &event {
+        let remote_ip = match &event {
             Event::Incoming { send_back_addr, .. } => ip_address(send_back_addr),
             _ => Ipv4Addr::UNSPECIFIED.into(),
         };
         Poll::Ready(event.map_upgrade(|upgrade| {
-            let upgrade = self.handshake_slots.serve(from, upgrade);
-            let displaced = |_| io::Error::other("displaced by a newer connection");
-            Box::pin(async move { upgrade.await.map_err(displaced)? }) as _
+            let upgrade = self.handshake_slots.serve(remote_ip, upgrade);
+            let evicted_error = |_| io::Error::other("displaced by a newer connection");
+            Box::pin(async move { upgrade.await.map_err(evicted_error)? }) as _
         }))
     }
 

@@ -1,4 +1,5 @@
-//! Responds to HAProxy's agent-check with the state of this node's services.
+//! Responds to HAProxy's agent-check with the state of this node's services. A service may have two
+//! slots, each with its own instance.
 //!
 //! HAProxy connects every few seconds, may send a line (`agent-send`), and reads one line of
 //! keywords (configuration manual, section 5.2, "agent-check"). baton sends only the keywords for
@@ -41,7 +42,7 @@ const LINE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout for the line of a daemon that selects upstreams for nginx. Such a daemon always names an
 /// instance, and gives up sooner than this. With a short timeout, a busy daemon would get the
 /// response for "no name", and mistake the state of the idle first slot for that of the second.
-const STEERING_LINE_TIMEOUT: Duration = Duration::from_millis(1500);
+const NGINX_DAEMON_LINE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Limit on the client's line. Every group name is shorter.
 const LINE_BYTES_MAX: usize = 128;
@@ -91,8 +92,8 @@ impl fmt::Display for AgentState {
 
 /// Reduces a reason to one line, because a line break would end the response.
 pub(super) fn one_line(reason: &str) -> String {
-    let plain = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
-    reason.trim().chars().take(REASON_CHARS_MAX).map(plain).collect()
+    let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
+    reason.trim().chars().take(REASON_CHARS_MAX).map(printable).collect()
 }
 
 /// States of the instances, and the checks that balancers have sent for them.
@@ -110,7 +111,7 @@ type SharedAgentData = Arc<Mutex<AgentData>>;
 /// Listener that responds to checks of this node's groups until it is dropped.
 #[derive(Debug)]
 pub struct AgentCheck {
-    states: SharedAgentData,
+    data: SharedAgentData,
     address: SocketAddr,
     server_task: JoinHandle<()>,
 }
@@ -124,9 +125,9 @@ impl AgentCheck {
             false => TcpListener::bind(address).await?,
         };
         let address = listener.local_addr()?;
-        let states = SharedAgentData::default();
-        let serving = tokio::spawn(serve(listener, states.clone()));
-        Ok(Self { states, address, server_task: serving })
+        let data = SharedAgentData::default();
+        let server_task = tokio::spawn(serve(listener, data.clone()));
+        Ok(Self { data, address, server_task })
     }
 
     pub fn local_addr(&self) -> SocketAddr {
@@ -134,17 +135,17 @@ impl AgentCheck {
     }
 
     pub fn set(&self, instance: InstanceName, state: AgentState) {
-        lock(&self.states).states.insert(instance, state);
+        lock(&self.data).states.insert(instance, state);
     }
 
     /// Sets the release that an instance runs.
     pub fn set_release(&self, instance: InstanceName, release: ReleaseId) {
-        lock(&self.states).releases.insert(instance, release);
+        lock(&self.data).releases.insert(instance, release);
     }
 
     /// Returns whether balancers check a group only per server, and never per slot.
     pub fn is_checked_as_whole(&self, group: &GroupName) -> bool {
-        lock(&self.states).history.checks_only_whole_server(Instant::now(), group)
+        lock(&self.data).history.checks_only_whole_server(Instant::now(), group)
     }
 }
 
@@ -155,8 +156,8 @@ impl Drop for AgentCheck {
 }
 
 /// Ignores poisoning: each change is a single step, so a panic leaves the data consistent.
-fn lock(states: &SharedAgentData) -> std::sync::MutexGuard<'_, AgentData> {
-    states.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(data: &SharedAgentData) -> std::sync::MutexGuard<'_, AgentData> {
+    data.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Listens on all addresses, regardless of `net.ipv6.bindv6only`. Falls back to IPv4 if the kernel
@@ -174,44 +175,46 @@ fn listen_dual_stack(port: u16) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn serve(listener: TcpListener, states: SharedAgentData) {
-    let places = ConnectionLimiter::new(CONNECTIONS_MAX);
+async fn serve(listener: TcpListener, data: SharedAgentData) {
+    let limiter = ConnectionLimiter::new(CONNECTIONS_MAX);
     loop {
-        let Ok((stream, from)) = listener.accept().await else {
+        let Ok((stream, peer)) = listener.accept().await else {
             sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        let states = states.clone();
+        let data = data.clone();
         // A client that disconnects early retries in two seconds.
-        let response = async move { respond(stream, from.ip(), &states).await };
-        let response = timeout(STEERING_LINE_TIMEOUT + 2 * RESPONSE_TIMEOUT, response);
-        tokio::spawn(places.serve(from.ip(), response));
+        let response = async move { respond(stream, peer.ip(), &data).await };
+        let response = timeout(NGINX_DAEMON_LINE_TIMEOUT + 2 * RESPONSE_TIMEOUT, response);
+        tokio::spawn(limiter.serve(peer.ip(), response));
     }
 }
 
-async fn respond(mut stream: TcpStream, from: IpAddr, states: &SharedAgentData) -> io::Result<()> {
-    let is_nginx_daemon = lock(states).nginx_daemons.contains(&from);
-    let line =
-        read_line(&mut stream, if is_nginx_daemon { STEERING_LINE_TIMEOUT } else { LINE_TIMEOUT })
-            .await;
+async fn respond(mut stream: TcpStream, peer: IpAddr, data: &SharedAgentData) -> io::Result<()> {
+    let is_nginx_daemon = lock(data).nginx_daemons.contains(&peer);
+    let line = read_line(
+        &mut stream,
+        if is_nginx_daemon { NGINX_DAEMON_LINE_TIMEOUT } else { LINE_TIMEOUT },
+    )
+    .await;
     if !is_nginx_daemon && line.ends_with(RELEASE_QUERY_SUFFIX) {
-        lock(states).record_nginx_daemon(from);
+        lock(data).record_nginx_daemon(peer);
     }
     let response = match check_request::requested_group(&line) {
-        Some(path) => http_check::response(lock(states).health(path).as_ref()),
+        Some(path) => http_check::response(lock(data).health(path).as_ref()),
         None => {
             let instance = line.strip_suffix(RELEASE_QUERY_SUFFIX);
-            let Some(state) = state_for(instance.unwrap_or(&line), states) else { return Ok(()) };
+            let Some(state) = state_for(instance.unwrap_or(&line), data) else { return Ok(()) };
             let release =
-                instance.and_then(|name| lock(states).releases.get(&name.parse().ok()?).copied());
+                instance.and_then(|name| lock(data).releases.get(&name.parse().ok()?).copied());
             state.to_string() + &release.map(|release| format!("{release}\n")).unwrap_or_default()
         }
     };
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
     // Closing with unread bytes would reset the connection, and might discard the response.
-    let mut rest = [0; LINE_BYTES_MAX];
-    let hang_up = async { while let Ok(1..) = stream.read(&mut rest).await {} };
+    let mut unread = [0; LINE_BYTES_MAX];
+    let hang_up = async { while let Ok(1..) = stream.read(&mut unread).await {} };
     let _ = timeout(RESPONSE_TIMEOUT, hang_up).await;
     Ok(())
 }
@@ -237,26 +240,26 @@ async fn read_line(stream: &mut TcpStream, limit: Duration) -> String {
 ///
 /// Returns `None` for an unknown name, which means a configuration mistake or that this daemon has
 /// just started.
-fn state_for(line: &str, states: &SharedAgentData) -> Option<AgentState> {
-    let AgentData { states, history: askers, .. } = &mut *lock(states);
+fn state_for(line: &str, data: &SharedAgentData) -> Option<AgentState> {
+    let AgentData { states, history, .. } = &mut *lock(data);
     if line.is_empty() {
-        return worst(
+        return worst_state(
             states.iter().filter(|(name, _)| name.slot == Slot::First).map(|(_, state)| state),
         )
         .cloned();
     }
     let name: InstanceName = line.parse().ok()?;
     let state = states.get(&name)?;
-    askers.record(Instant::now(), &name.name, CheckKind::Agent);
+    history.record(Instant::now(), &name.name, CheckKind::Agent);
     Some(state.clone())
 }
 
 impl AgentData {
-    fn record_nginx_daemon(&mut self, from: IpAddr) {
+    fn record_nginx_daemon(&mut self, peer: IpAddr) {
         if self.nginx_daemons.len() >= CONNECTIONS_MAX {
             self.nginx_daemons.clear();
         }
-        self.nginx_daemons.insert(from);
+        self.nginx_daemons.insert(peer);
     }
 
     /// Returns the state for a health path: that of one slot for `web:1` and `web:2`, and otherwise
@@ -267,7 +270,7 @@ impl AgentData {
         let groups = self.states.keys().map(|it| it.name.clone()).collect_set();
         if path.is_empty() {
             groups.iter().for_each(|group| self.history.record(now, group, CheckKind::WholeServer));
-            return worst(groups.iter().filter_map(|it| self.best_slot_state(it))).cloned();
+            return worst_state(groups.iter().filter_map(|it| self.best_slot_state(it))).cloned();
         }
         let name = path
             .strip_suffix(":1")
@@ -301,7 +304,7 @@ impl AgentData {
     }
 }
 
-fn worst<'a>(states: impl Iterator<Item = &'a AgentState>) -> Option<&'a AgentState> {
+fn worst_state<'a>(states: impl Iterator<Item = &'a AgentState>) -> Option<&'a AgentState> {
     states.max_by(|a, b| match (a, b) {
         (AgentState::Up { weight_percent: a }, AgentState::Up { weight_percent: b }) => b.cmp(a),
         _ => a.cmp(b),

@@ -30,9 +30,9 @@ pub fn is_waiting() -> bool {
     Path::new(WAIT_FILE).exists()
 }
 
-/// Lets the units start, except those of the `stale` groups.
-pub fn resume<'a>(stale: impl Iterator<Item = (&'a GroupName, &'a GroupConfig)>) {
-    for (group, config) in stale {
+/// Lets the units start, except those of the `stale_groups` groups.
+pub fn resume<'a>(stale_groups: impl Iterator<Item = (&'a GroupName, &'a GroupConfig)>) {
+    for (group, config) in stale_groups {
         tracing::info!(%group, "this server has missed a rollout, and starts the service only with the group's release");
         if let Err(error) = hold_back(group, config, &config.unit_names()) {
             tracing::error!(%group, error, "the service starts with the release that it has");
@@ -54,15 +54,15 @@ fn hold_back(group: &GroupName, config: &GroupConfig, units: &[String]) -> Resul
     let belongs_to_group = |unit: &&str| {
         units.iter().any(|it| it == unit) || unit.starts_with(&config.unit.worker_prefix())
     };
-    // A unit that an admin has disabled has no job, and it must remain possible to start it by
-    // hand.
+    // Only units with a pending systemd job are marked. A unit that an admin has disabled has no
+    // job, and it must remain possible to start it by hand.
     let jobs = systemctl_output(&["list-jobs", "--no-legend", "--full"])?;
-    let waiting =
+    let waiting_units =
         jobs.lines().filter_map(|line| line.split_whitespace().nth(1)).filter(belongs_to_group);
-    waiting.map(marker_path).try_for_each(|mark| {
+    waiting_units.map(marker_path).try_for_each(|marker| {
         FileAccess::Public
-            .write(&mark, group.as_str())
-            .map_err(|error| format!("{}: {error}", mark.display()))
+            .write(&marker, group.as_str())
+            .map_err(|error| format!("{}: {error}", marker.display()))
     })
 }
 
@@ -76,8 +76,8 @@ pub(crate) fn is_held_back(unit: &str) -> bool {
     marker_path(unit).exists()
 }
 
-/// Lets the units of a group start again, except `other_slot`, which stays as it is until its own
-/// start.
+/// Lets the units of a group start again. `other_slot` is the unit of the service's other instance,
+/// which stays blocked until its own start.
 pub fn unblock_group(group: &GroupName, other_slot: Option<&str>) {
     for entry in fs::read_dir(MARKER_DIR).into_iter().flatten().flatten() {
         let belongs_to_group =

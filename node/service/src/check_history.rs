@@ -1,5 +1,5 @@
 //! Recent health checks that balancers have sent for each group. They show whether a balancer
-//! distinguishes the two slots.
+//! distinguishes the two slots (the two instances that a service can have on one server).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -36,14 +36,14 @@ impl CheckHistory {
     fn is_repeated(&self, now: Instant, group: &GroupName, kind: CheckKind) -> bool {
         self.0
             .get(&(group.clone(), kind))
-            .and_then(|(earlier, _)| *earlier)
+            .and_then(|(previous_at, _)| *previous_at)
             .is_some_and(|it| now - it < CHECK_TTL)
     }
 
     pub(crate) fn checks_second_slot(&self, now: Instant, group: &GroupName) -> bool {
         self.0
             .get(&(group.clone(), CheckKind::SecondSlot))
-            .is_some_and(|(_, last)| now - *last < CHECK_TTL)
+            .is_some_and(|(_, checked_at)| now - *checked_at < CHECK_TTL)
             && !self.is_repeated(now, group, CheckKind::Agent)
     }
 

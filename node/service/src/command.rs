@@ -56,8 +56,8 @@ impl fmt::Display for CommandExit {
             None => write!(f, "{}", self.status)?,
         }
         let mut lines = self.lines.iter().enumerate();
-        lines.try_for_each(|(at, line)| {
-            write!(f, "{} {}", if at == 0 { ":" } else { " |" }, truncate_line(line))
+        lines.try_for_each(|(index, line)| {
+            write!(f, "{} {}", if index == 0 { ":" } else { " |" }, truncate_line(line))
         })
     }
 }
@@ -83,14 +83,14 @@ async fn run_with(
     command.process_group(0).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    let group = KillGroupOnDrop::new(&child);
+    let kill_guard = KillGroupOnDrop::new(&child);
     let output =
         tokio::spawn(read_last_lines(child.stdout.take(), log_redactor.cloned()).in_current_span());
     let errors =
         tokio::spawn(read_last_lines(child.stderr.take(), log_redactor.cloned()).in_current_span());
     let status = child.wait().await?;
     let (errors, output) = (collect_lines(errors).await, collect_lines(output).await);
-    drop(group);
+    drop(kill_guard);
     Ok(CommandExit { status, lines: errors.or(output).unwrap_or_default() })
 }
 
@@ -107,31 +107,31 @@ async fn read_last_lines(
     reader: Option<impl AsyncRead + Unpin>,
     log_redactor: Option<SecretRedactor>,
 ) -> Option<Vec<String>> {
-    let (mut lines_to_log, mut last) = (LOGGED_LINES_MAX, Vec::new());
-    let mut finish = |line: &[u8]| {
+    let (mut lines_to_log, mut last_lines) = (LOGGED_LINES_MAX, Vec::new());
+    let mut finish_line = |line: &[u8]| {
         let Some(output) = non_empty_line(line) else { return };
         if let Some(secrets) = log_redactor.as_ref().filter(|_| lines_to_log > 0) {
             lines_to_log -= 1;
             tracing::info!(output = truncate_line(&secrets.redact(&output)));
         }
-        last.push(output);
-        last.drain(..last.len().saturating_sub(QUOTED_LINES));
+        last_lines.push(output);
+        last_lines.drain(..last_lines.len().saturating_sub(QUOTED_LINES));
     };
     let mut reader = reader?;
-    let mut current = Vec::new();
+    let mut current_line = Vec::new();
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
         for byte in buffer.iter().take(count) {
             if *byte == b'\n' {
-                finish(&current);
-                current.clear();
-            } else if current.len() < LINE_BYTES_MAX {
-                current.push(*byte);
+                finish_line(&current_line);
+                current_line.clear();
+            } else if current_line.len() < LINE_BYTES_MAX {
+                current_line.push(*byte);
             }
         }
     }
-    finish(&current);
-    (!last.is_empty()).then_some(last)
+    finish_line(&current_line);
+    (!last_lines.is_empty()).then_some(last_lines)
 }
 
 fn non_empty_line(line: &[u8]) -> Option<String> {

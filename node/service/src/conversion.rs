@@ -51,7 +51,7 @@ pub struct FormerUnit {
 }
 
 impl FormerUnit {
-    fn run(&self) -> ProcessSpec {
+    fn process_spec(&self) -> ProcessSpec {
         ProcessSpec {
             command: self.command.clone(),
             env: self.env.clone(),
@@ -74,10 +74,10 @@ impl Conversion {
     }
 
     /// Fills in the former commands for a release that has none.
-    pub(crate) fn complete(&self, spec: &ServiceSpec) -> ServiceSpec {
-        let mut spec = ServiceSpec { run: self.service.run(), ..spec.clone() };
+    pub(crate) fn with_former_commands(&self, spec: &ServiceSpec) -> ServiceSpec {
+        let mut spec = ServiceSpec { run: self.service.process_spec(), ..spec.clone() };
         for (name, unit) in &self.workers {
-            spec.workers.entry(name.clone()).or_insert_with(|| unit.run());
+            spec.workers.entry(name.clone()).or_insert_with(|| unit.process_spec());
         }
         spec
     }

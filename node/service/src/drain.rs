@@ -60,33 +60,35 @@ const RESPONSES_MAX: usize = 10_000;
 /// The kernel normally responds within microseconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the client address of each established connection to `listening`. An unspecified address
-/// (`0.0.0.0`, `::`) matches every address of the host, both IPv4 and IPv6.
+/// Returns the client address of each established connection to `listen_address`. An unspecified
+/// address (`0.0.0.0`, `::`) matches every address of the host, both IPv4 and IPv6.
 ///
 /// Blocks for about a millisecond per thousand connections.
 ///
 /// # Errors
 /// Both netlink and `/proc` fail. The service then does not count as drained.
-pub fn established(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
-    by_netlink(listening, |_| true).or_else(|_| by_proc(listening))
+pub fn established_peers(listen_address: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    peers_from_netlink(listen_address, |_| true).or_else(|_| peers_from_proc(listen_address))
 }
 
-/// Like [`established`], but omits connections on which the service sent last, since these are idle
-/// between two requests. A response that is streamed with pauses looks the same, so use this only
-/// for a service that will be stopped anyway.
-pub fn awaiting_response(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
-    by_netlink(listening, is_awaiting_response).or_else(|_| by_proc(listening))
+/// Like [`established_peers`], but omits connections on which the service sent last, since these
+/// are idle between two requests. A response that is streamed with pauses looks the same, so use
+/// this only for a service that will be stopped anyway.
+pub fn peers_awaiting_response(listen_address: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    peers_from_netlink(listen_address, is_awaiting_response)
+        .or_else(|_| peers_from_proc(listen_address))
 }
 
 /// Returns whether the client sent last. `message` is a `struct inet_diag_msg` with its attributes.
 fn is_awaiting_response(message: &[u8]) -> bool {
     let Some(info) = tcp_info(message) else { return true };
-    let milliseconds = |at: usize| Some(u32::from_ne_bytes(*info.get(at..)?.first_chunk()?));
-    let bytes = |at: usize| Some(u64::from_ne_bytes(*info.get(at..)?.first_chunk()?));
+    let milliseconds =
+        |offset: usize| Some(u32::from_ne_bytes(*info.get(offset..)?.first_chunk()?));
+    let bytes = |offset: usize| Some(u64::from_ne_bytes(*info.get(offset..)?.first_chunk()?));
     let client_sent_last = milliseconds(LAST_DATA_RECEIVED) < milliseconds(LAST_DATA_SENT);
     // These times are too coarse for a first request that comes together with the connection.
-    let first = bytes(BYTES_RECEIVED) > Some(0) && bytes(BYTES_ACKED) == Some(0);
-    client_sent_last || first
+    let is_first_request = bytes(BYTES_RECEIVED) > Some(0) && bytes(BYTES_ACKED) == Some(0);
+    client_sent_last || is_first_request
 }
 
 fn tcp_info(message: &[u8]) -> Option<&[u8]> {
@@ -101,26 +103,29 @@ fn tcp_info(message: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn by_netlink(listening: SocketAddr, filter: fn(&[u8]) -> bool) -> io::Result<Vec<SocketAddr>> {
-    Ok([dump(AF_INET, listening, filter)?, dump(AF_INET6, listening, filter)?].concat())
+fn peers_from_netlink(
+    listen_address: SocketAddr,
+    filter: fn(&[u8]) -> bool,
+) -> io::Result<Vec<SocketAddr>> {
+    Ok([dump(AF_INET, listen_address, filter)?, dump(AF_INET6, listen_address, filter)?].concat())
 }
 
 fn dump(
     family: u8,
-    listening: SocketAddr,
+    listen_address: SocketAddr,
     filter: fn(&[u8]) -> bool,
 ) -> io::Result<Vec<SocketAddr>> {
     let socket = kernel::open_diagnostics()?;
     set_socket_timeout(&socket, Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
-    send(&socket, &request(family, listening.port()), SendFlags::empty())?;
+    send(&socket, &request(family, listen_address.port()), SendFlags::empty())?;
     let mut buffer = vec![0; RESPONSE_BYTES];
     let mut peers = Vec::new();
     for _ in 0..RESPONSES_MAX {
         let (size, _) = recv(&socket, buffer.as_mut_slice(), RecvFlags::empty())?;
         let response = buffer.get(..size).unwrap_or_default();
-        match parse_response(response, family, listening, filter)? {
-            DumpResponse::More(found) => peers.extend(found),
-            DumpResponse::Done(found) => return Ok([peers, found].concat()),
+        match parse_response(response, family, listen_address, filter)? {
+            DumpResponse::More(new_peers) => peers.extend(new_peers),
+            DumpResponse::Done(new_peers) => return Ok([peers, new_peers].concat()),
         }
     }
     Err(io::Error::other("the kernel's answer has no end"))
@@ -128,11 +133,13 @@ fn dump(
 
 fn request(family: u8, port: u16) -> [u8; REQUEST_BYTES] {
     let mut bytes = [0; REQUEST_BYTES];
-    let mut put = |at: usize, field: &[u8]| {
-        for (to, from) in bytes.iter_mut().skip(at).zip(field) {
+    let mut put = |offset: usize, field: &[u8]| {
+        for (to, from) in bytes.iter_mut().skip(offset).zip(field) {
             *to = *from;
         }
     };
+    // The netlink header has the length, the type and the flags. The request has the family, the
+    // protocol, the extensions, the mask of TCP states and the local port.
     put(0, &(REQUEST_BYTES as u32).to_ne_bytes());
     put(4, &SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     put(6, &NLM_F_REQUEST_DUMP.to_ne_bytes());
@@ -150,17 +157,18 @@ enum DumpResponse {
 fn parse_response(
     mut bytes: &[u8],
     family: u8,
-    listening: SocketAddr,
+    listen_address: SocketAddr,
     filter: fn(&[u8]) -> bool,
 ) -> io::Result<DumpResponse> {
     let mut peers = Vec::new();
     while let Some((kind, body, rest)) = next_message(bytes) {
         match kind {
             SOCK_DIAG_BY_FAMILY => {
-                let ours = parse_endpoint(body, family, LOCAL_OFFSETS)
-                    .is_some_and(|it| is_accepted_by(it, listening));
+                let is_for_listener = parse_endpoint(body, family, LOCAL_OFFSETS)
+                    .is_some_and(|it| is_accepted_by(it, listen_address));
                 peers.extend(
-                    parse_endpoint(body, family, PEER_OFFSETS).filter(|_| ours && filter(body)),
+                    parse_endpoint(body, family, PEER_OFFSETS)
+                        .filter(|_| is_for_listener && filter(body)),
                 );
             }
             NLMSG_DONE => return Ok(DumpResponse::Done(peers)),
@@ -195,25 +203,29 @@ fn parse_endpoint(body: &[u8], family: u8, (port, address): (usize, usize)) -> O
 }
 
 /// Returns whether a socket with the local address `source` was accepted by this listening socket.
-fn is_accepted_by(source: SocketAddr, listening: SocketAddr) -> bool {
-    let listen_ip = listening.ip().to_canonical();
-    let any = listening.ip().is_unspecified();
-    source.port() == listening.port() && (any || source.ip().to_canonical() == listen_ip)
+fn is_accepted_by(source: SocketAddr, listen_address: SocketAddr) -> bool {
+    let listen_ip = listen_address.ip().to_canonical();
+    let is_wildcard = listen_address.ip().is_unspecified();
+    source.port() == listen_address.port()
+        && (is_wildcard || source.ip().to_canonical() == listen_ip)
 }
 
-/// Like [`established`], for a port in the network namespace of `process`, such as a container's.
-/// Fails if the process has exited.
-pub fn established_in(process: u32, port: u16) -> io::Result<Vec<SocketAddr>> {
-    in_table(process, (Ipv4Addr::UNSPECIFIED, port).into())
+/// Like [`established_peers`], for a port in the network namespace of `process`, such as a
+/// container's. Fails if the process has exited.
+pub fn established_peers_in(process: u32, port: u16) -> io::Result<Vec<SocketAddr>> {
+    peers_in_tcp_table(process, (Ipv4Addr::UNSPECIFIED, port).into())
 }
 
-fn by_proc(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
-    in_table(std::process::id(), listening)
+fn peers_from_proc(listen_address: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    peers_in_tcp_table(std::process::id(), listen_address)
 }
 
-fn in_table(process: u32, listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
-    let all = tcp_table::connections(process)?.into_iter();
-    Ok(all.filter(|it| is_accepted_by(it.local, listening)).map(|it| it.peer).collect())
+fn peers_in_tcp_table(process: u32, listen_address: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    let connections = tcp_table::connections(process)?.into_iter();
+    Ok(connections
+        .filter(|it| is_accepted_by(it.local, listen_address))
+        .map(|it| it.peer)
+        .collect())
 }
 
 #[cfg(test)]
@@ -228,12 +240,13 @@ mod tests {
     fn assert_count(address: SocketAddr, expected: usize) {
         let deadline = Instant::now() + Duration::from_secs(5);
         loop {
-            let mut found = [established(address).unwrap(), by_proc(address).unwrap()];
-            found.iter_mut().for_each(|peers| peers.sort());
-            if found[0] == found[1] && found[0].len() == expected {
+            let mut new_peers =
+                [established_peers(address).unwrap(), peers_from_proc(address).unwrap()];
+            new_peers.iter_mut().for_each(|peers| peers.sort());
+            if new_peers[0] == new_peers[1] && new_peers[0].len() == expected {
                 return;
             }
-            assert!(Instant::now() < deadline, "{found:?} instead of {expected}");
+            assert!(Instant::now() < deadline, "{new_peers:?} instead of {expected}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -269,14 +282,14 @@ mod tests {
             from.write_all(b"x").unwrap();
             to.read_exact(&mut [0]).unwrap();
             std::thread::sleep(Duration::from_millis(30));
-            by_netlink(address, is_awaiting_response).unwrap().len()
+            peers_from_netlink(address, is_awaiting_response).unwrap().len()
         };
-        assert_eq!(by_netlink(address, is_awaiting_response).unwrap().len(), 0);
+        assert_eq!(peers_from_netlink(address, is_awaiting_response).unwrap().len(), 0);
         for _ in 0..2 {
             assert_eq!(speak(&mut client, &mut server), 1);
             assert_eq!(speak(&mut server, &mut client), 0);
         }
-        assert_eq!(established(address).unwrap(), [client.local_addr().unwrap()]);
+        assert_eq!(established_peers(address).unwrap(), [client.local_addr().unwrap()]);
     }
 
     #[test]
@@ -300,6 +313,6 @@ mod tests {
         let pairs: Vec<(TcpStream, TcpStream)> = (0..400)
             .map(|_| (TcpStream::connect(address).unwrap(), listener.accept().unwrap().0))
             .collect();
-        assert_eq!(by_netlink(address, |_| true).unwrap().len(), pairs.len());
+        assert_eq!(peers_from_netlink(address, |_| true).unwrap().len(), pairs.len());
     }
 }

@@ -19,8 +19,9 @@ pub async fn environment(
     launcher: &Launcher,
     runner: TaskRunner,
 ) -> Result<ServiceEnvironment, String> {
-    let current = launcher.store.current(launcher.group.as_str()).map_err(|it| it.to_string())?;
-    let launch = current.map(|release| launcher.load(release)).transpose()?;
+    let current_release =
+        launcher.store.current(launcher.group.as_str()).map_err(|it| it.to_string())?;
+    let launch = current_release.map(|release| launcher.load(release)).transpose()?;
     match runner {
         TaskRunner::Unit(mut unit) => {
             // The name is unique, because two commands must not share the file that secrets are
@@ -28,11 +29,12 @@ pub async fn environment(
             let name = format!("{RUN_PREFIX}{}.service", baton_host::clock::wall_ms());
             if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
                 launch.load_image().await?;
-                let waiting = launcher.provision_volumes(launch, VolumeUser::Auxiliary).await?;
+                let unmigrated_paths =
+                    launcher.provision_volumes(launch, VolumeUser::Auxiliary).await?;
                 return unit.container_environment(
                     &name,
                     launch,
-                    &service.without_volumes(&waiting),
+                    &service.without_volumes(&unmigrated_paths),
                     RUN_VARIABLES_FILE,
                 );
             }
@@ -40,9 +42,10 @@ pub async fn environment(
                 launch.clone().filter(|_| launcher.config.former_directory.is_some())
             {
                 // The paths that the mesh has added since the last start do not exist yet.
-                let (launcher, kept) = (launcher.clone(), launcher.config.unit.persist.clone());
+                let (launcher, persist_paths) =
+                    (launcher.clone(), launcher.config.unit.persist.clone());
                 blocking(move || {
-                    match kept.iter().all(|it| launcher.directory().has_persisted(it)) {
+                    match persist_paths.iter().all(|it| launcher.directory().has_persisted(it)) {
                         true => Ok(()),
                         false => launcher
                             .validate_and_claim(&launch)

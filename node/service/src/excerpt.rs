@@ -17,42 +17,45 @@ const FAILURE_KEYWORDS: [&str; 9] =
 /// Returns the last `max_lines` informative lines. Each stack trace is reduced to its innermost
 /// frame.
 pub fn extract(lines: impl IntoIterator<Item = String>, max_lines: usize) -> Vec<String> {
-    let (mut kept, mut stack) = (Vec::<String>::new(), None);
+    let (mut kept_lines, mut trace_order) = (Vec::<String>::new(), None);
     for line in lines {
         let (text, is_indented) = (line.trim(), line.starts_with([' ', '\t']));
-        let before = stack;
+        let previous_order = trace_order;
         // A source line that Python quotes may look like a Ruby frame.
-        stack = stack.filter(|_| is_indented).or(FrameOrder::detect(text, is_indented));
-        match stack {
+        trace_order = trace_order.filter(|_| is_indented).or(FrameOrder::detect(text, is_indented));
+        match trace_order {
             _ if text.is_empty() || BOILERPLATE.contains(&text) => {}
             Some(FrameOrder::InnermostLast) if text.starts_with("File \"") => {
-                kept.pop_if(|_| before == stack);
-                kept.push(line);
+                kept_lines.pop_if(|_| previous_order == trace_order);
+                kept_lines.push(line);
             }
-            Some(_) if before == stack => {}
-            _ => kept.push(line),
+            Some(_) if previous_order == trace_order => {}
+            _ => kept_lines.push(line),
         }
     }
-    kept.split_off(kept.len().saturating_sub(max_lines))
+    kept_lines.split_off(kept_lines.len().saturating_sub(max_lines))
 }
 
 /// Like [`extract`], for the output during a request. The excerpt ends at the last line that
 /// mentions a failure, because probes may log after it.
 pub fn extract_for_request(output: &str, max_lines: usize) -> Vec<String> {
     let mut lines = extract(output.lines().map(str::to_owned), INPUT_LINES_MAX);
-    let Some(last) = lines.iter().rposition(|it| mentions_failure(it)) else { return Vec::new() };
-    let frame = lines.get(last + 1).is_some_and(|it| it.starts_with([' ', '\t']));
-    lines.truncate(last + 1 + usize::from(frame));
+    let Some(failure_index) = lines.iter().rposition(|it| mentions_failure(it)) else {
+        return Vec::new();
+    };
+    let has_frame_after =
+        lines.get(failure_index + 1).is_some_and(|it| it.starts_with([' ', '\t']));
+    lines.truncate(failure_index + 1 + usize::from(has_frame_after));
     lines.split_off(lines.len().saturating_sub(max_lines))
 }
 
 /// Condenses a multi-line report into one line: its first line, and the last line that mentions a
 /// failure.
 pub fn summarize(report: &str) -> String {
-    let (first, rest) = report.split_once('\n').unwrap_or((report, ""));
+    let (first_line, rest) = report.split_once('\n').unwrap_or((report, ""));
     match rest.lines().rfind(|line| !line.starts_with([' ', '\t']) && mentions_failure(line)) {
-        Some(line) => format!("{first}: {line}"),
-        None => first.to_owned(),
+        Some(line) => format!("{first_line}: {line}"),
+        None => first_line.to_owned(),
     }
 }
 

@@ -68,7 +68,7 @@ pub fn is_managed(path: &Path) -> bool {
     path.starts_with(HOMES_DIR)
 }
 
-/// Returns the entries of a service's home that hold data. Blocks.
+/// Returns the entries of a service's home that hold data. Does blocking I/O.
 pub(crate) fn data_paths(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
     let user = match &config.unit.origin {
         UnitOrigin::Generated { user: None } => {
@@ -76,12 +76,14 @@ pub(crate) fn data_paths(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf
         }
         UnitOrigin::Generated { user: Some(user) } => user.clone(),
         UnitOrigin::Adopted => {
-            let shown = Command::new("systemctl")
+            let systemctl_output = Command::new("systemctl")
                 .args(["show", "--value", "--property=User", "--", &config.unit.name])
                 .output();
-            String::from_utf8_lossy(&shown.map(|output| output.stdout).unwrap_or_default())
-                .trim()
-                .to_owned()
+            String::from_utf8_lossy(
+                &systemctl_output.map(|output| output.stdout).unwrap_or_default(),
+            )
+            .trim()
+            .to_owned()
         }
     };
     // The files in root's home are those of the administrators.
@@ -94,18 +96,22 @@ pub(crate) fn data_paths(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf
     )
 }
 
-/// `served` is the directory that shows the releases. It is skipped, because `persist` covers its
-/// data.
-fn data_in(home: &Path, served: &Path) -> Vec<PathBuf> {
-    let views = served
-        .with_file_name(format!(".{}.baton", served.file_name().unwrap_or_default().display()));
+/// Returns the entries of `home` that hold data. `service_directory` is the directory that shows
+/// the releases. It is skipped, because `persist` covers its data.
+fn data_in(home: &Path, service_directory: &Path) -> Vec<PathBuf> {
+    let views_dir = service_directory.with_file_name(format!(
+        ".{}.baton",
+        service_directory.file_name().unwrap_or_default().display()
+    ));
     let is_ignored = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         CACHES.contains(&name.as_str())
             || (name.starts_with('.') && name.ends_with("_history"))
-            || IGNORED_PATHS.iter().any(|known| path.strip_prefix(home) == Ok(Path::new(known)))
-            || path.starts_with(served)
-            || path == views
+            || IGNORED_PATHS
+                .iter()
+                .any(|ignored_path| path.strip_prefix(home) == Ok(Path::new(ignored_path)))
+            || path.starts_with(service_directory)
+            || path == views_dir
     };
     let entries = |directory: &Path| {
         directory
@@ -116,15 +122,15 @@ fn data_in(home: &Path, served: &Path) -> Vec<PathBuf> {
             .map(|entry| entry.path())
             .take(ENTRIES_MAX + 1)
     };
-    let mut seen = 0;
-    let mut holds_data = |top: &PathBuf| {
-        let mut pending = vec![top.clone()];
+    let mut entry_count = 0;
+    let mut holds_data = |root: &PathBuf| {
+        let mut pending = vec![root.clone()];
         while let Some(path) = pending.pop() {
             let Some(metadata) = path.symlink_metadata().ok().filter(|_| !is_ignored(&path)) else {
                 continue;
             };
-            seen += 1;
-            if seen > ENTRIES_MAX || (metadata.is_file() && metadata.len() > 0) {
+            entry_count += 1;
+            if entry_count > ENTRIES_MAX || (metadata.is_file() && metadata.len() > 0) {
                 return true;
             }
             if metadata.is_dir() && !path.join("CACHEDIR.TAG").exists() {

@@ -38,20 +38,20 @@ impl Hooks {
         hook: Hook,
         launch: Option<&Launch>,
     ) -> impl Future<Output = Result<(), String>> + use<> {
-        let (command, limit) = (self.command(hook, launch), self.config.timeout);
+        let (command, time_limit) = (self.command(hook, launch), self.config.timeout);
         let (run_lock, secrets) = (Arc::clone(&self.run_lock), self.secrets.clone());
         let run = async move {
             let Some(command) = command else { return Ok(()) };
             let _guard = run_lock.lock().await;
             let program = command.as_std().get_program().display().to_string();
-            let error = match timeout(limit, command::run_logged(command, &secrets)).await {
+            let error = match timeout(time_limit, command::run_logged(command, &secrets)).await {
                 Ok(Ok(exit)) if exit.status.success() => {
                     tracing::info!("succeeded");
                     return Ok(());
                 }
                 Ok(Ok(exit)) => exit.describe_redacted(&secrets),
                 Ok(Err(error)) => format!("{program}: {error}"),
-                Err(_) => format!("killed after {limit:?}"),
+                Err(_) => format!("killed after {time_limit:?}"),
             };
             tracing::warn!(error, "failed");
             Err(format!("the hook {hook} failed: {error} (its output: journalctl -u baton)"))

@@ -91,7 +91,7 @@ impl ServiceKind {
     /// Returns the kind of a release in a group of this kind.
     pub fn for_release(self, release: &ServiceSpec) -> Self {
         match self {
-            _ if !release.is_files => self,
+            _ if !release.is_files_only => self,
             Self::Shim => Self::Files(InitSystem::Other),
             Self::Process | Self::Container | Self::Adopted => Self::Files(InitSystem::Systemd),
             Self::Files(_) => self,

@@ -1,5 +1,8 @@
 //! Combines a release with this node's settings into a [`Launch`]: everything that is needed to run
 //! the release here.
+//!
+//! A service has one or two slots on a server. Each slot can run one instance, so that an old and a
+//! new release can overlap.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -38,11 +41,11 @@ pub struct Launcher {
     pub(crate) config: GroupConfig,
     pub(crate) store: Arc<Store>,
     pub(crate) secrets: SecretRedactor,
-    pub(crate) sharing: PathOverlaps,
+    pub(crate) path_overlaps: PathOverlaps,
     pub(crate) notes: DeployNotes,
-    pub(crate) draft: ViewDraft,
+    pub(crate) view_draft: ViewDraft,
     pub(crate) mesh_settings: SharedMeshSettings,
-    pub(crate) limits: SharedWorkerLimits,
+    pub(crate) worker_limits: SharedWorkerLimits,
 }
 
 /// Clients that may reach an instance.
@@ -73,7 +76,7 @@ pub struct Launch {
     pub(crate) kind: ServiceKind,
     pub(crate) spec: ServiceSpec,
     /// Address whose connections are counted.
-    pub(crate) listen: Option<SocketAddr>,
+    pub(crate) listen_address: Option<SocketAddr>,
     pub(crate) tree: PathBuf,
     /// Container of the service, if the release is an image.
     pub(crate) container: Option<Container>,
@@ -131,20 +134,22 @@ impl Launcher {
     }
 
     /// Returns the name of the link to the release that this slot runs.
-    pub(crate) fn link(&self) -> String {
-        self.config.second.map_or_else(|| self.group.to_string(), |_| slot_link(&self.instance()))
+    pub(crate) fn link_name(&self) -> String {
+        self.config
+            .second_slot
+            .map_or_else(|| self.group.to_string(), |_| slot_link(&self.instance()))
     }
 
     /// Returns the settings of the slots, if their instances share a socket.
     pub(crate) fn shared_socket(&self) -> Option<SecondSlot> {
-        self.config.second.filter(|second| second.shares_socket)
+        self.config.second_slot.filter(|second| second.shares_socket)
     }
 
     /// Returns the value of the variable `port`.
     pub(crate) fn port(&self, audience: Audience) -> Option<String> {
         let slot =
             if audience == Audience::Probes { Slot::Second } else { self.balancer_name().slot };
-        let port = self.config.second.map(|second| slot.pick(second.ports).to_string());
+        let port = self.config.second_slot.map(|second| slot.pick(second.ports).to_string());
         port.or_else(|| self.config.vars.get("port").cloned())
     }
 
@@ -156,30 +161,37 @@ impl Launcher {
         let launch = self.load(release)?;
         self.check_variables(&launch)?;
         let ServiceSpec { tasks, jobs, .. } = &launch.spec;
-        let found = match &trigger {
+        let command_and_timeout = match &trigger {
             TaskTrigger::Task(_, name) => tasks
                 .iter()
-                .find(|it| it.title.name == *name)
+                .find(|it| it.summary.name == *name)
                 .map(|it| (it.command.clone(), it.timeout)),
             TaskTrigger::Job(run) => {
-                let job = jobs.iter().find(|it| it.title.name == run.job);
-                job.map(|it| (it.command.clone(), it.title.timeout))
+                let job = jobs.iter().find(|it| it.summary.name == run.job);
+                job.map(|it| (it.command.clone(), it.summary.timeout))
             }
         };
-        let (command, timeout) = found.ok_or_else(|| format!("its baton.toml has no {trigger}"))?;
+        let (command, timeout) =
+            command_and_timeout.ok_or_else(|| format!("its baton.toml has no {trigger}"))?;
         Ok(TaskLaunch { trigger, launch, command, timeout })
     }
 
     /// Rejects a release whose probe is the same for both slots. The old instance would respond in
     /// place of the new one.
     pub(crate) fn check_probe(&self, release: ReleaseId) -> Result<(), String> {
-        let first = Self { slot: Slot::First, ..self.clone() };
-        let ready = |audience| first.load_for(release, audience).map(|launch| launch.spec.ready);
+        let first_slot_launcher = Self { slot: Slot::First, ..self.clone() };
+        let readiness_for = |audience| {
+            first_slot_launcher.load_for(release, audience).map(|launch| launch.spec.ready)
+        };
         // A release that predates the second slot hard-codes the first port, and a rollback can
         // still start it there.
         let first_port = format!(":{}", self.port(Audience::Users).unwrap_or_default());
-        let uses_first_port = match ready(Audience::Users)?.probe {
-            ReadinessProbe::Http(_) if ready(Audience::Users)?.question.socket.is_some() => false,
+        let uses_first_port = match readiness_for(Audience::Users)?.probe {
+            ReadinessProbe::Http(_)
+                if readiness_for(Audience::Users)?.http_options.socket.is_some() =>
+            {
+                false
+            }
             ReadinessProbe::Http(address)
             | ReadinessProbe::Tcp(address)
             | ReadinessProbe::Grpc(address) => {
@@ -189,8 +201,8 @@ impl Launcher {
             ReadinessProbe::Nothing(()) => true,
         };
         // A unix socket takes the place of the address.
-        let target = |it: Readiness| it.question.socket.ok_or(it.probe);
-        if target(ready(Audience::Users)?) == target(ready(Audience::Probes)?)
+        let target = |it: Readiness| it.http_options.socket.ok_or(it.probe);
+        if target(readiness_for(Audience::Users)?) == target(readiness_for(Audience::Probes)?)
             && (!uses_first_port || self.shared_socket().is_some())
         {
             return Err("the server has a second_port, so [ready] in baton.toml must use ${port}"
@@ -216,13 +228,13 @@ impl Launcher {
         let mut vars = revision.vars.clone();
         vars.extend(self.config.vars.clone());
         vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
-        let completed = self
+        let completed_spec = self
             .conversion()?
             .filter(|_| spec.needs_custom_unit())
-            .map(|conversion| conversion.complete(spec));
+            .map(|conversion| conversion.with_former_commands(spec));
         let is_converted = self.config.converted.is_some();
         let mut spec =
-            fill(completed.as_ref().unwrap_or(spec), &vars).map_err(|it| it.to_string())?;
+            fill(completed_spec.as_ref().unwrap_or(spec), &vars).map_err(|it| it.to_string())?;
         self.add_variables(&mut spec, &revision);
         let port = vars.get("port").and_then(|port| port.parse().ok());
         let listen = spec.drain.address().map_err(|it| it.to_string())?;
@@ -253,7 +265,7 @@ impl Launcher {
         {
             *command = container.exec_command(command);
         }
-        if let Some(socket) = &mut spec.ready.question.socket {
+        if let Some(socket) = &mut spec.ready.http_options.socket {
             *socket = self.config.unit.directory.join(&socket).display().to_string();
         }
         Ok(Launch {
@@ -261,7 +273,7 @@ impl Launcher {
             version: header.version,
             kind,
             spec,
-            listen,
+            listen_address: listen,
             tree,
             container,
             revision,
@@ -281,17 +293,22 @@ impl Launcher {
                 self.group
             )
         })?;
-        let inside = spec.port.map(|port| port.to_string());
+        let container_port = spec.port.map(|port| port.to_string());
         let config = self
             .port(Audience::Users)
-            .map_or_else(|| config.clone(), |port| config.for_port(&port, inside));
-        let mounted = [
+            .map_or_else(|| config.clone(), |port| config.for_port(&port, container_port));
+        let mount_points = [
             volumes::configured_mount_points(&config),
             volumes::mount_points_in_args(&spec.arguments),
         ]
         .concat();
         let volumes = match self.mesh_settings.keeps_volumes() {
-            true => Volumes::for_image(&self.group, tree, &self.config.group_persist, &mounted)?,
+            true => Volumes::for_image(
+                &self.group,
+                tree,
+                &self.config.mesh_persist_paths,
+                &mount_points,
+            )?,
             false => Volumes::default(),
         };
         Ok(Container {
@@ -306,13 +323,13 @@ impl Launcher {
 
     /// Returns the name of the service's container in a slot.
     pub(super) fn container_name(&self, slot: Slot) -> String {
-        let own = self
+        let configured_name = self
             .config
             .container
             .as_ref()
             .and_then(|it| it.name.clone())
             .filter(|_| slot == Slot::First);
-        own.unwrap_or_else(|| self.config.slot_unit(slot).container_name())
+        configured_name.unwrap_or_else(|| self.config.slot_unit(slot).container_name())
     }
 
     /// Rejects a TCP probe if another program accepts the connections, because that probe would

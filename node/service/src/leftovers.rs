@@ -51,7 +51,8 @@ pub(super) struct RunRecord {
     unit: Option<String>,
     timeout: Duration,
     begun_at: UnixTime,
-    state: RunPhase,
+    #[serde(rename = "state")]
+    phase: RunPhase,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,13 +90,13 @@ pub(super) fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// Returns whether the run in a directory still has processes, or a report to make.
 pub(super) fn is_active(dir: &Path) -> bool {
     RunRecord::read(dir)
-        .is_some_and(|record| matches!(record.state, RunPhase::Left | RunPhase::Killed { .. }))
+        .is_some_and(|record| matches!(record.phase, RunPhase::Left | RunPhase::Killed { .. }))
 }
 
 /// Returns the units that runs of the same job as `dir` still hold.
 pub(super) fn held_units(dir: &Path) -> Vec<String> {
-    let open = entries(dir.parent().unwrap_or(dir)).filter(|it| is_active(it));
-    open.filter_map(|it| RunRecord::read(&it)?.unit).collect()
+    let active_runs = entries(dir.parent().unwrap_or(dir)).filter(|it| is_active(it));
+    active_runs.filter_map(|it| RunRecord::read(&it)?.unit).collect()
 }
 
 /// Returns the unit of the run in a directory. A run of version 0.4.0 has no record.
@@ -120,7 +121,7 @@ pub(super) fn record_start(
         .ensure_directory(dir)
         .map_err(|error| format!("{}: {error}", dir.display()))?;
     let (run, unit) = (run.clone(), unit.map(str::to_owned));
-    RunRecord { run, release, unit, timeout, begun_at: clock::wall(), state: RunPhase::Begun }
+    RunRecord { run, release, unit, timeout, begun_at: clock::wall(), phase: RunPhase::Begun }
         .write(dir)
 }
 
@@ -134,11 +135,11 @@ impl RunRecord {
         write_atomically(&dir.join(RECORD_FILE), &text).map_err(|it| it.to_string())
     }
 
-    fn set_state(mut self, dir: &Path, state: RunPhase) {
-        if let RunPhase::Killed { reason, .. } = &state {
+    fn set_phase(mut self, dir: &Path, phase: RunPhase) {
+        if let RunPhase::Killed { reason, .. } = &phase {
             tracing::warn!(group = %self.run.group, job = %self.run.job, "{reason}");
         }
-        self.state = state;
+        self.phase = phase;
         if let Err(error) = self.write(dir) {
             tracing::warn!(group = %self.run.group, job = %self.run.job, error, "the state of a run is not recorded");
         }
@@ -174,12 +175,12 @@ impl Leftovers {
     }
 
     pub fn list(&self) -> Vec<LeftoverProcesses> {
-        let leftover = |(_, RunRecord { run, release, state, .. })| match state {
+        let leftover = |(_, RunRecord { run, release, phase: state, .. })| match state {
             RunPhase::Begun | RunPhase::Left => {
-                Some(LeftoverProcesses { run, release, killed: None })
+                Some(LeftoverProcesses { run, release, kill_reason: None })
             }
             RunPhase::Killed { reason, .. } => {
-                Some(LeftoverProcesses { run, release, killed: Some(reason) })
+                Some(LeftoverProcesses { run, release, kill_reason: Some(reason) })
             }
             RunPhase::Over => None,
         };
@@ -189,27 +190,27 @@ impl Leftovers {
     /// Records whether a run has left processes behind. Call it after the main process has exited.
     pub(super) async fn record_exit(&mut self, run: &RunId) {
         let dir = directory(&self.run_dir, run);
-        if let Some(record) = RunRecord::read(&dir).filter(|it| it.state == RunPhase::Begun) {
-            let is_left =
+        if let Some(record) = RunRecord::read(&dir).filter(|it| it.phase == RunPhase::Begun) {
+            let has_leftovers =
                 self.poll(&dir, &record).await.is_none_or(|it| it == ProcessStatus::Running);
-            record.set_state(&dir, if is_left { RunPhase::Left } else { RunPhase::Over });
+            record.set_phase(&dir, if has_leftovers { RunPhase::Left } else { RunPhase::Over });
         }
     }
 
     /// Forgets the leftovers that have finished, and kills those whose time is up.
     pub async fn reap(&mut self) {
         for runs in self.jobs() {
-            let mut left = 0;
+            let mut leftover_run_count = 0;
             for (dir, record) in runs {
-                left += usize::from(record.state == RunPhase::Left);
-                self.reap_run(&dir, record, left > RUNS_WITH_LEFTOVERS_MAX).await;
+                leftover_run_count += usize::from(record.phase == RunPhase::Left);
+                self.reap_run(&dir, record, leftover_run_count > RUNS_WITH_LEFTOVERS_MAX).await;
             }
         }
     }
 
-    async fn reap_run(&mut self, dir: &Path, record: RunRecord, is_too_many: bool) {
+    async fn reap_run(&mut self, dir: &Path, record: RunRecord, is_over_limit: bool) {
         let now = clock::wall();
-        match record.state {
+        match record.phase {
             RunPhase::Over => return,
             RunPhase::Begun if record.is_past_timeout(now, UNOBSERVED_EXIT_DELAY_SECS) => {
                 return self.record_exit(&record.run).await;
@@ -221,7 +222,7 @@ impl Leftovers {
             at: now,
             reason: format!("processes that the run had started in the background {cause}"),
         };
-        let next = match (&record.state, self.poll(dir, &record).await) {
+        let next_phase = match (&record.phase, self.poll(dir, &record).await) {
             (RunPhase::Killed { .. }, Some(ProcessStatus::Running)) => {
                 return self.stop(dir, &record).await;
             }
@@ -237,12 +238,12 @@ impl Leftovers {
             (RunPhase::Left, Some(ProcessStatus::Running)) if record.is_past_timeout(now, 0) => {
                 killed(&format!("were killed after the job's timeout of {:?}", record.timeout))
             }
-            (RunPhase::Left, Some(ProcessStatus::Running)) if is_too_many => killed(&format!(
+            (RunPhase::Left, Some(ProcessStatus::Running)) if is_over_limit => killed(&format!(
                 "were killed, because {RUNS_WITH_LEFTOVERS_MAX} later runs have left processes, too"
             )),
             _ => return,
         };
-        record.set_state(dir, next);
+        record.set_phase(dir, next_phase);
     }
 
     /// Returns `None` if systemd or the shim does not respond.

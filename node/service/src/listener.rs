@@ -24,9 +24,9 @@ pub enum ServiceProcesses {
     /// Processes in the control group of the main process, and those of the service's other units.
     Units {
         /// Main process of the service or of its container.
-        main: u32,
+        main_pid: u32,
         /// Names of the other units.
-        others: Vec<String>,
+        other_units: Vec<String>,
     },
     /// Descendants of the shim that has started this main process. The shim also becomes the parent
     /// of orphans.
@@ -35,61 +35,70 @@ pub enum ServiceProcesses {
 
 impl ServiceProcesses {
     /// Returns the ids of the processes; `None` if the main process has ended.
-    fn members(&self, all: &[u32]) -> Option<Vec<u32>> {
-        let all = all.iter().copied();
+    fn members(&self, all_processes: &[u32]) -> Option<Vec<u32>> {
+        let all_processes = all_processes.iter().copied();
         Some(match self {
-            Self::Units { main, others } => {
-                let own = processes::control_group(*main)?;
+            Self::Units { main_pid: main, other_units: others } => {
+                let main_cgroup = processes::control_group(*main)?;
                 let is_member = |process: &u32| {
-                    processes::control_group(*process).is_some_and(|group| {
-                        group.starts_with(&own)
-                            || group.iter().any(|part| others.iter().any(|it| part == it.as_str()))
+                    processes::control_group(*process).is_some_and(|cgroup| {
+                        cgroup.starts_with(&main_cgroup)
+                            || cgroup.iter().any(|part| others.iter().any(|it| part == it.as_str()))
                     })
                 };
-                all.filter(is_member).collect()
+                all_processes.filter(is_member).collect()
             }
-            Self::Shim(main) => {
-                let shim = processes::parent(*main)?;
-                all.filter(|process| processes::ancestors(*process).any(|it| it == shim)).collect()
+            Self::Shim(main_pid) => {
+                let shim = processes::parent(*main_pid)?;
+                all_processes
+                    .filter(|process| processes::ancestors(*process).any(|it| it == shim))
+                    .collect()
             }
         })
     }
 }
 
-/// Returns the sockets that listen on `port`. Blocks. If a socket does not belong to the service,
-/// this reads the file descriptors of all processes.
+/// Returns the sockets that listen on `port`. Does blocking I/O. If a socket does not belong to the
+/// service, this reads the file descriptors of all processes.
 ///
 /// # Errors
 /// The kernel's table cannot be read, or the service has exited.
-pub fn on_port(port: u16, service: &ServiceProcesses) -> Result<Vec<Listener>, String> {
-    let listening = tcp_table::listening().map_err(|it| format!("the list of ports: {it}"))?;
-    let listening = listening.into_iter().filter(|it| it.local.port() == port);
-    let mut open = listening.map(|it| (it.inode, it.local)).collect_map();
-    if open.is_empty() {
+pub fn listeners_on_port(port: u16, service: &ServiceProcesses) -> Result<Vec<Listener>, String> {
+    let sockets = tcp_table::listening().map_err(|it| format!("the list of ports: {it}"))?;
+    let port_sockets = sockets.into_iter().filter(|it| it.local.port() == port);
+    let mut unmatched_sockets = port_sockets.map(|it| (it.inode, it.local)).collect_map();
+    if unmatched_sockets.is_empty() {
         return Ok(Vec::new());
     }
-    let all = processes::all();
-    let members = service.members(&all).ok_or("its process has ended")?;
-    let (mut found, mut has_hidden_member) = (Vec::new(), false);
+    let all_processes = processes::all();
+    let members = service.members(&all_processes).ok_or("its process has ended")?;
+    let (mut listeners, mut has_hidden_member) = (Vec::new(), false);
     // The members come first, because systemd holds the socket of a service, too.
-    for process in members.iter().chain(all.iter().filter(|it| !members.contains(it))).copied() {
+    for process in
+        members.iter().chain(all_processes.iter().filter(|it| !members.contains(it))).copied()
+    {
         let is_member = members.contains(&process);
         let sockets = processes::sockets(process);
         has_hidden_member |= is_member && sockets.is_none();
-        for address in sockets.iter().flatten().filter_map(|inode| open.remove(inode)) {
-            found.push(Listener {
+        for address in sockets.iter().flatten().filter_map(|inode| unmatched_sockets.remove(inode))
+        {
+            listeners.push(Listener {
                 address,
-                other: describe_process(process).filter(|_| !is_member),
+                foreign_process: describe_process(process).filter(|_| !is_member),
             });
         }
-        if open.is_empty() {
+        if unmatched_sockets.is_empty() {
             break;
         }
     }
     // A daemon that is not root cannot inspect a service whose executable has capabilities.
-    let other = (!has_hidden_member).then_some(ForeignProcess::Hidden);
-    found.extend(open.into_values().map(|address| Listener { address, other: other.clone() }));
-    Ok(found)
+    let foreign_process = (!has_hidden_member).then_some(ForeignProcess::Hidden);
+    listeners.extend(
+        unmatched_sockets
+            .into_values()
+            .map(|address| Listener { address, foreign_process: foreign_process.clone() }),
+    );
+    Ok(listeners)
 }
 
 /// Returns `None` for a process that holds ports on behalf of others.
@@ -97,11 +106,11 @@ fn describe_process(process: u32) -> Option<ForeignProcess> {
     let Some(name) = processes::name(process) else { return Some(ForeignProcess::Hidden) };
     let holds_for_others =
         (process == 1 && name == "systemd") || PORT_FORWARDERS.contains(&name.as_str());
-    let group = processes::control_group(process).unwrap_or_default();
-    let unit = group.iter().filter_map(|it| it.to_str()).rfind(|it| it.ends_with(".service"));
+    let cgroup = processes::control_group(process).unwrap_or_default();
+    let unit = cgroup.iter().filter_map(|it| it.to_str()).rfind(|it| it.ends_with(".service"));
     (!holds_for_others).then(|| ForeignProcess::Found {
         name,
-        process,
+        pid: process,
         unit: unit.map(str::to_owned),
     })
 }
@@ -121,14 +130,14 @@ mod tests {
         // The test process acts both as the child's shim and as an unrelated program.
         let socket = Stdio::from(OwnedFd::from(own));
         let mut child = Command::new("sleep").arg("60").stdin(socket).spawn().unwrap();
-        let found = ports.map(|port| on_port(port, &ServiceProcesses::Shim(child.id())));
+        let found = ports.map(|port| listeners_on_port(port, &ServiceProcesses::Shim(child.id())));
         child.kill().unwrap();
         child.wait().unwrap();
-        let [own, other] = found.map(|it| it.unwrap().remove(0).other);
+        let [own, other] = found.map(|it| it.unwrap().remove(0).foreign_process);
         assert_eq!(own, None);
         let test_pid = std::process::id();
         assert!(
-            matches!(other, Some(ForeignProcess::Found { process, .. }) if process == test_pid)
+            matches!(other, Some(ForeignProcess::Found { pid: process, .. }) if process == test_pid)
         );
     }
 }

@@ -54,17 +54,17 @@ pub fn read_only_hint(
 /// empty.
 pub fn tail(dir: &Path, lines: usize) -> io::Result<Vec<String>> {
     let mut bytes = read_tail(&dir.join(LOG_FILE), TAIL_BYTES_MAX)?;
-    let room = TAIL_BYTES_MAX.saturating_sub(bytes.len() as u64);
-    let enough = bytes.iter().filter(|byte| **byte == b'\n').count() >= lines;
-    if room > 0 && !enough {
-        let mut older = read_tail(&dir.join(LOG_FILE_OLD), room)?;
-        older.append(&mut bytes);
-        bytes = older;
+    let bytes_left = TAIL_BYTES_MAX.saturating_sub(bytes.len() as u64);
+    let has_enough_lines = bytes.iter().filter(|byte| **byte == b'\n').count() >= lines;
+    if bytes_left > 0 && !has_enough_lines {
+        let mut older_bytes = read_tail(&dir.join(LOG_FILE_OLD), bytes_left)?;
+        older_bytes.append(&mut bytes);
+        bytes = older_bytes;
     }
     let text = String::from_utf8_lossy(&bytes);
-    let all: Vec<&str> = text.lines().collect();
-    let extra = all.len().saturating_sub(lines);
-    Ok(all.into_iter().skip(extra).map(str::to_owned).collect())
+    let all_lines: Vec<&str> = text.lines().collect();
+    let excess_count = all_lines.len().saturating_sub(lines);
+    Ok(all_lines.into_iter().skip(excess_count).map(str::to_owned).collect())
 }
 
 fn read_tail(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {

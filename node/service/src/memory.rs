@@ -8,7 +8,7 @@ use baton_rollout::agent::report::MemoryShortage;
 const PROCESSES_MAX: usize = 4096;
 
 /// Returns the shortage if a second copy of `process` and its descendants would not fit into
-/// memory. Blocks.
+/// memory. Does blocking I/O.
 pub fn shortage(process: u32) -> Option<MemoryShortage> {
     let available_mib = read_kib("/proc/meminfo", "MemAvailable:")? / 1024;
     let used_mib = used_kib(process) / 1024;
@@ -18,13 +18,14 @@ pub fn shortage(process: u32) -> Option<MemoryShortage> {
 /// Returns the anonymous memory of a process tree. Pages that workers share with their parent count
 /// once per process, so this is an upper bound.
 fn used_kib(process: u32) -> u64 {
-    let (mut waiting, mut sum) = (vec![process], 0);
+    let (mut pending_pids, mut sum) = (vec![process], 0);
     for _ in 0..PROCESSES_MAX {
-        let Some(process) = waiting.pop() else { break };
+        let Some(process) = pending_pids.pop() else { break };
         sum += read_kib(&format!("/proc/{process}/status"), "RssAnon:").unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{process}/task/{process}/children"))
             .unwrap_or_default();
-        waiting.extend(children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()));
+        pending_pids
+            .extend(children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()));
     }
     sum
 }

@@ -1,5 +1,5 @@
 //! Applies the settings that the mesh stores for a group, such as its variables, to the processes
-//! on this server.
+//! on this server. A revision is one version of those settings.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ const REVISION_FILE: &str = "revision";
 pub(crate) struct SharedMeshSettings(watch::Sender<ProcessSettings>);
 
 impl SharedMeshSettings {
-    pub(crate) fn set(&self, offer: ProcessSettings) {
-        self.0.send_replace(offer);
+    pub(crate) fn set(&self, settings: ProcessSettings) {
+        self.0.send_replace(settings);
     }
 
     /// Makes the instances check their settings and their site immediately.
@@ -44,12 +44,12 @@ impl SharedMeshSettings {
 
     /// Returns the paths that stay blocked even under earlier releases; `None` until the log is
     /// known.
-    pub(crate) fn closed_later(&self) -> Option<InheritedClosedPaths> {
-        self.get().closed_later
+    pub(crate) fn inherited_closed_paths(&self) -> Option<InheritedClosedPaths> {
+        self.get().inherited_closed_paths
     }
 
     /// Returns the hosts of each balancer.
-    pub(crate) fn proxies(&self) -> Vec<Vec<String>> {
+    pub(crate) fn balancer_hosts(&self) -> Vec<Vec<String>> {
         self.get().proxies
     }
 
@@ -80,9 +80,10 @@ pub(crate) fn readable_variables(
 pub(crate) fn last_start_revision(dir: &Path) -> RevisionId {
     match std::fs::read_to_string(dir.join(REVISION_FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => RevisionId::default(),
-        read => {
-            read.ok().and_then(|it| it.trim().parse().ok()).map_or(RevisionId::UNKNOWN, RevisionId)
-        }
+        result => result
+            .ok()
+            .and_then(|it| it.trim().parse().ok())
+            .map_or(RevisionId::UNKNOWN, RevisionId),
     }
 }
 
@@ -104,8 +105,8 @@ impl Launcher {
         &self,
         revision: &'a DecryptedRevision,
     ) -> impl Iterator<Item = (&'a String, &'a str)> + use<'a> {
-        let takes = self.config.takes_group_env;
-        readable_variables(revision).filter(move |_| takes)
+        let takes_group_env = self.config.takes_group_env;
+        readable_variables(revision).filter(move |_| takes_group_env)
     }
 
     /// Adds the group's variables to those of a release. The group's values win.
@@ -139,22 +140,23 @@ impl Launcher {
         Ok(())
     }
 
-    /// Returns the names of the group's settings that this server overrides. Blocks.
+    /// Returns the names of the group's settings that this server overrides. Does blocking I/O.
     pub(crate) fn overrides(&self) -> Vec<String> {
-        let (ProcessSettings { current: usual, on_trial, .. }, unit) =
+        let (ProcessSettings { current: current_revision, trial_revision: on_trial, .. }, unit) =
             (self.mesh_settings.get(), self.config.slot_unit(self.slot));
-        let revisions = || [&usual].into_iter().chain(on_trial.iter().map(|(_, it)| it));
+        let revisions = || [&current_revision].into_iter().chain(on_trial.iter().map(|(_, it)| it));
         let vars = revisions()
             .flat_map(|it| it.vars.keys())
             .filter(|it| self.config.vars.contains_key(*it));
         let mut variables = revisions().flat_map(|it| it.variables.keys()).collect_set();
-        let mut names = Vec::from_iter(self.config.overridden.iter().map(|it| (*it).to_owned()));
+        let mut names =
+            Vec::from_iter(self.config.overridden_keys.iter().map(|it| (*it).to_owned()));
         if !variables.is_empty() && !self.config.takes_group_env {
             names.push("all variables, unless it has group_env = true".to_owned());
             variables.clear();
         } else if !variables.is_empty() {
-            let local = local_variables(&unit);
-            variables.retain(|it| local.contains(*it));
+            let local_names = local_variables(&unit);
+            variables.retain(|it| local_names.contains(*it));
         }
         variables.extend(vars);
         names.extend(variables.into_iter().cloned());

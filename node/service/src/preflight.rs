@@ -29,24 +29,33 @@ use baton_host::config::{Config, GroupConfig};
 #[serde(default)]
 pub struct PreflightFacts {
     /// Problems in the env files.
-    pub variables: Vec<VariablesProblem>,
+    #[serde(rename = "variables")]
+    pub variable_problems: Vec<VariablesProblem>,
     /// The server's local settings for the group; `None` from an older daemon.
-    pub own: Option<LocalGroupSettings>,
+    #[serde(rename = "own")]
+    pub local_settings: Option<LocalGroupSettings>,
     /// Paths outside of `persist` that hold data of the service.
-    pub data: Vec<PathBuf>,
+    #[serde(rename = "data")]
+    pub data_outside_persist: Vec<PathBuf>,
     /// CPU architectures of the images that can run here, the native one first. Empty if unknown.
-    processors: Vec<String>,
+    #[serde(rename = "processors")]
+    architectures: Vec<String>,
     /// Whether baton generates the unit, so that the variables of a release pass through systemd.
-    has_written_unit: bool,
+    #[serde(rename = "has_written_unit")]
+    has_generated_unit: bool,
     /// Why the group's container engine cannot run any release.
-    engine_obstacle: Option<String>,
+    #[serde(rename = "engine_obstacle")]
+    engine_blocker: Option<String>,
     /// Paths of the group's `persist` that this server does not keep, because its `node.toml` does
     /// not list them.
-    unkept: Vec<PathBuf>,
+    #[serde(rename = "unkept")]
+    ignored_persist_paths: Vec<PathBuf>,
     /// Paths of the group's `persist`, if the server runs images.
-    kept_in_containers: Vec<PathBuf>,
+    #[serde(rename = "kept_in_containers")]
+    container_persist_paths: Vec<PathBuf>,
     /// Container paths at which the server mounts something.
-    mounted: Vec<PathBuf>,
+    #[serde(rename = "mounted")]
+    mount_points: Vec<PathBuf>,
 }
 
 /// What a release requires of its servers.
@@ -68,7 +77,7 @@ pub struct PreflightRequirements {
 }
 
 impl PreflightRequirements {
-    /// Returns the requirements of the release whose files are in `tree`. Blocks.
+    /// Returns the requirements of the release whose files are in `tree`. Does blocking I/O.
     pub fn for_release(spec: &ServiceSpec, tree: &Path) -> Self {
         if let Some(container) = &spec.container {
             let mut volumes =
@@ -97,7 +106,7 @@ impl PreflightRequirements {
 }
 
 impl PreflightFacts {
-    /// Blocks.
+    /// Does blocking I/O.
     pub fn env_file_problems(config: &Config, group: &GroupName) -> Vec<VariablesProblem> {
         let is_new = !current_link(&config.data_dir, group).exists();
         config
@@ -107,29 +116,31 @@ impl PreflightFacts {
             .unwrap_or_default()
     }
 
-    /// Inspects this server. Blocks.
+    /// Inspects this server. Does blocking I/O.
     pub fn detect(config: &Config, group: &GroupName) -> Self {
         let settings = config.groups.get(group);
         Self {
-            variables: Self::env_file_problems(config, group),
-            own: settings.map(|group_config| {
+            variable_problems: Self::env_file_problems(config, group),
+            local_settings: settings.map(|group_config| {
                 LocalGroupSettings::detect(group, group_config, config.sources.display_keys(group))
             }),
-            processors: supported_architectures(),
-            data: settings
+            architectures: supported_architectures(),
+            data_outside_persist: settings
                 .map(|settings| super::user_data::outside_persist(group, settings))
                 .unwrap_or_default(),
-            unkept: settings.map(GroupConfig::ignored_persist_paths).unwrap_or_default(),
-            kept_in_containers: settings
-                .filter(|it| it.container.is_some())
-                .map(|it| it.group_persist.clone())
+            ignored_persist_paths: settings
+                .map(GroupConfig::ignored_persist_paths)
                 .unwrap_or_default(),
-            mounted: settings
+            container_persist_paths: settings
+                .filter(|it| it.container.is_some())
+                .map(|it| it.mesh_persist_paths.clone())
+                .unwrap_or_default(),
+            mount_points: settings
                 .and_then(|it| it.container.as_ref())
                 .map(volumes::configured_mount_points)
                 .unwrap_or_default(),
-            engine_obstacle: settings.and_then(|it| it.container.as_ref()?.engine.blocker()),
-            has_written_unit: systemd::runs_this_process()
+            engine_blocker: settings.and_then(|it| it.container.as_ref()?.engine.blocker()),
+            has_generated_unit: systemd::runs_this_process()
                 && !settings.is_some_and(|it| it.unit.is_adopted()),
         }
     }
@@ -142,21 +153,23 @@ impl PreflightFacts {
         group: &str,
         level: Level,
     ) -> Option<String> {
-        let volumes = requirements.volumes.iter().filter(|it| !self.mounted.contains(it));
-        let in_containers = Vec::from_iter(volumes.chain(&self.kept_in_containers).cloned());
+        let volumes = requirements.volumes.iter().filter(|it| !self.mount_points.contains(it));
+        let container_paths = Vec::from_iter(volumes.chain(&self.container_persist_paths).cloned());
         let files = Vec::from_iter(
-            self.kept_in_containers.iter().filter(|it| volumes::looks_like_file(it)).cloned(),
+            self.container_persist_paths.iter().filter(|it| volumes::looks_like_file(it)).cloned(),
         );
-        if !self.unkept.is_empty() {
+        // `level` is the mesh's feature level. From level 5 on, baton keeps a container's data in
+        // volumes.
+        if !self.ignored_persist_paths.is_empty() {
             Some(format!(
                 "persist has no effect for {}, because node.toml there has a `directory` of its own. To consent, add these paths to `persist` \
                  under [groups.{group}] in that file, and run there: baton config reload",
-                list_paths(&self.unkept)
+                list_paths(&self.ignored_persist_paths)
             ))
-        } else if requirements.is_image == Some(false) && !self.kept_in_containers.is_empty() {
+        } else if requirements.is_image == Some(false) && !self.container_persist_paths.is_empty() {
             Some(format!(
                 "persist keeps {} only for images, because node.toml there has [groups.{group}.container], and this release is no image",
-                list_paths(&self.kept_in_containers)
+                list_paths(&self.container_persist_paths)
             ))
         } else if level >= Level::FIFTH && requirements.is_image.is_none() && !files.is_empty() {
             Some(format!(
@@ -165,10 +178,10 @@ impl PreflightFacts {
                 list_paths(&files)
             ))
         } else {
-            (level < Level::FIFTH && !in_containers.is_empty()).then(|| {
+            (level < Level::FIFTH && !container_paths.is_empty()).then(|| {
                 format!(
                     "each start of the container loses the data at {}. baton keeps it once the features of baton 0.5 (level 5) are turned on: baton level raise",
-                    list_paths(&in_containers)
+                    list_paths(&container_paths)
                 )
             })
         }
@@ -176,21 +189,23 @@ impl PreflightFacts {
 
     /// Returns why a release would fail here.
     pub fn blocker(&self, requirements: &PreflightRequirements) -> Option<String> {
-        if let Some((image, own)) = requirements.architecture.as_ref().zip(self.processors.first())
-            && !self.processors.contains(image)
+        if let Some((image_architecture, native_architecture)) =
+            requirements.architecture.as_ref().zip(self.architectures.first())
+            && !self.architectures.contains(image_architecture)
         {
             return Some(format!(
-                "the image is for {image}, and the CPU is {own}. Build it with --platform linux/{own}"
+                "the image is for {image_architecture}, and the CPU is {native_architecture}. Build it with --platform linux/{native_architecture}"
             ));
         }
         if requirements.features.as_ref().is_some_and(|it| !it.is_files)
-            && self.own.as_ref().is_some_and(LocalGroupSettings::is_site)
+            && self.local_settings.as_ref().is_some_and(LocalGroupSettings::is_site)
         {
             return Some(
                 "nginx has the group's port, to serve releases with [files], and this one has a process. Give it a group of its own".to_owned(),
             );
         }
-        if let Some(name) = requirements.invalid_variable.as_ref().filter(|_| self.has_written_unit)
+        if let Some(name) =
+            requirements.invalid_variable.as_ref().filter(|_| self.has_generated_unit)
         {
             return Some(format!(
                 "systemd would drop the variable {} of baton.toml. Use a name of letters, digits and _, with no digit first. Spring, for \
@@ -198,32 +213,34 @@ impl PreflightFacts {
                 name.escape_debug()
             ));
         }
-        let fatal = self.variables.iter().find(|it| it.gravity == VariablesSeverity::Fatal);
-        self.engine_obstacle.clone().or_else(|| fatal.map(|it| it.text.clone()))
+        let fatal_problem =
+            self.variable_problems.iter().find(|it| it.gravity == VariablesSeverity::Fatal);
+        self.engine_blocker.clone().or_else(|| fatal_problem.map(|it| it.text.clone()))
     }
 }
 
 fn check_env_files(group: &GroupConfig, is_new: bool) -> Vec<VariablesProblem> {
-    let reader = match group.container.as_ref().map(|it| it.engine) {
+    let consumer = match group.container.as_ref().map(|it| it.engine) {
         None => EnvFileConsumer::Systemd,
         Some(ContainerEngine::Docker) => EnvFileConsumer::Docker,
         Some(ContainerEngine::Podman) => EnvFileConsumer::Podman,
     };
     let units = Slot::BOTH.map(|slot| group.slot_unit(slot));
-    let written = units
+    let unit_files = units
         .iter()
         .map(|unit| if unit.is_adopted() { drop_in::path(unit) } else { unit_file::path(unit) });
-    let written: String = written.filter_map(|file| fs::read_to_string(file).ok()).collect();
+    let unit_text: String = unit_files.filter_map(|file| fs::read_to_string(file).ok()).collect();
     // A group of files has no unit for its service.
-    let is_fixed = |copy| written.contains(copy) || (written.is_empty() && !is_new);
+    let strips_exports_for =
+        |copy_extension| unit_text.contains(copy_extension) || (unit_text.is_empty() && !is_new);
     let mut problems = Vec::new();
     if let Some(path) = &group.unit.environment.file {
         problems.extend(
             EnvFile {
                 path,
                 title: &path.to_string_lossy(),
-                consumer: reader,
-                strips_exports: is_fixed(FILE_COPY_EXTENSION),
+                consumer,
+                strips_exports: strips_exports_for(FILE_COPY_EXTENSION),
             }
             .problems(),
         );
@@ -237,8 +254,8 @@ fn check_env_files(group: &GroupConfig, is_new: bool) -> Vec<VariablesProblem> {
         let source = EnvFile {
             path,
             title: "the last output of env_command",
-            consumer: reader,
-            strips_exports: is_fixed(OUTPUT_COPY_EXTENSION),
+            consumer,
+            strips_exports: strips_exports_for(OUTPUT_COPY_EXTENSION),
         };
         // The command's next output may be valid, and only a start would show that. So the problem
         // is never fatal.

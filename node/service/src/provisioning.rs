@@ -25,11 +25,11 @@ use baton_host::user::{self, Owner};
 pub(crate) struct PathOverlaps {
     /// Group whose directory is the same as this group's or inside it, so that a release of this
     /// group would hide it.
-    covered: Option<GroupName>,
+    covered_group: Option<GroupName>,
     /// Groups whose releases would hide this group's directory.
-    covering: Vec<(GroupName, GroupDirectory)>,
+    covering_groups: Vec<(GroupName, GroupDirectory)>,
     /// Groups that share a `persist` path with this group, each with the shared path.
-    persist: Vec<(GroupName, PathBuf)>,
+    shared_persist: Vec<(GroupName, PathBuf)>,
 }
 
 impl PathOverlaps {
@@ -39,26 +39,32 @@ impl PathOverlaps {
         others: impl Iterator<Item = (&'a GroupName, &'a GroupConfig)>,
     ) -> Self {
         let paths = |group: &GroupConfig| {
-            Vec::from_iter(group.unit.persist.iter().map(|kept| group.unit.directory.join(kept)))
+            Vec::from_iter(
+                group
+                    .unit
+                    .persist
+                    .iter()
+                    .map(|persisted_path| group.unit.directory.join(persisted_path)),
+            )
         };
-        let mut sharing = Self::default();
+        let mut path_overlaps = Self::default();
         for (name, other) in others {
             if config.unit.covers(&other.unit) {
-                sharing.covered = Some(name.clone());
+                path_overlaps.covered_group = Some(name.clone());
             }
             if other.unit.covers(&config.unit) {
                 let directory = GroupDirectory::new(&other.unit.directory, &other.unit.persist);
-                sharing.covering.push((name.clone(), directory));
+                path_overlaps.covering_groups.push((name.clone(), directory));
             }
             let overlaps = |path: &Path| {
                 paths(other)
                     .iter()
                     .any(|other_path| other_path.starts_with(path) || path.starts_with(other_path))
             };
-            let common = paths(config).into_iter().find(|path| overlaps(path));
-            sharing.persist.extend(common.map(|path| (name.clone(), path)));
+            let shared_path = paths(config).into_iter().find(|path| overlaps(path));
+            path_overlaps.shared_persist.extend(shared_path.map(|path| (name.clone(), path)));
         }
-        sharing
+        path_overlaps
     }
 }
 
@@ -66,7 +72,7 @@ impl Launcher {
     pub(crate) fn directory(&self) -> GroupDirectory {
         GroupDirectory::new(&self.config.unit.directory, &self.config.unit.persist)
             .with_notes(&self.notes)
-            .with_draft(&self.draft)
+            .with_draft(&self.view_draft)
     }
 
     /// Returns the directory, ready to show a release.
@@ -98,8 +104,8 @@ impl Launcher {
     }
 
     pub(crate) fn has_run(&self, group: &GroupName) -> bool {
-        let of_slots = Slot::BOTH.map(|slot| slot_link(&slot.with_name(group)));
-        of_slots
+        let slot_links = Slot::BOTH.map(|slot| slot_link(&slot.with_name(group)));
+        slot_links
             .iter()
             .chain([&group.to_string()])
             .any(|link| self.store.current_link(link).exists())
@@ -113,7 +119,7 @@ impl Launcher {
     /// with another group.
     pub(crate) fn validate_and_claim(&self, launch: &Launch) -> Result<(), String> {
         self.check_kind(launch)?;
-        if self.kind.start_method() == StartMethod::DropIn && !launch.spec.once.is_empty() {
+        if self.kind.start_method() == StartMethod::DropIn && !launch.spec.once_workers.is_empty() {
             return Err(format!(
                 "a worker with once needs units that baton writes: baton group convert {}",
                 self.group
@@ -127,27 +133,31 @@ impl Launcher {
         }
         let can_show =
             self.kind.start_method() == StartMethod::GeneratedUnit && launch.container.is_none();
-        let is_free = is_new || (directory.is_empty() && self.sharing.covering.is_empty());
-        if can_show && is_free && self.has_directory() && self.sharing.covered.is_none() {
+        let is_free =
+            is_new || (directory.is_empty() && self.path_overlaps.covering_groups.is_empty());
+        if can_show && is_free && self.has_directory() && self.path_overlaps.covered_group.is_none()
+        {
             directory.create_views_dir().map_err(directory.error_context())?;
         }
         if !launch.kind.has_process() || self.shows_releases(launch) {
             directory
-                .check(launch.release, &launch.tree, linking(launch))
+                .check(launch.release, &launch.tree, link_mode_for(launch))
                 .map_err(directory.error_context())?;
         }
         Ok(())
     }
 
     fn check_overlaps(&self) -> Result<(), String> {
-        if let Some((other, path)) = self.sharing.persist.iter().find(|(it, _)| self.has_run(it)) {
+        if let Some((other, path)) =
+            self.path_overlaps.shared_persist.iter().find(|(it, _)| self.has_run(it))
+        {
             return Err(format!(
                 "{} is in `persist` of the group {other}, too. Give each group a directory of its own in node.toml. To share the \
                  path on purpose, make it a link in one of them",
                 path.display()
             ));
         }
-        let mut covering = self.sharing.covering.iter();
+        let mut covering = self.path_overlaps.covering_groups.iter();
         if let Some((other, _)) = covering.find(|(other, it)| self.has_run(other) && it.has_views())
         {
             return Err(format!(
@@ -169,9 +179,12 @@ impl Launcher {
             };
         }
         let directory = self.directory();
-        let is_persist_missing =
-            config.unit.persist.iter().any(|kept| !directory.has_persisted(kept));
-        let remedy = match (&config.unit.origin, &self.sharing.covered) {
+        let is_persist_missing = config
+            .unit
+            .persist
+            .iter()
+            .any(|persisted_path| !directory.has_persisted(persisted_path));
+        let remedy = match (&config.unit.origin, &self.path_overlaps.covered_group) {
             (UnitOrigin::Adopted, _) => {
                 format!("names a unit. End that first: baton unadopt -g {group}")
             }
@@ -179,7 +192,7 @@ impl Launcher {
                 "needs the directory that the web server reads, such as directory = \"/var/www/shop\". Or let baton set up nginx: \
                  baton group create {group} --kind static, or php"
             ),
-            _ if config.second.is_some() => {
+            _ if config.second_slot.is_some() => {
                 "has a second_port, which files do not need: remove it".to_owned()
             }
             (_, Some(other)) if !directory.is_link() => {
@@ -201,16 +214,17 @@ impl Launcher {
     }
 
     /// Creates the user, its home, and the missing paths of `persist`. An adopted unit already has
-    /// them. Blocks.
+    /// them. Does blocking I/O.
     pub(crate) fn provision(&self, launch: &Launch) -> Result<(), String> {
         let user = self.user();
-        let failed = |error| format!("the user {}: {error}", user.as_deref().unwrap_or_default());
+        let user_error =
+            |error| format!("the user {}: {error}", user.as_deref().unwrap_or_default());
         if let (Some(user), UnitOrigin::Generated { user: None }) =
             (&user, &self.config.unit.origin)
         {
-            user::ensure(user).map_err(failed)?;
+            user::ensure(user).map_err(user_error)?;
         }
-        let owner = user.as_deref().map(Owner::from_name).transpose().map_err(failed)?;
+        let owner = user.as_deref().map(Owner::from_name).transpose().map_err(user_error)?;
         let manifest = self.store.manifest(launch.release).map_err(|it| it.to_string())?;
         persist::create_missing(&self.directory(), &launch.tree, &manifest, owner)?;
         if let Some((home, owner)) = self.home().zip(owner) {
@@ -221,7 +235,7 @@ impl Launcher {
     }
 
     /// Gives each database a directory of its own, and returns those that a process has open.
-    /// Blocks.
+    /// Does blocking I/O.
     pub(crate) fn separate_databases(&self) -> Result<Vec<PathBuf>, String> {
         self.directory().separate_databases(self.user().and_then(|it| Owner::from_name(&it).ok()))
     }
@@ -231,21 +245,23 @@ impl Launcher {
         if launch.container.is_some() {
             return Ok(launch.tree.clone());
         }
-        let mut places = persist::mount_points(&self.directory())?;
-        places.extend(
+        let mut mount_points = persist::mount_points(&self.directory())?;
+        mount_points.extend(
             self.writable_paths(launch).into_iter().map(|path| (path, Placeholder::Directory)),
         );
-        self.store.mountable_tree(launch.release, &self.group, &places).map_err(|it| it.to_string())
+        self.store
+            .mountable_tree(launch.release, &self.group, &mount_points)
+            .map_err(|it| it.to_string())
     }
 
-    /// Points a link of the store at the tree that a unit mounts for a release. Blocks.
+    /// Points a link of the store at the tree that a unit mounts for a release. Does blocking I/O.
     pub(crate) fn link_mountable(&self, link: &str, release: ReleaseId) -> Result<(), String> {
         let tree = self.mountable_tree(&self.load(release)?)?;
         self.store.set_current_in(link, release, &tree).map_err(|it| it.to_string())
     }
 
     /// Makes the service's user the owner of the release's files that are not world-readable.
-    /// Blocks.
+    /// Does blocking I/O.
     pub(crate) fn chown_private_files(&self, launch: &Launch, user: &str) -> Result<(), String> {
         match user {
             "" | "root" => Ok(()),
@@ -256,14 +272,17 @@ impl Launcher {
     }
 
     /// Makes the directory of an adopted service show `release` and all later ones, if
-    /// `show_release` is set. `own` is the release that the directory currently holds. Blocks.
+    /// `show_release` is set. `adopted_release` is the release that the directory currently holds.
+    /// Does blocking I/O.
     pub(crate) fn take_over(
         &self,
         release: ReleaseId,
-        own: Option<ReleaseId>,
+        adopted_release: Option<ReleaseId>,
     ) -> Result<(), String> {
         let directory = self.directory();
-        if !self.config.show_release || self.sharing.covered.is_some() || directory.is_taken_over()
+        if !self.config.show_release
+            || self.path_overlaps.covered_group.is_some()
+            || directory.is_taken_over()
         {
             return Ok(());
         }
@@ -274,9 +293,13 @@ impl Launcher {
             ));
         }
         // With two slots, the process from before the adoption still needs its files.
-        let own = own.filter(|_| self.config.second.is_none()).and_then(|it| self.load(it).ok());
-        let new = self.load(release)?;
-        let change = own.as_ref().map(|own| (own.tree.as_path(), new.tree.as_path()));
+        let adopted_launch = adopted_release
+            .filter(|_| self.config.second_slot.is_none())
+            .and_then(|it| self.load(it).ok());
+        let new_launch = self.load(release)?;
+        let change = adopted_launch
+            .as_ref()
+            .map(|adopted| (adopted.tree.as_path(), new_launch.tree.as_path()));
         directory.take_over(change).map_err(directory.error_context())
     }
 
@@ -290,21 +313,21 @@ impl Launcher {
     ) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
         let (directory, release, tree) =
             (self.directory_for(launch), launch.release, launch.tree.clone());
-        let linking = linking(launch);
+        let link_mode = link_mode_for(launch);
         self.shows_releases(launch).then_some(move || {
-            let shown = match force || !directory.is_serving(release) {
+            let result = match force || !directory.is_serving(release) {
                 true => directory
-                    .publish(release, &tree, linking)
-                    .map(|()| directory.delete_old_later(&tree)),
-                false => directory.ensure_links(linking),
+                    .publish(release, &tree, link_mode)
+                    .map(|()| directory.delete_old_views_later(&tree)),
+                false => directory.ensure_links(link_mode),
             };
-            shown.map_err(directory.error_context())
+            result.map_err(directory.error_context())
         })
     }
 
     /// Prepares a release that will start soon: creates the tree that its unit mounts, and drafts
-    /// its view if the group's directory shows releases. Blocks.
-    pub(crate) fn copy_ahead(&self, release: ReleaseId) -> Result<(), String> {
+    /// its view if the group's directory shows releases. Does blocking I/O.
+    pub(crate) fn prepare_release(&self, release: ReleaseId) -> Result<(), String> {
         let launch = self.load(release)?;
         if self.kind.start_method() != StartMethod::Shim
             && (launch.kind.has_process() || !launch.spec.tasks.is_empty())
@@ -317,28 +340,28 @@ impl Launcher {
             return Ok(());
         }
         self.directory_for(&launch)
-            .prepare_draft(release, &launch.tree, linking(&launch))
+            .prepare_draft(release, &launch.tree, link_mode_for(&launch))
             .map_err(self.directory().error_context())
     }
 
     fn shows_releases(&self, launch: &Launch) -> bool {
         let directory = self.directory();
-        let is_ours = match self.kind.start_method() {
+        let manages_directory = match self.kind.start_method() {
             // A slot without a link runs from the directory itself, which must not change until
             // another slot gets the traffic.
             StartMethod::DropIn => {
                 self.config.show_release
                     && directory.is_taken_over()
-                    && (self.store.current_link(&self.link()).exists()
+                    && (self.store.current_link(&self.link_name()).exists()
                         || directory.current_release().is_some())
             }
             StartMethod::Shim | StartMethod::GeneratedUnit => launch.container.is_none(),
         };
-        is_ours && directory.has_views()
+        manages_directory && directory.has_views()
     }
 }
 
-fn linking(launch: &Launch) -> LinkMode {
+fn link_mode_for(launch: &Launch) -> LinkMode {
     if launch.kind.has_process() { LinkMode::Entries } else { LinkMode::Whole }
 }
 

@@ -38,8 +38,8 @@ pub(super) struct Removal<'a> {
 impl Removal<'_> {
     /// Performs the remaining steps. It is safe to call again after an error or a crash.
     pub(super) async fn run(&self) -> Result<(), String> {
-        let jobs = self.run_dir.join(JOBS_DIR).join(self.group.as_str());
-        let runs = Vec::from_iter(entries(&jobs).flat_map(|job| entries(&job)));
+        let jobs_dir = self.run_dir.join(JOBS_DIR).join(self.group.as_str());
+        let runs = Vec::from_iter(entries(&jobs_dir).flat_map(|job| entries(&job)));
         runs.iter().for_each(|run| leftovers::forget(run));
         if systemd::runs_this_process() {
             remove_units(self.group).await?;
@@ -49,8 +49,8 @@ impl Removal<'_> {
             let _ = std::fs::remove_dir(build_caches::home(self.group)); // only if no admin has put anything there
         }
         let instances = Slot::BOTH.map(|slot| slot.with_name(self.group));
-        let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));
-        for dir in states
+        let state_dirs = instances.each_ref().map(|it| state_dir(self.run_dir, it));
+        for dir in state_dirs
             .iter()
             .cloned()
             .chain(runs)
@@ -67,12 +67,12 @@ impl Removal<'_> {
         }
         // A shim keeps its directory, and a killed command may have left the variables file of a
         // build behind.
-        let secrets = states.iter().map(|dir| dir.join(RUN_VARIABLES_FILE));
-        secrets
+        let variables_files = state_dirs.iter().map(|dir| dir.join(RUN_VARIABLES_FILE));
+        variables_files
             .chain([environment::build_env_file(self.group.as_str())])
             .for_each(|it| _ = std::fs::remove_file(it));
         // If these files stayed, a new service of the group would count as stopped by an admin.
-        for dir in states.iter().filter(|dir| !dir.join(SOCKET_FILE).exists()) {
+        for dir in state_dirs.iter().filter(|dir| !dir.join(SOCKET_FILE).exists()) {
             baton_files::remove::tree(dir)
                 .map_err(|error| format!("{}: {error}", dir.display()))?;
         }
@@ -91,20 +91,20 @@ impl Removal<'_> {
 
 /// Stops and removes every unit that baton has written for a group.
 pub async fn remove_units(group: &GroupName) -> Result<(), String> {
-    let main = generated_unit_name(group);
-    let stem = main.trim_end_matches(".service");
-    let is_of_service = |name: &str| {
+    let main_unit = generated_unit_name(group);
+    let stem = main_unit.trim_end_matches(".service");
+    let is_group_unit = |name: &str| {
         name.strip_prefix(stem)
             .is_some_and(|rest| matches!(rest, ".service" | ".socket") || rest.starts_with(':'))
     };
-    let is_written = |file: &Path| {
+    let is_generated = |file: &Path| {
         std::fs::read_to_string(file).is_ok_and(|text| text.starts_with(WRITTEN_BY_BATON))
     };
     let mut systemd = Systemd::default();
     let files = entries(Path::new(UNIT_DIR)).filter(|file| file.is_file());
     for file in files.collect::<Vec<_>>() {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        if is_of_service(&name) && is_written(&file) {
+        if is_group_unit(&name) && is_generated(&file) {
             systemd.clear(&name).await.map_err(|error| format!("{name}: {error}"))?;
             environment::remove_kept_output(&name);
             unit_file::remove_named(&name).map_err(|error| format!("{name}: {error}"))?;

@@ -33,8 +33,8 @@ impl<'a> Retry<'a> {
     pub(crate) fn log_success(self) {
         let failed = self.backoff.failures();
         if failed > 0 {
-            let Self { group, operation: what, .. } = self;
-            tracing::info!(%group, failed, "{what}: done at last");
+            let Self { group, operation, .. } = self;
+            tracing::info!(%group, failed, "{operation}: done at last");
         }
     }
 }

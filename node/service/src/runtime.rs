@@ -24,37 +24,38 @@ pub(crate) const NODE_BIN_DIR: &str = "node_modules/.bin";
 /// Returns the executable directories of a release that bundles runtimes. A virtual environment
 /// comes first: it has the same Python, plus its packages.
 pub(crate) fn bin_directories(tree: &Path) -> Vec<String> {
-    let virtual_ones =
+    let virtual_envs =
         ["venv", ".venv"].into_iter().filter(|name| tree.join(name).join("pyvenv.cfg").is_file());
-    virtual_ones.chain([DIRECTORY]).map(|it| format!("{it}/bin")).collect()
+    virtual_envs.chain([DIRECTORY]).map(|it| format!("{it}/bin")).collect()
 }
 
 /// Makes all commands of a release prefer its bundled runtimes. `runtime_root` is the path at which
 /// the commands see `tree`.
 pub(crate) fn use_bundled_runtimes(spec: &mut ServiceSpec, tree: &Path, runtime_root: &Path) {
-    let (bundled, shown) =
+    let (bin_dirs, runtime_path) =
         (bin_directories(tree), |path: &str| runtime_root.join(path).display().to_string());
     let certificates = CA_BUNDLES.into_iter().find(|it| Path::new(it).is_file());
-    let certificates =
-        certificates.map_or_else(|| shown(&format!("{DIRECTORY}/ssl/cacert.pem")), str::to_owned);
+    let certificates = certificates
+        .map_or_else(|| runtime_path(&format!("{DIRECTORY}/ssl/cacert.pem")), str::to_owned);
     let paths = PATH_VARIABLES.map(|(name, it)| (name, format!("{DIRECTORY}/{it}")));
     let paths = Vec::from_iter(paths.iter().filter(|(_, it)| tree.join(it).is_dir()));
     for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
         let default_path = run.env.remove("PATH").unwrap_or_else(|| SYSTEM_PATH.join(":"));
         run.env.insert(
             "PATH".to_owned(),
-            Vec::from_iter(bundled.iter().map(|it| shown(it)).chain([default_path])).join(":"),
+            Vec::from_iter(bin_dirs.iter().map(|it| runtime_path(it)).chain([default_path]))
+                .join(":"),
         );
         run.env.entry("SSL_CERT_FILE".to_owned()).or_insert_with(|| certificates.clone());
         for (name, path) in &paths {
-            run.env.entry((*name).to_owned()).or_insert_with(|| shown(path));
+            run.env.entry((*name).to_owned()).or_insert_with(|| runtime_path(path));
         }
     }
     for program in executables_mut(spec) {
-        let mut paths = bundled.iter().map(|it| format!("{it}/{program}"));
-        let found =
+        let mut paths = bin_dirs.iter().map(|it| format!("{it}/{program}"));
+        let bundled_program =
             paths.find(|candidate| is_bare_name(program, tree) && tree.join(candidate).is_file());
-        found.into_iter().for_each(|path| *program = path);
+        bundled_program.into_iter().for_each(|path| *program = path);
     }
 }
 
@@ -65,18 +66,22 @@ pub(crate) fn add_node_bin_dir(spec: &mut ServiceSpec, tree: &Path, runtime_root
         return;
     }
     // Without systemd, a service gets the search path of the daemon.
-    let inherited = std::env::var("PATH").ok().filter(|_| !crate::systemd::runs_this_process());
-    let default_path = inherited.unwrap_or_else(|| SYSTEM_PATH.join(":"));
+    let inherited_path =
+        std::env::var("PATH").ok().filter(|_| !crate::systemd::runs_this_process());
+    let default_path = inherited_path.unwrap_or_else(|| SYSTEM_PATH.join(":"));
     for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
         let path = run.env.entry("PATH".to_owned()).or_insert_with(|| default_path.clone());
         *path = format!("{path}:{}", runtime_root.join(NODE_BIN_DIR).display());
     }
     for program in executables_mut(spec) {
-        let bundled = format!("{NODE_BIN_DIR}/{program}");
-        let is_of_system =
+        let bundled_program = format!("{NODE_BIN_DIR}/{program}");
+        let is_system_program =
             default_path.split(':').any(|dir| Path::new(dir).join(&program).is_file());
-        if is_bare_name(program, tree) && !is_of_system && tree.join(&bundled).is_file() {
-            *program = bundled;
+        if is_bare_name(program, tree)
+            && !is_system_program
+            && tree.join(&bundled_program).is_file()
+        {
+            *program = bundled_program;
         }
     }
 }
@@ -94,12 +99,12 @@ fn executables_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut String> 
     };
     let processes =
         [&mut spec.run].into_iter().chain(spec.workers.values_mut()).map(|it| &mut it.command);
-    let beside = spec
+    let task_commands = spec
         .tasks
         .iter_mut()
         .map(|it| &mut it.command)
         .chain(spec.jobs.iter_mut().map(|it| &mut it.command));
-    processes.chain(beside).chain(probe).filter_map(|it| it.first_mut())
+    processes.chain(task_commands).chain(probe).filter_map(|it| it.first_mut())
 }
 
 #[cfg(test)]

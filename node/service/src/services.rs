@@ -1,5 +1,8 @@
 //! Entry point to the services of this server: starts an async task for each instance, runs the
 //! tasks and jobs of releases, and reads their logs.
+//!
+//! A service has one or two slots, and each slot runs one instance. A view is the tree of a
+//! release's files that other programs see in the group's directory.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -122,37 +125,41 @@ impl Services {
     }
 
     /// Sets the settings for future starts of the group's processes.
-    pub fn set_mesh_settings(&self, group: &GroupName, offer: ProcessSettings) {
-        let revisions = [&offer.current].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
+    pub fn set_mesh_settings(&self, group: &GroupName, settings: ProcessSettings) {
+        let revisions =
+            [&settings.current].into_iter().chain(settings.trial_revision.iter().map(|(_, it)| it));
         self.secrets.add_values(revisions.flat_map(|it| readable_variables(it)));
-        if let Some(shared) = self.mesh_settings.get(group) {
-            shared.set(offer);
+        if let Some(shared_settings) = self.mesh_settings.get(group) {
+            shared_settings.set(settings);
         }
     }
 
-    /// Returns a future that stops the workers that `order` forbids. It resolves to `None` if a
-    /// newer one supersedes `order`.
+    /// Returns a future that stops the workers that `limits` forbids. It resolves to `None` if a
+    /// newer one supersedes `limits`.
     pub fn limit_workers(
         &self,
         group: &GroupName,
-        order: WorkerLimits,
+        limits: WorkerLimits,
     ) -> impl Future<Output = Option<()>> + use<> {
         let launcher = self.launcher(&Slot::First.with_name(group));
-        let limiting = WorkerLimiter {
+        let limiter = WorkerLimiter {
             group: group.clone(),
-            order,
-            limits: self.limits.get(group).cloned().unwrap_or_default(),
-            adopted: launcher.iter().flat_map(|launcher| launcher.config.workers.clone()).collect(),
+            target_limits: limits,
+            shared_limits: self.limits.get(group).cloned().unwrap_or_default(),
+            adopted_units: launcher
+                .iter()
+                .flat_map(|launcher| launcher.config.workers.clone())
+                .collect(),
             run_dir: self.run_dir.clone(),
             shim: self.shim.clone(),
         };
-        limiting.limits.set_desired(order);
+        limiter.shared_limits.set_desired(limits);
         async move {
-            limiting.apply().await?;
+            limiter.apply().await?;
             if let Some(launcher) = launcher {
-                launcher.await_site(&limiting.run_dir.join(limiting.group.as_str()), order).await;
+                launcher.await_site(&limiter.run_dir.join(limiter.group.as_str()), limits).await;
             }
-            limiting.limits.is_desired(order).then_some(())
+            limiter.shared_limits.is_desired(limits).then_some(())
         }
     }
 
@@ -172,19 +179,20 @@ impl Services {
         events: &mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> BTreeMap<InstanceName, Instance> {
         let slots = self.groups.get(name).into_iter().flat_map(|(_, it)| it.slots());
-        let all = slots.map(|slot| slot.with_name(name));
-        let start =
-            |launcher: Launcher| (launcher.instance(), self.start_one(launcher, events.clone()));
-        all.filter_map(|instance| self.launcher(&instance)).map(start).collect_map()
+        let instances = slots.map(|slot| slot.with_name(name));
+        let start = |launcher: Launcher| {
+            (launcher.instance(), self.start_instance(launcher, events.clone()))
+        };
+        instances.filter_map(|instance| self.launcher(&instance)).map(start).collect_map()
     }
 
-    fn start_one(
+    fn start_instance(
         &self,
         launcher: Launcher,
         events: mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> Instance {
         let (group, dir) = (launcher.group.clone(), state_dir(&self.run_dir, &launcher.instance()));
-        let setup = instance::InstanceContext {
+        let context = instance::InstanceContext {
             group: group.clone(),
             dir: dir.clone(),
             launcher: launcher.clone(),
@@ -203,12 +211,12 @@ impl Services {
                     self.shim.clone(),
                     self.secrets.clone(),
                 );
-                instance::start(setup, FilesSupervisor::new(shim, launcher, dir))
+                instance::start(context, FilesSupervisor::new(shim, launcher, dir))
             }
             StartMethod::GeneratedUnit | StartMethod::DropIn => {
                 let unit =
                     UnitSupervisor::new(launcher.clone(), dir.clone(), self.data_dir.clone());
-                instance::start(setup, FilesSupervisor::new(unit, launcher, dir))
+                instance::start(context, FilesSupervisor::new(unit, launcher, dir))
             }
         }
     }
@@ -248,7 +256,9 @@ impl Services {
         let link = self.store.current_link(group.as_str());
         let is_mounted = systemd::drop_in::mounted_links().contains(&link);
         if is_mounted
-            || launcher.as_ref().is_some_and(|it| it.kind.start_method() == StartMethod::DropIn)
+            || launcher
+                .as_ref()
+                .is_some_and(|launcher| launcher.kind.start_method() == StartMethod::DropIn)
         {
             tracing::warn!(%group, "the group was removed, and its adopted unit runs on. To give it back, with the unit in node.toml: baton group set {group}, then baton unadopt -g {group}");
             return ServiceRemains::AdoptedUnit;
@@ -267,47 +277,48 @@ impl Services {
     }
 
     /// Verifies the files that the groups' directories show. Calls `pace` with the size of each
-    /// read. Blocks.
+    /// read. Does blocking I/O.
     pub fn scrub_directories(
         &self,
         pace: &mut dyn FnMut(u64),
     ) -> BTreeMap<GroupName, ModifiedFiles> {
         let scrub = |group: &GroupName| {
-            let scrubbed = self.launcher(&Slot::First.with_name(group))?.directory().scrub(pace);
+            let result = self.launcher(&Slot::First.with_name(group))?.directory().scrub(pace);
             let warn = |error: &std::io::Error| {
                 tracing::warn!(%group, %error, "the scrub has not read the whole directory");
             };
-            Some((group.clone(), scrubbed.inspect_err(warn).ok()?))
+            Some((group.clone(), result.inspect_err(warn).ok()?))
         };
         self.groups.keys().filter_map(scrub).collect_map()
     }
 
     pub async fn environment(&self, instance: &InstanceName) -> Result<ServiceEnvironment, String> {
-        let none = || format!("this server runs no service of the group {}", instance.name);
-        let (launcher, runner) = self.task_runner(instance).ok_or_else(none)?;
+        let no_service_error =
+            || format!("this server runs no service of the group {}", instance.name);
+        let (launcher, runner) = self.task_runner(instance).ok_or_else(no_service_error)?;
         environment(&launcher, runner).await
     }
 
-    /// Returns the last lines of a service's output. Blocks.
+    /// Returns the last lines of a service's output. Does blocking I/O.
     pub fn tail(&self, group: &GroupName, lines: usize) -> Vec<String> {
-        if let Some(units) = self.under_systemd(group) {
+        if let Some(units) = self.config_under_systemd(group) {
             return crate::output::tail(group, units, lines);
         }
         // A shim writes to its directory at each start.
         let mut dirs = shim_workers::worker_dirs(&self.run_dir, group);
         dirs.extend(Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.with_name(group))));
         dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
-        let mut all: Vec<_> =
+        let mut all_lines: Vec<_> =
             dirs.iter().flat_map(|dir| logs::tail(dir, lines).unwrap_or_default()).collect();
-        all.split_off(all.len().saturating_sub(lines))
+        all_lines.split_off(all_lines.len().saturating_sub(lines))
     }
 
     /// Returns the unit that runs a group's service; `None` if systemd runs no such service here.
     pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
-        self.under_systemd(group).map(|group| &group.unit)
+        self.config_under_systemd(group).map(|group| &group.unit)
     }
 
-    fn under_systemd(&self, group: &GroupName) -> Option<&GroupConfig> {
+    fn config_under_systemd(&self, group: &GroupName) -> Option<&GroupConfig> {
         let (kind, config) = self.groups.get(group)?;
         match kind.start_method() {
             StartMethod::Shim => None,
@@ -337,11 +348,12 @@ impl Services {
         let InstanceName { name: group, slot } = instance.clone();
         let (kind, config) = self.groups.get(&group)?.clone();
         let (store, secrets) = (Arc::clone(&self.store), self.secrets.clone());
-        let others = self.groups.iter().filter(|(name, _)| **name != group);
-        let sharing = PathOverlaps::new(&config, others.map(|(name, (_, other))| (name, other)));
+        let other_groups = self.groups.iter().filter(|(name, _)| **name != group);
+        let path_overlaps =
+            PathOverlaps::new(&config, other_groups.map(|(name, (_, other))| (name, other)));
         let notes = self.notes.get(&group)?.clone();
         let draft = self.drafts.get(&group)?.clone();
-        let offer = self.mesh_settings.get(&group)?.clone();
+        let mesh_settings = self.mesh_settings.get(&group)?.clone();
         let limits = self.limits.get(&group)?.clone();
         Some(Launcher {
             group,
@@ -350,11 +362,11 @@ impl Services {
             config,
             store,
             secrets,
-            sharing,
+            path_overlaps,
             notes,
-            draft,
-            mesh_settings: offer,
-            limits,
+            view_draft: draft,
+            mesh_settings,
+            worker_limits: limits,
         })
     }
 }
@@ -362,7 +374,7 @@ impl Services {
 /// Returns a group whose second slot has an instance, although `config` has no second slot. Nothing
 /// would supervise that instance, or ever stop it.
 pub fn find_orphaned_slot(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
-    for (group, _) in config.groups.iter().filter(|(_, it)| it.second.is_none()) {
+    for (group, _) in config.groups.iter().filter(|(_, it)| it.second_slot.is_none()) {
         if store.current(&slot_link(&Slot::Second.with_name(group)))?.is_some() {
             return Ok(Some(group.clone()));
         }
@@ -374,12 +386,12 @@ pub fn find_orphaned_slot(config: &Config, store: &Store) -> Result<Option<Group
 /// configuration.
 pub fn link_slots(config: &Config, store: &Store) -> Result<(), StoreError> {
     for (group, settings) in &config.groups {
-        let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.with_name(group)));
-        match (settings.second, store.current(&first)?, store.current(&second)?) {
-            (None, Some(_), None) => store.remove_current(&first)?,
+        let [first_link, second_link] = Slot::BOTH.map(|slot| slot_link(&slot.with_name(group)));
+        match (settings.second_slot, store.current(&first_link)?, store.current(&second_link)?) {
+            (None, Some(_), None) => store.remove_current(&first_link)?,
             (Some(_), None, None) => {
                 if let Some(release) = store.current(group.as_str())? {
-                    store.set_current(&first, release)?;
+                    store.set_current(&first_link, release)?;
                 }
             }
             _ => {}

@@ -73,11 +73,13 @@ impl SettingsHashes {
         Self(hashes)
     }
 
-    /// Returns the names of the settings that differ from those in `before`, separated by commas.
-    pub(crate) fn changed_since(&self, before: &Self) -> Option<String> {
+    /// Returns the names of the settings that differ from those in `earlier_hashes`, separated by
+    /// commas.
+    pub(crate) fn changed_since(&self, earlier_hashes: &Self) -> Option<String> {
         let names: std::collections::BTreeSet<_> =
-            self.0.keys().chain(before.0.keys()).collect_set();
-        let changed = names.into_iter().filter(|name| self.0.get(*name) != before.0.get(*name));
+            self.0.keys().chain(earlier_hashes.0.keys()).collect_set();
+        let changed =
+            names.into_iter().filter(|name| self.0.get(*name) != earlier_hashes.0.get(*name));
         let changed: Vec<_> = changed.map(String::as_str).collect();
         (!changed.is_empty()).then(|| changed.join(", "))
     }
@@ -108,8 +110,10 @@ fn parse_variables(text: &str) -> Vec<(&str, String)> {
     let is_name = |name: &str| {
         !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
     };
-    let named = parse_entries(text).into_iter().filter(|entry| is_name(entry.name));
-    named.filter_map(|entry| Some((entry.name, entry.value?.raw.replace("\r\n", "\n")))).collect()
+    let named_entries = parse_entries(text).into_iter().filter(|entry| is_name(entry.name));
+    named_entries
+        .filter_map(|entry| Some((entry.name, entry.value?.raw.replace("\r\n", "\n"))))
+        .collect()
 }
 
 #[cfg(test)]

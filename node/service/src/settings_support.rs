@@ -36,17 +36,17 @@ pub struct RequestedSettings {
 
 impl RequestedSettings {
     /// Returns the names of the group's variables that override one of a release.
-    pub fn overriding(&self, release: Option<&ReleaseFeatures>) -> BTreeSet<String> {
-        release.map(|uses| &self.variables & &uses.variables).unwrap_or_default()
+    pub fn overriding_variables(&self, release: Option<&ReleaseFeatures>) -> BTreeSet<String> {
+        release.map(|features| &self.variables & &features.variables).unwrap_or_default()
     }
 
     /// Returns the newest settings of a group.
     pub fn from_group(group: &Group) -> Self {
-        let newest = group.settings.revision(group.settings.newest);
+        let newest_revision = group.settings.revision(group.settings.newest);
         Self {
             layout: group.settings.definition.clone().unwrap_or_default().layout,
-            vars: newest.vars.keys().cloned().collect_set(),
-            variables: newest.variables.keys().cloned().collect_set(),
+            vars: newest_revision.vars.keys().cloned().collect_set(),
+            variables: newest_revision.variables.keys().cloned().collect_set(),
         }
     }
 }
@@ -67,7 +67,7 @@ impl ReleaseFeatures {
         let runs = [&spec.run].into_iter().chain(spec.workers.values());
         let variables = runs.flat_map(|run| run.env.keys().cloned()).collect_set();
         Self {
-            is_files: spec.is_files,
+            is_files: spec.is_files_only,
             placeholders: service::variables(spec),
             variables,
             site: spec.site.clone(),
@@ -82,7 +82,8 @@ pub struct LocalGroupSettings {
     /// Kind for which the server is provisioned.
     kind: Option<GroupKind>,
     /// Whether the nginx site that baton generates listens on the port of the service.
-    listens: bool,
+    #[serde(rename = "listens")]
+    site_listens_on_port: bool,
     /// Format version of that nginx site.
     edition: SiteEdition,
     /// Paths of `persist`.
@@ -102,17 +103,20 @@ pub struct LocalGroupSettings {
 }
 
 impl LocalGroupSettings {
-    /// Inspects this server. Blocks.
+    /// Inspects this server. Does blocking I/O.
     pub fn detect(group: &GroupName, config: &GroupConfig, keys: BTreeMap<String, String>) -> Self {
         let unit = &config.php_unit().unwrap_or_else(|| config.unit.clone());
         Self {
             kind: provisioned_kind(config),
-            listens: config.vars.get("port").is_some_and(|port| site::has_port(group, port)),
+            site_listens_on_port: config
+                .vars
+                .get("port")
+                .is_some_and(|port| site::has_port(group, port)),
             edition: SiteEdition::detect(group),
             persist: unit.persist.clone(),
             shows_files: GroupDirectory::new(&unit.directory, &unit.persist).is_link(),
             takes_variables: config.takes_group_env,
-            overridden: config.overridden.iter().map(|it| (*it).to_owned()).collect_set(),
+            overridden: config.overridden_keys.iter().map(|it| (*it).to_owned()).collect_set(),
             vars: config.vars.keys().cloned().collect_set(),
             variables: local_variables(unit),
             keys,
@@ -139,17 +143,17 @@ impl LocalGroupSettings {
             keeps_directory: _,
         } = layout;
         let is_files = release.map_or(self.shows_files, |it| it.is_files) || self.is_site();
-        let remove = |what: &str| {
+        let removal_advice = |what: &str| {
             format!("Remove {what} from [groups.{group}] there, and run there: baton config reload")
         };
-        let prepare = format!(
+        let provision_command = format!(
             "baton group create {group} --kind {}",
             kind.or(self.kind).map_or("", GroupKind::name)
         );
         let mut warnings = Vec::new();
         if kind.is_some_and(|it| self.kind != Some(it)) {
             warnings.push(format!(
-                "--kind has no effect, because the server is not prepared for it: {prepare}"
+                "--kind has no effect, because the server is not prepared for it: {provision_command}"
             ));
         }
         if port.is_some() && self.overridden.contains("port") {
@@ -157,12 +161,13 @@ impl LocalGroupSettings {
                 "--port has no effect, because node.toml has {}",
                 self.keys.get("port").map_or("another one", String::as_str)
             ));
-        } else if port.is_some() && self.is_site() && !self.listens {
+        } else if port.is_some() && self.is_site() && !self.site_listens_on_port {
             warnings.push(format!(
-                "--port has no effect, because baton's site for nginx does not have it: {prepare}"
+                "--port has no effect, because baton's site for nginx does not have it: {provision_command}"
             ));
         }
-        if release.is_some_and(|uses| uses.site != SiteRules::default()) && !self.is_site() {
+        if release.is_some_and(|features| features.site != SiteRules::default()) && !self.is_site()
+        {
             warnings.push("root, closed and fallback under [files] have no effect, because baton has not set up the web server. Write these rules into your own site".to_owned());
         }
         if second_port.is_some() && is_files {
@@ -174,25 +179,27 @@ impl LocalGroupSettings {
         if let Some(names) = join_names(vars.intersection(&self.vars)) {
             warnings.push(format!(
                 "--var has no effect for {names}, because node.toml has a value of its own. {}",
-                remove("it")
+                removal_advice("it")
             ));
         }
-        if let Some(names) = release.and_then(|it| join_names(vars.difference(&it.placeholders))) {
+        if let Some(names) =
+            release.and_then(|features| join_names(vars.difference(&features.placeholders)))
+        {
             warnings.push(format!(
                 "--var has no effect for {names}, because baton.toml has no such placeholder. For the service's environment: baton env set"
             ));
         }
         match (join_names(variables.iter()), join_names(variables.intersection(&self.variables))) {
-            (Some(all), _) if !self.takes_variables => warnings.push(format!(
-                "the service does not get {all}, because a variable can run code with the rights of its unit. To consent, for each of these \
+            (Some(all_names), _) if !self.takes_variables => warnings.push(format!(
+                "the service does not get {all_names}, because a variable can run code with the rights of its unit. To consent, for each of these \
                  servers: baton --ssh SERVER config set groups.{group}.group_env true"
             )),
-            (Some(all), _) if is_files && self.kind != Some(GroupKind::Php) => warnings.push(format!(
-                "the pages do not get {all}, because baton does not run the program that serves these files; tasks, jobs and workers do. \
+            (Some(all_names), _) if is_files && self.kind != Some(GroupKind::Php) => warnings.push(format!(
+                "the pages do not get {all_names}, because baton does not run the program that serves these files; tasks, jobs and workers do. \
                  For PHP: baton group create {group} --kind php. For the build alone: baton env set --build=only"
             )),
-            (_, Some(own)) => warnings.push(format!(
-                "the group's value has no effect for {own}, because env_file or env_command in node.toml sets another one"
+            (_, Some(overridden_names)) => warnings.push(format!(
+                "the group's value has no effect for {overridden_names}, because env_file or env_command in node.toml sets another one"
             )),
             _ => {}
         }
@@ -235,10 +242,17 @@ pub fn provisioned_kind(config: &GroupConfig) -> Option<GroupKind> {
     }
 }
 
-/// Returns the names of the variables that `env_file` and `env_command` give to a unit. Blocks.
+/// Returns the names of the variables that `env_file` and `env_command` give to a unit. Does
+/// blocking I/O.
 pub(crate) fn local_variables(unit: &UnitConfig) -> BTreeSet<String> {
-    let printed = (!unit.environment.command.is_empty()).then(|| last_output_path(unit));
-    unit.environment.file.iter().chain(&printed).flat_map(|it| names_in(it)).collect_set()
+    let command_output_file =
+        (!unit.environment.command.is_empty()).then(|| last_output_path(unit));
+    unit.environment
+        .file
+        .iter()
+        .chain(&command_output_file)
+        .flat_map(|it| names_in(it))
+        .collect_set()
 }
 
 /// Explains how to add a path to `persist` on a server with these settings.

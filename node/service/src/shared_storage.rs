@@ -34,7 +34,8 @@ pub struct PersistPathStatus {
     pub path: PathBuf,
     /// Path at which an admin would mount shared storage; `None` for a volume of a container
     /// engine.
-    pub place: Option<PathBuf>,
+    #[serde(rename = "place")]
+    pub mount_path: Option<PathBuf>,
     /// Whether the path is on another file system than `/`. If servers share the path, at least one
     /// of them has mounted it.
     pub is_mounted: bool,
@@ -71,7 +72,7 @@ fn locations(config: &GroupConfig, paths: CheckedPaths) -> Vec<(PathBuf, Option<
     let is_named_like_file =
         |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().contains('.'));
     if let Some(container) = &config.container {
-        let mounted = |path: &PathBuf| {
+        let bind_mount_location = |path: &PathBuf| {
             let mut volumes =
                 container.volumes.iter().map(|volume| volume.split(':').map(PathBuf::from));
             volumes.find_map(|mut parts| {
@@ -83,19 +84,20 @@ fn locations(config: &GroupConfig, paths: CheckedPaths) -> Vec<(PathBuf, Option<
                 })
             })
         };
-        let paths = config.group_persist.iter().filter(|path| !is_named_like_file(path));
-        return paths.map(|path| (path.clone(), mounted(path))).collect();
+        let paths = config.mesh_persist_paths.iter().filter(|path| !is_named_like_file(path));
+        return paths.map(|path| (path.clone(), bind_mount_location(path))).collect();
     }
-    let own = GroupDirectory::new(&config.unit.directory, &config.unit.persist).local_files();
-    let found = config.unit.persist.iter().filter_map(|path| {
-        let real = own.join(path);
-        let marked = match real
+    let local_root =
+        GroupDirectory::new(&config.unit.directory, &config.unit.persist).local_files();
+    let locations = config.unit.persist.iter().filter_map(|path| {
+        let real_path = local_root.join(path);
+        let marker_dir = match real_path
             .metadata()
-            .map_or_else(|_| !is_named_like_file(path), |found| found.is_dir())
+            .map_or_else(|_| !is_named_like_file(path), |metadata| metadata.is_dir())
         {
-            true => real.clone(),
+            true => real_path.clone(),
             false if paths == CheckedPaths::All => {
-                real.canonicalize().unwrap_or_else(|_| real.clone()).parent()?.to_owned()
+                real_path.canonicalize().unwrap_or_else(|_| real_path.clone()).parent()?.to_owned()
             }
             false => return None,
         };
@@ -103,31 +105,31 @@ fn locations(config: &GroupConfig, paths: CheckedPaths) -> Vec<(PathBuf, Option<
             path.clone(),
             Some(Location {
                 display_path: config.unit.directory.join(path),
-                real_path: real,
-                marker_dir: marked,
+                real_path,
+                marker_dir,
             }),
         ))
     });
-    found.collect()
+    locations.collect()
 }
 
 /// Returns whether `path` is a non-empty file, or a directory that contains any file other than
-/// placeholders. Blocks.
+/// placeholders. Does blocking I/O.
 pub(crate) fn has_user_data(path: &Path) -> bool {
     if let Ok(file) = path.metadata()
         && !file.is_dir()
     {
         return file.len() > 0;
     }
-    let (mut pending, mut seen) = (vec![path.to_owned()], 0);
+    let (mut pending, mut entry_count) = (vec![path.to_owned()], 0);
     while let Some(directory) = pending.pop() {
         for entry in directory.read_dir().into_iter().flatten().flatten() {
-            seen += 1;
+            entry_count += 1;
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
             let is_placeholder =
                 PLACEHOLDERS.contains(&name.as_str()) || name.starts_with(MARKER_PREFIX);
-            if seen > ENTRIES_MAX || !(is_directory || is_placeholder) {
+            if entry_count > ENTRIES_MAX || !(is_directory || is_placeholder) {
                 return true;
             }
             pending.extend(is_directory.then(|| entry.path()));
@@ -141,39 +143,41 @@ impl StorageMarker {
         format!("{MARKER_PREFIX}{:016x}", self.0)
     }
 
-    /// Returns the status of each of a group's paths. Blocks.
+    /// Returns the status of each of a group's paths. Does blocking I/O.
     pub fn inspect(self, config: &GroupConfig, paths: CheckedPaths) -> Vec<PersistPathStatus> {
-        let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
-        let kept = locations(config, paths).into_iter().map(|(path, location)| {
-            let real = location.as_ref().map(|location| location.real_path.as_path());
-            let is_mounted =
-                real.and_then(device).is_some_and(|own| Some(own) != device(Path::new("/")));
-            let system = real.and_then(|real| rustix::fs::statfs(real).ok());
-            let is_remote =
-                system.is_some_and(|system| NETWORK_FS_TYPES.contains(&i128::from(system.f_type)));
+        let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+        let statuses = locations(config, paths).into_iter().map(|(path, location)| {
+            let real_path = location.as_ref().map(|location| location.real_path.as_path());
+            let is_mounted = real_path
+                .and_then(device)
+                .is_some_and(|path_device| Some(path_device) != device(Path::new("/")));
+            let file_system = real_path.and_then(|real| rustix::fs::statfs(real).ok());
+            let is_remote = file_system.is_some_and(|file_system| {
+                NETWORK_FS_TYPES.contains(&i128::from(file_system.f_type))
+            });
             let has_marker = location.as_ref().is_some_and(|location| {
                 location.marker_dir.join(self.name()).symlink_metadata().is_ok()
             });
-            let has_data = paths == CheckedPaths::All && real.is_some_and(has_user_data);
+            let has_data = paths == CheckedPaths::All && real_path.is_some_and(has_user_data);
             PersistPathStatus {
                 path,
-                place: location.map(|location| location.display_path),
+                mount_path: location.map(|location| location.display_path),
                 is_mounted,
                 is_remote,
                 has_marker,
                 has_data,
             }
         });
-        kept.collect()
+        statuses.collect()
     }
 
     /// Creates the marker in the directory at `path`. Use [`Self::inspect`] to find out whether
-    /// that worked. Blocks.
+    /// that worked. Does blocking I/O.
     pub fn create(self, config: &GroupConfig, path: &Path) {
         self.run_as_owner(&["touch"], config, path);
     }
 
-    /// Blocks.
+    /// Does blocking I/O.
     pub fn remove(self, config: &GroupConfig, path: &Path) {
         self.run_as_owner(&["rm", "-f"], config, path);
     }
@@ -181,15 +185,21 @@ impl StorageMarker {
     /// Runs as the directory's owner instead of root: NFS gives root no rights by default, and the
     /// owner could plant symlinks there.
     fn run_as_owner(self, args: &[&str], config: &GroupConfig, path: &Path) {
-        let found = locations(config, CheckedPaths::All).into_iter().find(|(kept, _)| kept == path);
-        let Some(real) = found.and_then(|(_, location)| Some(location?.marker_dir)) else { return };
-        let (Ok(owner), Some((program, options))) = (real.metadata(), args.split_first()) else {
+        let matching_entry = locations(config, CheckedPaths::All)
+            .into_iter()
+            .find(|(persisted_path, _)| persisted_path == path);
+        let Some(marker_dir) = matching_entry.and_then(|(_, location)| Some(location?.marker_dir))
+        else {
+            return;
+        };
+        let (Ok(owner), Some((program, options))) = (marker_dir.metadata(), args.split_first())
+        else {
             return;
         };
         let mut command = Command::new(program);
-        command.args(options).arg(real.join(self.name())).uid(owner.uid()).gid(owner.gid());
+        command.args(options).arg(marker_dir.join(self.name())).uid(owner.uid()).gid(owner.gid());
         if let Err(error) = command.stdin(Stdio::null()).stderr(Stdio::null()).status() {
-            tracing::warn!(%error, directory = %real.display(), "cannot check whether other servers share a directory");
+            tracing::warn!(%error, directory = %marker_dir.display(), "cannot check whether other servers share a directory");
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Keeps the include files of baton's nginx site in sync with the release in service, the
 //! balancers, and the admin's config snippets.
+//!
+//! A closed path is one that the site refuses to serve. Only sites of the second edition (format
+//! version) have these include files.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -27,11 +30,11 @@ const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Returns an error message if the root or the fallback of a release is inside a path of `persist`.
 pub(crate) fn persist_conflict(rules: &SiteRules, persist: &[PathBuf]) -> Option<String> {
-    rules.fixed_paths().find_map(|(key, path)| {
-        let kept = persist.iter().find(|kept| Path::new(&path).starts_with(kept))?;
+    rules.root_and_fallback().find_map(|(key, path)| {
+        let persisted_path = persist.iter().find(|persisted_path| Path::new(&path).starts_with(persisted_path))?;
         Some(format!(
             "files.{key} is {path}, and persist keeps {}, where an upload could become a page or a script. Choose another {key}",
-            kept.display()
+            persisted_path.display()
         ))
     })
 }
@@ -40,11 +43,17 @@ impl Launcher {
     /// Returns the rules of a release, plus the paths that later releases have closed.
     fn effective_rules(&self, launch: &Launch) -> SiteRules {
         let mut rules = launch.spec.site.clone();
-        let later =
-            self.mesh_settings.closed_later().and_then(|mut all| all.remove(&launch.release));
-        let additional =
-            Vec::from_iter(later.into_iter().flatten().filter(|path| !rules.closed.contains(path)));
-        rules.closed.extend(additional);
+        let inherited_closed_paths = self
+            .mesh_settings
+            .inherited_closed_paths()
+            .and_then(|mut paths_by_release| paths_by_release.remove(&launch.release));
+        let additional_paths = Vec::from_iter(
+            inherited_closed_paths
+                .into_iter()
+                .flatten()
+                .filter(|path| !rules.closed.contains(path)),
+        );
+        rules.closed.extend(additional_paths);
         rules
     }
 
@@ -93,7 +102,7 @@ impl Launcher {
     /// Applies the changes since the switch to this release.
     pub(crate) async fn sync_site(&self, dir: &Path, launch: &Launch) -> Result<(), String> {
         // Until the log is known, the rules would miss the paths that later releases have closed.
-        if self.config.site.is_none() || self.mesh_settings.closed_later().is_none() {
+        if self.config.site.is_none() || self.mesh_settings.inherited_closed_paths().is_none() {
             return Ok(());
         }
         let balancers = self.balancer_addresses().await;
@@ -105,8 +114,9 @@ impl Launcher {
         self.write_site(dir, self.effective_rules(launch), None, balancers).await
     }
 
-    /// Waits until nginx has started or stopped serving the maintenance page, as `order` specifies.
-    pub(crate) async fn await_site(&self, dir: &Path, order: WorkerLimits) {
+    /// Waits until nginx has started or stopped serving the maintenance page, as `limits`
+    /// specifies.
+    pub(crate) async fn await_site(&self, dir: &Path, limits: WorkerLimits) {
         let has_site = self.config.site.is_some()
             && self.has_run(&self.group)
             && SiteEdition::detect(&self.group) == SiteEdition::Second;
@@ -115,20 +125,20 @@ impl Launcher {
                 .is_ok_and(|text| text.contains(maintenance::LOCATION))
         };
         while has_site
-            && self.limits.is_desired(order)
-            && (is_closed() != order.closes_site || dir.join(RELOAD_PENDING_FILE).exists())
+            && self.worker_limits.is_desired(limits)
+            && (is_closed() != limits.closes_site || dir.join(RELOAD_PENDING_FILE).exists())
         {
             self.mesh_settings.wake();
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Old nginx workers exit after their last request.
-        let find =
+        let find_pid_file =
             || NginxBinary::find().and_then(|program| Ok(program.pid_file(&program.test()?)));
         if has_site
-            && order.closes_site
-            && let Ok(pid_file) = blocking(find).await
+            && limits.closes_site
+            && let Ok(pid_file) = blocking(find_pid_file).await
         {
-            while self.limits.is_desired(order)
+            while self.worker_limits.is_desired(limits)
                 && NginxWorkers::find(&pid_file).is_ok_and(|workers| !workers.old.is_empty())
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -147,8 +157,9 @@ impl Launcher {
         let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
         let proxies = (!balancers.is_empty())
             .then(|| balancers.concat().into_iter().chain(loopback).collect_set());
-        let (group, dir, due) = (self.group.clone(), dir.to_owned(), dir.join(RELOAD_PENDING_FILE));
-        let marker = due.clone();
+        let (group, dir, pending_marker) =
+            (self.group.clone(), dir.to_owned(), dir.join(RELOAD_PENDING_FILE));
+        let marker = pending_marker.clone();
         let pid_file = blocking(move || {
             if SiteEdition::detect(&group) != SiteEdition::Second {
                 return Ok(None);
@@ -161,7 +172,7 @@ impl Launcher {
                 group: &group,
                 kind,
                 rules: &rules,
-                former: previous,
+                previous_release: previous,
                 proxies: proxies.as_ref(),
                 is_in_maintenance: crate::worker_limits::is_site_closed(&dir),
                 custom: snippets,
@@ -189,6 +200,7 @@ impl Launcher {
         if let Ok(workers) = NginxWorkers::find(&pid_file) {
             workers.reload().await?;
         }
-        std::fs::remove_file(&due).map_err(|error| format!("{}: {error}", due.display()))
+        std::fs::remove_file(&pending_marker)
+            .map_err(|error| format!("{}: {error}", pending_marker.display()))
     }
 }

@@ -34,7 +34,7 @@ impl Launcher {
         let mut paths = Vec::from_iter(
             paths.map(|path| quote_argument(&unit.directory.join(path).display().to_string())),
         );
-        let line = |paths: &[String], tests: &str, script: &str| match paths.is_empty() {
+        let cleanup_line = |paths: &[String], tests: &str, script: &str| match paths.is_empty() {
             true => String::new(),
             false => format!(
                 "ExecStartPre=-:find {} -maxdepth 2 {tests} ! -exec sh -c {} {{}} \\; -delete\n",
@@ -42,11 +42,12 @@ impl Launcher {
                 quote_argument(script)
             ),
         };
-        let pids = line(&paths, "-type f -name *.pid -size -32c", IS_ALIVE_SCRIPT);
-        let sockets = line(&paths, "-type s", IS_BOUND_SCRIPT);
-        paths = launch.spec.ready.question.socket.iter().map(|it| quote_argument(it)).collect();
-        // Without the test, find would write an error into the log of each start.
-        let probed = paths.iter().map(|path| {
+        let pid_file_line = cleanup_line(&paths, "-type f -name *.pid -size -32c", IS_ALIVE_SCRIPT);
+        let socket_line = cleanup_line(&paths, "-type s", IS_BOUND_SCRIPT);
+        paths = launch.spec.ready.http_options.socket.iter().map(|it| quote_argument(it)).collect();
+        // This line tests for the socket itself, because `find` would log an error at each start if
+        // it is missing.
+        let probe_socket_lines = paths.iter().map(|path| {
             format!(
                 "ExecStartPre=-:sh -c {} {path}\n",
                 quote_argument(&format!(
@@ -54,7 +55,7 @@ impl Launcher {
                 ))
             )
         });
-        pids + &sockets + &probed.collect::<String>()
+        pid_file_line + &socket_line + &probe_socket_lines.collect::<String>()
     }
 
     /// Deletes the probe's socket if nothing listens on it. This applies only under a shim, where
@@ -62,7 +63,8 @@ impl Launcher {
     pub(crate) async fn delete_stale_socket(&self, launch: &Launch) {
         let is_under_shim =
             self.kind.start_method() == StartMethod::Shim && launch.kind.has_process();
-        let Some(socket) = launch.spec.ready.question.socket.as_deref().filter(|_| is_under_shim)
+        let Some(socket) =
+            launch.spec.ready.http_options.socket.as_deref().filter(|_| is_under_shim)
         else {
             return;
         };

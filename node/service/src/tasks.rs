@@ -22,7 +22,7 @@ use super::supervisor::unit::UnitSupervisor;
 /// can have this name.
 const TASKS_DIR: &str = ".tasks";
 
-/// Signal that a task gets after its timeout, and its grace period.
+/// Signal (SIGTERM) that a task gets after its timeout, and its grace period.
 const STOP_SIGNAL_AND_GRACE: (i32, std::time::Duration) = (15, JOB_STOP_TIMEOUT);
 
 pub enum TaskRunner {
@@ -63,27 +63,27 @@ pub async fn execute(
     launcher: Launcher,
     mut runner: TaskRunner,
 ) -> TaskOutcome {
-    let TaskRunRequest { group, trigger: occasion, release, is_new } = request;
+    let TaskRunRequest { group, trigger, release, is_new } = request;
     if is_new {
         failpoint::reach(Failpoint::TaskRecorded);
     }
-    tracing::info!(%group, is_new, "running the {occasion}");
-    let outcome = match (launcher.load_task(occasion.clone(), release), &mut runner) {
+    tracing::info!(%group, is_new, "running the {trigger}");
+    let outcome = match (launcher.load_task(trigger.clone(), release), &mut runner) {
         (Err(reason), _) if is_new => TaskOutcome::Failed { reason },
         (Err(reason), _) => TaskOutcome::Unknown { reason },
         (Ok(task), TaskRunner::Unit(unit)) if is_new => unit.run_task(&task).await,
         (Ok(task), TaskRunner::Unit(unit)) => unit.wait_for_task(&task).await,
         (Ok(task), TaskRunner::Shim(program, run_dir)) => {
-            let program = if matches!(occasion, TaskTrigger::Job(_)) {
+            let program = if matches!(trigger, TaskTrigger::Job(_)) {
                 program.for_jobs()
             } else {
                 program.clone()
             };
-            let handle = ServiceHandle::new(directory(run_dir, &occasion), program);
+            let handle = ServiceHandle::new(directory(run_dir, &trigger), program);
             run_in_shim(&handle, &launcher, &task, is_new).await
         }
     };
-    tracing::info!(%group, %outcome, "the {occasion} has ended");
+    tracing::info!(%group, %outcome, "the {trigger} has ended");
     failpoint::reach(Failpoint::TaskEnded);
     outcome
 }
@@ -118,12 +118,12 @@ async fn run_in_shim(
     } else if !handle.dir().exists() {
         return TaskOutcome::Unknown { reason: lost_reason() };
     }
-    let mut news = handle.events();
+    let mut updates = handle.events();
     let deadline = Instant::now() + task.timeout;
     loop {
         let exited = tokio::select! {
-            news = news.recv() => match news {
-                Some(ShimUpdate::Exited(exited)) => exited,
+            news = updates.recv() => match news {
+                Some(ShimUpdate::Exited(exit_report)) => exit_report,
                 Some(ShimUpdate::Connected(status)) => match status.state {
                     ShimServiceState::Exited(exited) => exited,
                     ShimServiceState::Idle => return TaskOutcome::Unknown { reason: lost_reason() },
@@ -158,10 +158,10 @@ fn start_request(launcher: &Launcher, task: &TaskLaunch) -> StartParams {
 /// Deletes the directories of earlier runs that have no leftovers. For a job, also records that it
 /// starts in `unit`.
 pub fn prepare_run(dir: &Path, task: &TaskLaunch, unit: Option<&str>) -> Result<(), String> {
-    for earlier in leftovers::entries(dir.parent().unwrap_or(dir))
+    for earlier_run in leftovers::entries(dir.parent().unwrap_or(dir))
         .filter(|path| path.is_dir() && !leftovers::is_active(path))
     {
-        let _ = baton_files::remove::tree(earlier);
+        let _ = baton_files::remove::tree(earlier_run);
     }
     match &task.trigger {
         TaskTrigger::Task(..) => Ok(()),
@@ -171,10 +171,10 @@ pub fn prepare_run(dir: &Path, task: &TaskLaunch, unit: Option<&str>) -> Result<
     }
 }
 
-fn outcome(exited: &ExitReport, secrets: &SecretRedactor) -> TaskOutcome {
-    let lines = secrets.redact(&exited.last_lines.join("\n"));
-    let reason = format!("{}\n{lines}", exited.ended).trim_end().to_owned();
-    match exited.ended {
+fn outcome(exit_report: &ExitReport, secrets: &SecretRedactor) -> TaskOutcome {
+    let lines = secrets.redact(&exit_report.last_lines.join("\n"));
+    let reason = format!("{}\n{lines}", exit_report.exit).trim_end().to_owned();
+    match exit_report.exit {
         ProcessExit::Code(0) => TaskOutcome::Succeeded,
         ProcessExit::Code(_) => TaskOutcome::Failed { reason },
         ProcessExit::Signal(_) | ProcessExit::Unknown => TaskOutcome::Unknown { reason },

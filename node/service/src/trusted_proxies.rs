@@ -1,5 +1,6 @@
 //! Trusted proxies: the addresses from which a service may accept `X-Forwarded-Proto` and
-//! `X-Forwarded-For`.
+//! `X-Forwarded-For`. baton passes them to the service in the environment variable
+//! `TRUSTED_PROXIES_VAR`.
 //!
 //! gunicorn and uvicorn trust only loopback by default. Behind a balancer on another server, Django
 //! would then assume that its site uses `http://`, and reject every form.
@@ -29,15 +30,15 @@ const FILE: &str = "trusted-proxies";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Limit on the trusted addresses per host name.
-const RESOLVED_MAX: usize = 8;
+const ADDRESSES_PER_HOST_MAX: usize = 8;
 
 /// Returns the addresses of a balancer. A name that does not resolve is skipped, and shows up as a
 /// changed setting once it resolves.
 async fn resolve(hosts: &[String]) -> Vec<IpAddr> {
     let lookups = hosts.iter().map(|host| timeout(LOOKUP_TIMEOUT, lookup_host((host.as_str(), 0))));
-    let found = join_all(Vec::from_iter(lookups)).await.into_iter().flatten().flatten();
-    let addresses = found
-        .flat_map(|sockets| sockets.take(RESOLVED_MAX))
+    let lookup_results = join_all(Vec::from_iter(lookups)).await.into_iter().flatten().flatten();
+    let addresses = lookup_results
+        .flat_map(|sockets| sockets.take(ADDRESSES_PER_HOST_MAX))
         .map(|socket| socket.ip().to_canonical());
     addresses.filter(|address| !address.is_unspecified()).collect()
 }
@@ -48,14 +49,14 @@ fn format_addresses(addresses: impl IntoIterator<Item = IpAddr>) -> String {
     // A service that listens on `[::]` sees IPv4-mapped addresses, and compares addresses as
     // strings.
     let forms = |address| match address {
-        IpAddr::V4(plain) => vec![address, plain.to_ipv6_mapped().into()],
+        IpAddr::V4(ipv4) => vec![address, ipv4.to_ipv6_mapped().into()],
         IpAddr::V6(_) => vec![address],
     };
-    let all = addresses.into_iter().chain(loopback).flat_map(forms).collect_set();
-    Vec::from_iter(all.iter().map(IpAddr::to_string)).join(",")
+    let all_addresses = addresses.into_iter().chain(loopback).flat_map(forms).collect_set();
+    Vec::from_iter(all_addresses.iter().map(IpAddr::to_string)).join(",")
 }
 
-fn recorded(dir: &Path) -> Option<String> {
+fn recorded_value(dir: &Path) -> Option<String> {
     std::fs::read_to_string(dir.join(FILE)).ok()
 }
 
@@ -77,7 +78,7 @@ impl Launcher {
     }
 
     pub(crate) async fn balancer_addresses(&self) -> Vec<Vec<IpAddr>> {
-        let balancers = self.mesh_settings.proxies();
+        let balancers = self.mesh_settings.balancer_hosts();
         join_all(Vec::from_iter(balancers.iter().map(|hosts| resolve(hosts)))).await
     }
 
@@ -90,14 +91,14 @@ impl Launcher {
         if let Some(container) = launch.isolated_container() {
             // Some network modes, such as slirp4netns, have no network that the engine can inspect.
             match gateways(&container.config).await {
-                Ok(found) => addresses.extend(found),
+                Ok(gateway_addresses) => addresses.extend(gateway_addresses),
                 Err(error) => {
                     tracing::warn!(group = %self.group, error, "the container will not trust a proxy on this server")
                 }
             }
         }
         let value = format_addresses(addresses);
-        if recorded(dir).as_ref() == Some(&value) {
+        if recorded_value(dir).as_ref() == Some(&value) {
             return Ok(());
         }
         FileAccess::Private
@@ -108,7 +109,7 @@ impl Launcher {
 
     /// Returns the variable as it was recorded in `dir`; `None` if baton does not set it.
     pub(crate) fn proxies_variable(&self, dir: &Path, launch: &Launch) -> Option<(String, String)> {
-        recorded(dir)
+        recorded_value(dir)
             .filter(|_| self.sets_proxies_variable(launch))
             .map(|value| (TRUSTED_PROXIES_VAR.to_owned(), value))
     }
@@ -120,9 +121,10 @@ impl Launcher {
             return false;
         }
         // Older versions of baton set no variable, which means loopback.
-        let trusted = recorded(dir).unwrap_or_else(|| format_addresses([]));
-        let is_trusted =
-            |address: &IpAddr| trusted.split(',').any(|text| text.parse() == Ok(*address));
+        let trusted_addresses = recorded_value(dir).unwrap_or_else(|| format_addresses([]));
+        let is_trusted = |address: &IpAddr| {
+            trusted_addresses.split(',').any(|text| text.parse() == Ok(*address))
+        };
         self.balancer_addresses()
             .await
             .iter()

@@ -40,7 +40,7 @@ impl UnadoptMarker {
     /// baton create no marker.
     pub(crate) fn is_interrupted(state_dir: &Path) -> bool {
         match File::open(state_dir.join(FILE)) {
-            Ok(mark) => !matches!(mark.try_lock_shared(), Err(TryLockError::WouldBlock)),
+            Ok(marker) => !matches!(marker.try_lock_shared(), Err(TryLockError::WouldBlock)),
             Err(_) => AdoptionRecord::load(state_dir).is_some_and(|it| it.is_unadopting),
         }
     }

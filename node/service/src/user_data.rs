@@ -24,46 +24,48 @@ impl Launcher {
         user: VolumeUser,
     ) -> Result<Vec<PathBuf>, String> {
         let Some(container) = &launch.container else { return Ok(Vec::new()) };
-        let provided =
+        let setup =
             container.ensure_volumes(&Slot::BOTH.map(|it| self.container_name(it)), user).await?;
-        for volume in provided.filled {
+        for volume in setup.filled_volumes {
             self.notes.add(format!(
                 "the data at {} is now in the volume {}",
                 volume.path.display(),
                 volume.name
             ));
         }
-        for volume in provided.stale {
+        for volume in setup.stale_volumes {
             self.notes.add(format!(
                 "the volume {} has data from an earlier release, and hides what the last container had at {}",
                 volume.name,
                 volume.path.display()
             ));
         }
-        Ok(provided.waiting)
+        Ok(setup.unmigrated_paths)
     }
 
-    /// Returns the error for a task whose data, at the `waiting` paths, is still inside the running
-    /// container.
-    pub(crate) fn task_blocked_message(&self, waiting: &[PathBuf]) -> String {
+    /// Returns the error for a task whose data, at the `unmigrated_paths` paths, is still inside
+    /// the running container.
+    pub(crate) fn task_blocked_message(&self, unmigrated_paths: &[PathBuf]) -> String {
         // A restart keeps only the volumes of the release in service, and would delete the other
         // paths.
-        let current = self
+        let current_container = self
             .store
             .current(self.group.as_str())
             .ok()
             .flatten()
             .and_then(|it| self.load(it).ok()?.container);
-        let restart_keeps = current.is_some_and(|container| {
-            waiting.iter().all(|path| container.volumes.kept.iter().any(|it| it.path == *path))
+        let restart_keeps_data = current_container.is_some_and(|container| {
+            unmigrated_paths
+                .iter()
+                .all(|path| container.volumes.kept.iter().any(|it| it.path == *path))
         });
-        let remedy = match restart_keeps {
+        let remedy = match restart_keeps_data {
             true => format!("First: baton rollout abort -g {0}, and baton restart -g {0}", self.group),
             false => "First deploy this image once without its tasks. Do not restart the old one, which loses that data".to_owned(),
         };
         format!(
             "the data at {} is still in the running container, and only a start moves it into its volume. {remedy}. Then deploy again",
-            list_paths(waiting)
+            list_paths(unmigrated_paths)
         )
     }
 
@@ -73,25 +75,27 @@ impl Launcher {
             return;
         }
         let (launcher, launch) = (self.clone(), launch.clone());
-        let compared = blocking(move || {
+        let comparison = blocking(move || {
             let Self { store, group, config, .. } = &launcher;
             let current = store.current(group.as_str()).map_err(|error| error.to_string())?;
-            let Some(old) = current.filter(|old| *old != launch.release) else { return Ok(None) };
+            let Some(old_release) = current.filter(|old| *old != launch.release) else {
+                return Ok(None);
+            };
             let manifest = |release| store.manifest(release).map_err(|error| error.to_string());
-            let hidden = persist::hidden_changes(
+            let hidden_files = persist::hidden_changes(
                 &config.unit,
-                [&*manifest(old)?, &*manifest(launch.release)?],
+                [&*manifest(old_release)?, &*manifest(launch.release)?],
                 &launch.tree,
             );
-            Ok((!hidden.is_empty()).then(|| {
+            Ok((!hidden_files.is_empty()).then(|| {
                 format!(
                     "`persist` hides files that this release has changed: {}. The service sees the old ones. {}",
-                    list_paths(&hidden),
-                    persist::unhide_hint(group, config, &hidden)
+                    list_paths(&hidden_files),
+                    persist::unhide_hint(group, config, &hidden_files)
                 )
             }))
         });
-        match compared.await {
+        match comparison.await {
             Ok(note) => note.into_iter().for_each(|note| self.notes.add(note)),
             Err(error) => self
                 .notes
@@ -113,19 +117,19 @@ impl Launcher {
             ));
         }
         let (launcher, launch) = (self.clone(), launch.clone());
-        let compared = blocking(move || {
+        let comparison = blocking(move || {
             let current =
                 launcher.store.current(launcher.group.as_str()).map_err(|it| it.to_string())?;
-            let old = current
+            let old_launch = current
                 .filter(|it| *it != launch.release)
                 .map(|it| launcher.load(it))
                 .transpose()?;
-            let Some(Launch { container: Some(before), tree, .. }) = old else {
+            let Some(Launch { container: Some(old_container), tree, .. }) = old_launch else {
                 return Ok(Vec::new());
             };
-            Ok(container.volumes.upgrade_warnings(&before.volumes, (&tree, &launch.tree)))
+            Ok(container.volumes.upgrade_warnings(&old_container.volumes, (&tree, &launch.tree)))
         });
-        match compared.await {
+        match comparison.await {
             Ok(notes) => notes.into_iter().for_each(|note| self.notes.add(note)),
             Err(error) => self.notes.add(format!(
                 "the volumes cannot be compared with those of the release before: {error}"
@@ -136,47 +140,51 @@ impl Launcher {
 
 /// Describes each location on this server that holds user data.
 pub async fn locations(config: &Config) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut descriptions = Vec::new();
     for (group, settings) in &config.groups {
-        found.extend(
+        descriptions.extend(
             group_locations(group, settings)
                 .await
                 .iter()
                 .map(|location| format!("{location} ({group})")),
         );
     }
-    found
+    descriptions
 }
 
 /// Like [`locations`], for one group.
 pub async fn group_locations(group: &GroupName, settings: &GroupConfig) -> Vec<String> {
     let directory = GroupDirectory::new(&settings.unit.directory, &settings.unit.persist);
-    let (name, own) = (group.clone(), settings.clone());
-    let others = blocking(move || Ok(outside_persist(&name, &own))).await.unwrap_or_default();
-    let kept = settings
+    let (name, group_config) = (group.clone(), settings.clone());
+    let paths_outside_persist =
+        blocking(move || Ok(outside_persist(&name, &group_config))).await.unwrap_or_default();
+    let persisted_paths = settings
         .unit
         .persist
         .iter()
         .filter_map(|path| directory.local_files().join(path).canonicalize().ok());
-    let mut found = Vec::from_iter(
-        kept.filter(|it| holds_data(it)).chain(others).map(|path| path.display().to_string()),
+    let mut descriptions = Vec::from_iter(
+        persisted_paths
+            .filter(|it| holds_data(it))
+            .chain(paths_outside_persist)
+            .map(|path| path.display().to_string()),
     );
-    found.extend(in_containers(settings).await);
+    descriptions.extend(locations_in_containers(settings).await);
     if let Some(container) = &settings.container {
-        found.extend(in_volumes(group, container).await);
+        descriptions.extend(locations_in_volumes(group, container).await);
     }
-    found
+    descriptions
 }
 
 /// Returns the data in the service's home directory, and the rescued copies of its containers'
-/// databases. Blocks.
+/// databases. Does blocking I/O.
 pub(crate) fn outside_persist(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
-    let rescued = Some(rescue::directory(group)).filter(|directory| holds_data(directory));
-    home::data_paths(group, config).into_iter().chain(rescued).collect()
+    let rescue_dir = Some(rescue::directory(group)).filter(|directory| holds_data(directory));
+    home::data_paths(group, config).into_iter().chain(rescue_dir).collect()
 }
 
-async fn in_containers(config: &GroupConfig) -> Vec<String> {
-    let found = async {
+async fn locations_in_containers(config: &GroupConfig) -> Vec<String> {
+    let lookup = async {
         let Some(containers) = GroupContainers::list(config).await? else { return Ok(Vec::new()) };
         let databases = containers.databases(&[], &[]).await?.into_iter();
         let databases =
@@ -185,7 +193,7 @@ async fn in_containers(config: &GroupConfig) -> Vec<String> {
             .chain(containers.unsaved.iter().map(|name| format!("the stopped container {name}")))
             .collect())
     };
-    found.await.unwrap_or_else(|reason: String| {
+    lookup.await.unwrap_or_else(|reason: String| {
         vec![format!("the containers, which cannot be read: {reason}")]
     })
 }
@@ -194,17 +202,17 @@ async fn in_containers(config: &GroupConfig) -> Vec<String> {
 /// engine does not respond.
 pub async fn volumes_have_data(group: &GroupName, config: &GroupConfig) -> bool {
     let Some(container) = &config.container else { return false };
-    let listed =
+    let listing =
         container.engine.query(&["volume", "ls", "--format={{.Name}} {{.Mountpoint}}"]).await;
-    let Ok(listed) = listed else { return true };
-    let mut all = listed.lines().filter_map(|line| line.split_once(' '));
-    all.any(|(name, location)| {
+    let Ok(listing) = listing else { return true };
+    let mut volume_entries = listing.lines().filter_map(|line| line.split_once(' '));
+    volume_entries.any(|(name, location)| {
         name.starts_with(&volumes::name_prefix(group))
             && super::shared_storage::has_user_data(Path::new(location))
     })
 }
 
-async fn in_volumes(group: &GroupName, config: &ContainerConfig) -> Vec<String> {
+async fn locations_in_volumes(group: &GroupName, config: &ContainerConfig) -> Vec<String> {
     let engine = config.engine;
     let sources =
         Vec::from_iter(config.volumes.iter().filter_map(|it| Some(it.split_once(':')?.0)));
@@ -212,19 +220,21 @@ async fn in_volumes(group: &GroupName, config: &ContainerConfig) -> Vec<String> 
         .iter()
         .filter(|source| source.starts_with('/') && holds_data(Path::new(source)))
         .map(|it| (*it).to_owned());
-    let Ok(listed) = engine.query(&["volume", "ls", "--format={{.Name}} {{.Mountpoint}}"]).await
+    let Ok(listing) = engine.query(&["volume", "ls", "--format={{.Name}} {{.Mountpoint}}"]).await
     else {
         return directories
             .chain([format!("the volumes of {engine}, which does not answer")])
             .collect();
     };
-    let is_own =
+    let is_group_volume =
         |name: &str| name.starts_with(&volumes::name_prefix(group)) || sources.contains(&name);
-    let own = listed
+    let group_volumes = listing
         .lines()
         .filter_map(|it| it.split_once(' '))
-        .filter(|(name, location)| is_own(name) && holds_data(Path::new(location)));
-    directories.chain(own.map(|(name, _)| format!("the volume {name} of {engine}"))).collect()
+        .filter(|(name, location)| is_group_volume(name) && holds_data(Path::new(location)));
+    directories
+        .chain(group_volumes.map(|(name, _)| format!("the volume {name} of {engine}")))
+        .collect()
 }
 
 fn holds_data(path: &Path) -> bool {

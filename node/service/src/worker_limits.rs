@@ -63,12 +63,12 @@ pub(crate) struct SharedWorkerLimits {
 }
 
 impl SharedWorkerLimits {
-    pub(crate) fn set_desired(&self, order: WorkerLimits) {
-        self.desired.send_replace(order);
+    pub(crate) fn set_desired(&self, limits: WorkerLimits) {
+        self.desired.send_replace(limits);
     }
 
-    pub(crate) fn is_desired(&self, order: WorkerLimits) -> bool {
-        *self.desired.borrow() == order
+    pub(crate) fn is_desired(&self, limits: WorkerLimits) -> bool {
+        *self.desired.borrow() == limits
     }
 
     /// Locks the applied limits. Hold the lock while starting a worker.
@@ -80,10 +80,10 @@ impl SharedWorkerLimits {
 /// Applies one [`WorkerLimits`].
 pub(crate) struct WorkerLimiter {
     pub(crate) group: GroupName,
-    pub(crate) order: WorkerLimits,
-    pub(crate) limits: SharedWorkerLimits,
+    pub(crate) target_limits: WorkerLimits,
+    pub(crate) shared_limits: SharedWorkerLimits,
     /// Units of adopted workers.
-    pub(crate) adopted: Vec<String>,
+    pub(crate) adopted_units: Vec<String>,
     pub(crate) run_dir: PathBuf,
     pub(crate) shim: ShimCommand,
 }
@@ -94,25 +94,30 @@ impl WorkerLimiter {
     pub(crate) async fn apply(&self) -> Option<()> {
         let mut retry = Retry::new(&self.group, "stopping workers");
         let mut systemd = systemd::runs_this_process().then(Systemd::default);
-        let mut is_first = true;
+        let mut is_first_attempt = true;
         loop {
-            let mut applied = self.limits.lock().await;
-            self.limits.is_desired(self.order).then_some(())?;
-            let stopped =
-                self.step(systemd.as_mut(), is_first).await.map_err(|error| error.to_string());
-            if stopped.is_ok() {
-                (*applied, is_first) = (self.order, false);
+            let mut applied = self.shared_limits.lock().await;
+            self.shared_limits.is_desired(self.target_limits).then_some(())?;
+            let stop_result = self
+                .step(systemd.as_mut(), is_first_attempt)
+                .await
+                .map_err(|error| error.to_string());
+            if stop_result.is_ok() {
+                (*applied, is_first_attempt) = (self.target_limits, false);
             }
             drop(applied);
-            let stopped = match stopped {
-                Ok(true) => {
-                    shim_workers::stop_forbidden(&self.run_dir, &self.group, &self.shim, self.order)
-                        .await
-                        .map(|()| true)
-                }
+            let stop_result = match stop_result {
+                Ok(true) => shim_workers::stop_forbidden(
+                    &self.run_dir,
+                    &self.group,
+                    &self.shim,
+                    self.target_limits,
+                )
+                .await
+                .map(|()| true),
                 other => other,
             };
-            match stopped {
+            match stop_result {
                 Ok(true) => return Some(()),
                 Ok(false) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(error) => retry.wait_after_failure(&error).await,
@@ -125,46 +130,51 @@ impl WorkerLimiter {
     async fn step(
         &self,
         systemd: Option<&mut Systemd>,
-        is_first: bool,
+        is_first_attempt: bool,
     ) -> Result<bool, SystemdError> {
-        let (dir, halts) =
-            (self.run_dir.join(self.group.as_str()), self.order.maintenance.is_some());
-        let (was_halted, mark) = (is_halted(&dir), dir.join(MAINTENANCE_FILE));
-        if halts {
+        let (dir, is_in_maintenance) =
+            (self.run_dir.join(self.group.as_str()), self.target_limits.maintenance.is_some());
+        let (was_halted, maintenance_marker) = (is_halted(&dir), dir.join(MAINTENANCE_FILE));
+        if is_in_maintenance {
             write_or_remove(FileAccess::Private, &dir.join(WORKERS_RECORD), Some(HALTED))?;
         }
         write_or_remove(
             FileAccess::Private,
             &dir.join(SITE_CLOSED_FILE),
-            self.order.closes_site.then_some(""),
+            self.target_limits.closes_site.then_some(""),
         )?;
-        write_or_remove(FileAccess::Private, &mark, halts.then_some(""))?;
+        write_or_remove(FileAccess::Private, &maintenance_marker, is_in_maintenance.then_some(""))?;
         let Some(systemd) = systemd else { return Ok(true) };
         write_or_remove(
             FileAccess::Public,
             &Path::new(LEASE_DIR).join(self.group.as_str()),
-            self.order.allows_once().then_some(""),
+            self.target_limits.allows_once().then_some(""),
         )?;
 
         // A drop-in directory whose name ends with a dash applies to all units with that prefix.
         let prefix = generated_unit_name(&self.group).replace(".service", ":worker-");
         let text = format!(
             "# Written by baton for a maintenance.\n[Unit]\nConditionPathExists=!{}\n",
-            mark.display()
+            maintenance_marker.display()
         );
-        for unit in self.adopted.iter().chain([&format!("{prefix}.service")]) {
+        for unit in self.adopted_units.iter().chain([&format!("{prefix}.service")]) {
             let directory = Path::new(UNIT_DIR).join(format!("{unit}.d"));
-            write_or_remove(FileAccess::Public, &directory.join(DROP_IN), halts.then_some(&text))?;
+            write_or_remove(
+                FileAccess::Public,
+                &directory.join(DROP_IN),
+                is_in_maintenance.then_some(&text),
+            )?;
             let _ = std::fs::remove_dir(directory); // only if it is empty
         }
-        if is_first && (halts || was_halted) {
+        if is_first_attempt && (is_in_maintenance || was_halted) {
             systemd.reload().await?;
         }
         let names = entries(Path::new(UNIT_DIR))
             .filter_map(|file| Some(file.file_name()?.to_str()?.to_owned()));
-        let written = names.filter(|name| name.starts_with(&prefix) && name.ends_with(".service"));
+        let generated_units =
+            names.filter(|name| name.starts_with(&prefix) && name.ends_with(".service"));
         let mut all_stopped = true;
-        for unit in Vec::from_iter(written.chain(self.adopted.clone())) {
+        for unit in Vec::from_iter(generated_units.chain(self.adopted_units.clone())) {
             if was_halted {
                 boot::unblock_unit(&unit);
             }
@@ -172,7 +182,7 @@ impl WorkerLimiter {
                 std::fs::read_to_string(Path::new(UNIT_DIR).join(&unit))
                     .is_ok_and(|text| text.contains(&once_lines(&self.group)))
             };
-            if halts || (!self.order.allows_once() && is_once()) {
+            if is_in_maintenance || (!self.target_limits.allows_once() && is_once()) {
                 // Check the job first: once a job is done, it has already set the unit's state.
                 let has_job = systemd.has_job(&unit).await?;
                 if has_job
@@ -195,7 +205,7 @@ fn write_or_remove(
     file: &Path,
     text: Option<&str>,
 ) -> Result<(), SystemdError> {
-    let changed = match text {
+    let result = match text {
         Some(text) if std::fs::read_to_string(file).is_ok_and(|current| current == text) => Ok(()),
         Some(text) => access.ensure_directory(file.with_file_name("")).and_then(|()| {
             write_atomically_with(access, file, text.as_bytes()).map_err(io::Error::other)
@@ -203,5 +213,5 @@ fn write_or_remove(
         None if file.exists() => std::fs::remove_file(file),
         None => Ok(()),
     };
-    changed.map_err(|error| SystemdError::File(file.to_owned(), error))
+    result.map_err(|error| SystemdError::File(file.to_owned(), error))
 }

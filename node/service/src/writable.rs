@@ -14,13 +14,20 @@ impl Launcher {
     pub(super) fn writable_paths(&self, launch: &Launch) -> Vec<PathBuf> {
         let paths = launch.spec.writable.iter().map(|it| PathBuf::from(it.as_str()));
         paths
-            .filter(|path| !self.config.unit.persist.iter().any(|kept| path.starts_with(kept)))
+            .filter(|path| {
+                !self
+                    .config
+                    .unit
+                    .persist
+                    .iter()
+                    .any(|persisted_path| path.starts_with(persisted_path))
+            })
             .collect()
     }
 
-    fn writable_home(&self, launch: &Launch) -> PathBuf {
+    fn backing_root(&self, launch: &Launch) -> PathBuf {
         match launch.kind.has_process() {
-            true => launch.tree.with_file_name(format!("{PREFIX}{}", self.link())),
+            true => launch.tree.with_file_name(format!("{PREFIX}{}", self.link_name())),
             false => self.directory().writable_root(launch.release),
         }
     }
@@ -28,12 +35,15 @@ impl Launcher {
     /// Rejects `writable` paths that this server's settings cannot support.
     pub(super) fn check_writable(&self, launch: &Launch) -> Result<(), String> {
         let (paths, unit) = (self.writable_paths(launch), &self.config.unit);
-        let kept = unit.persist.iter().find(|kept| paths.iter().any(|path| kept.starts_with(path)));
-        let problem = match (kept, launch.kind.start_method(), &unit.origin) {
+        let persisted_path = unit
+            .persist
+            .iter()
+            .find(|persisted_path| paths.iter().any(|path| persisted_path.starts_with(path)));
+        let problem = match (persisted_path, launch.kind.start_method(), &unit.origin) {
             _ if paths.is_empty() => return Ok(()),
-            (Some(kept), ..) => format!(
+            (Some(persisted_path), ..) => format!(
                 "covers {}, which `persist` in this server's node.toml names: name a directory beside that",
-                kept.display()
+                persisted_path.display()
             ),
             (_, StartMethod::Shim, _) if launch.kind.has_process() => {
                 "needs a daemon that systemd has started: systemctl start baton".to_owned()
@@ -51,43 +61,44 @@ impl Launcher {
         Err(format!("`writable` in baton.toml {problem}"))
     }
 
-    /// Creates the missing backing storage of a release, owned by `user`. Blocks.
+    /// Creates the missing backing storage of a release, owned by `user`. Does blocking I/O.
     pub(crate) fn provision_writable(
         &self,
         launch: &Launch,
         user: Option<&str>,
     ) -> Result<(), String> {
-        let (paths, home) = (self.writable_paths(launch), self.writable_home(launch));
+        let (paths, backing_root) = (self.writable_paths(launch), self.backing_root(launch));
         if paths.is_empty() {
             return Ok(());
         }
         let manifest = self.store.manifest(launch.release).map_err(|it| it.to_string())?;
-        let provide = || {
+        let create_dirs = || {
             if !launch.kind.has_process() {
                 self.directory().create_views_dir()?;
             }
             let owner = user.filter(|it| !it.is_empty()).map(Owner::from_name).transpose()?;
             // For a release of files, the web server reads these paths too, and it may run as
             // another user than PHP.
-            let directory = self.directory().permissions().filter(|_| !launch.kind.has_process());
+            let directory_permissions =
+                self.directory().permissions().filter(|_| !launch.kind.has_process());
             writable::create_backing_dirs(
-                &home,
+                &backing_root,
                 &paths,
                 (&launch.tree, &manifest),
                 owner,
-                directory,
+                directory_permissions,
             )
         };
-        provide().map_err(|error| format!("{}: {error}", self.config.unit.directory.display()))
+        create_dirs().map_err(|error| format!("{}: {error}", self.config.unit.directory.display()))
     }
 
     /// Returns the unit lines that mount the backing storage into the release.
     pub(crate) fn writable_mounts(&self, launch: &Launch) -> String {
-        let (home, directory) = (self.writable_home(launch), &self.config.unit.directory);
+        let (backing_root, directory) = (self.backing_root(launch), &self.config.unit.directory);
         let line = |path: &PathBuf| {
             format!(
                 "BindPaths={}:{}\n",
-                writable::backing_dir(&home, path).display(),
+                writable::backing_dir(&backing_root, path).display(),
                 directory.join(path).display()
             )
         };

@@ -35,21 +35,21 @@ pub struct ArchiveFormat {
     required_tool: Option<(&'static str, &'static str)>,
 }
 
-const fn format(
-    ending: &'static str,
+const fn format_with_tool(
+    extension: &'static str,
     program: &'static str,
     package: &'static str,
 ) -> ArchiveFormat {
-    ArchiveFormat { extension: ending, required_tool: Some((program, package)) }
+    ArchiveFormat { extension, required_tool: Some((program, package)) }
 }
 
 static FORMATS: [ArchiveFormat; 6] = [
-    format(".tar.gz", "gzip", "gzip"),
-    format(".tgz", "gzip", "gzip"),
-    format(".tar.xz", "xz", "xz-utils"),
-    format(".tar.zst", "zstd", "zstd"),
+    format_with_tool(".tar.gz", "gzip", "gzip"),
+    format_with_tool(".tgz", "gzip", "gzip"),
+    format_with_tool(".tar.xz", "xz", "xz-utils"),
+    format_with_tool(".tar.zst", "zstd", "zstd"),
     ArchiveFormat { extension: ".tar", required_tool: None },
-    format(".zip", BSDTAR, "libarchive-tools"),
+    format_with_tool(".zip", BSDTAR, "libarchive-tools"),
 ];
 
 /// Converts zip to tar, so that all formats pass the same checks.
@@ -98,72 +98,74 @@ impl CheckedArchive {
             let mut archive = tar::Archive::new(input);
             archive.set_mask(0o022);
             archive.set_preserve_mtime(false);
-            archive.unpack(into).map_err(unreadable)
+            archive.unpack(into).map_err(unreadable_error)
         })
     }
 }
 
-/// Calls `with` on the decompressed bytes of a tar archive.
+/// Passes the decompressed bytes of a tar archive to a callback.
 fn read_decompressed<T>(
     path: &Path,
-    with: impl FnOnce(&mut dyn Read) -> Result<T, CommandError>,
+    consume: impl FnOnce(&mut dyn Read) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
-    let failed = |error| CommandError::error(format!("{}: {error}", path.display()));
-    let (mut file, mut first) = (File::open(path).map_err(failed)?, Vec::new());
-    (&file).take(8).read_to_end(&mut first).and_then(|_| file.rewind()).map_err(failed)?;
-    let Some((_, program)) = COMPRESSIONS.iter().find(|(start, _)| first.starts_with(start)) else {
-        return with(&mut BufReader::new(file));
+    let io_error = |error| CommandError::error(format!("{}: {error}", path.display()));
+    let (mut file, mut first_bytes) = (File::open(path).map_err(io_error)?, Vec::new());
+    (&file).take(8).read_to_end(&mut first_bytes).and_then(|_| file.rewind()).map_err(io_error)?;
+    let Some((_, program)) = COMPRESSIONS.iter().find(|(magic, _)| first_bytes.starts_with(magic))
+    else {
+        return consume(&mut BufReader::new(file));
     };
-    let (mut child, messages) = spawn_tool(Command::new(program).args(["-d", "-c"]).stdin(file))?;
+    let (mut child, stderr_file) =
+        spawn_tool(Command::new(program).args(["-d", "-c"]).stdin(file))?;
     let output = child.stdout.take().ok_or_else(|| CommandError::error("a pipe is missing"))?;
     let mut output = BufReader::new(output).take(TAR_BYTES_MAX);
     // Read to the end, because only then does the decompressor verify its checksum.
-    let result = with(&mut output).and_then(|value| {
-        io::copy(&mut output, &mut io::sink()).map(|_| value).map_err(unreadable)
+    let result = consume(&mut output).and_then(|value| {
+        io::copy(&mut output, &mut io::sink()).map(|_| value).map_err(unreadable_error)
     });
     drop(output);
-    let exit_result = wait_for_tool(child, messages);
+    let exit_result = wait_for_tool(child, stderr_file);
     result.and_then(|value| exit_result.map(|()| value))
 }
 
 /// Writes the files of a zip archive to a tar archive, and returns its path.
 fn zip_to_tar(zip: &Path) -> Result<PathBuf, CommandError> {
-    let to = zip.with_extension("tar");
+    let tar_path = zip.with_extension("tar");
     let source = format!("@{}", zip.display());
     let mut command = Command::new(BSDTAR);
     // Absolute names are kept, so that the check finds them.
     command.args(["--create", "--absolute-paths", "--format=pax", "--file=-", &source]);
-    let (mut child, messages) = spawn_tool(command.stdin(Stdio::null()))?;
-    let written =
-        FileAccess::Private.create_file(&to).and_then(|mut file| match child.stdout.take() {
+    let (mut child, stderr_file) = spawn_tool(command.stdin(Stdio::null()))?;
+    let written_bytes =
+        FileAccess::Private.create_file(&tar_path).and_then(|mut file| match child.stdout.take() {
             // A zip archive may state wrong sizes, so limit the bytes that are actually written.
             Some(output) => io::copy(&mut output.take(UNPACKED_BYTES_MAX), &mut file),
             None => Ok(0),
         });
-    let written =
-        written.map_err(|error| CommandError::error(format!("{}: {error}", to.display())))?;
-    let exit_result = wait_for_tool(child, messages);
-    if written == UNPACKED_BYTES_MAX {
-        return Err(refused(&too_large()));
+    let written_bytes = written_bytes
+        .map_err(|error| CommandError::error(format!("{}: {error}", tar_path.display())))?;
+    let exit_result = wait_for_tool(child, stderr_file);
+    if written_bytes == UNPACKED_BYTES_MAX {
+        return Err(rejection_error(&too_large_reason()));
     }
-    exit_result.map(|()| to)
+    exit_result.map(|()| tar_path)
 }
 
 /// Checks all entries, and returns their total size.
 fn check_entries(input: impl Read) -> Result<u64, CommandError> {
     let (mut archive, mut size) = (tar::Archive::new(input), 0_u64);
-    for (count, entry) in archive.entries().map_err(unreadable)?.enumerate() {
-        let mut entry = entry.map_err(unreadable)?;
+    for (count, entry) in archive.entries().map_err(unreadable_error)?.enumerate() {
+        let mut entry = entry.map_err(unreadable_error)?;
         size = size.saturating_add(entry.size());
         if size > UNPACKED_BYTES_MAX {
-            return Err(refused(&too_large()));
+            return Err(rejection_error(&too_large_reason()));
         }
         if count >= ENTRIES_MAX {
-            return Err(refused(&format!("it has more than {ENTRIES_MAX} files")));
+            return Err(rejection_error(&format!("it has more than {ENTRIES_MAX} files")));
         }
-        if let Some(reason) = rejection_reason(&mut entry).map_err(unreadable)? {
+        if let Some(reason) = rejection_reason(&mut entry).map_err(unreadable_error)? {
             let name = String::from_utf8_lossy(&entry.path_bytes()).escape_debug().to_string();
-            return Err(refused(&format!("{name} {reason}")));
+            return Err(rejection_error(&format!("{name} {reason}")));
         }
     }
     Ok(size)
@@ -177,13 +179,13 @@ fn rejection_reason(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<
     if kind.is_pax_global_extensions() {
         return Ok(None);
     }
-    let leads_out = entry
+    let escapes_directory = entry
         .path()?
         .components()
         .any(|component| !matches!(component, Component::Normal(_) | Component::CurDir));
     let mut extensions = entry.pax_extensions()?.into_iter().flatten().flatten();
     Ok(match kind {
-        _ if leads_out => Some("leads out of the directory"),
+        _ if escapes_directory => Some("leads out of the directory"),
         // The `tar` crate would unpack the sparse map as if it were the file's content.
         _ if extensions.any(|extension| extension.key_bytes().starts_with(b"GNU.sparse.")) => Some(
             "is a sparse file in the format pax. Make the archive with --format=gnu, or without --sparse",
@@ -193,7 +195,7 @@ fn rejection_reason(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<
     })
 }
 
-fn unreadable(error: io::Error) -> CommandError {
+fn unreadable_error(error: io::Error) -> CommandError {
     let cause = std::error::Error::source(&error).map(|it| format!(": {it}")).unwrap_or_default();
     let reason = format!("{error}{cause}").replace(char::is_control, "?");
     // The `tar` crate has no error kind for a truncated archive.
@@ -202,34 +204,34 @@ fn unreadable(error: io::Error) -> CommandError {
     CommandError::refused(format!("the archive cannot be unpacked: {reason}{hint}"))
 }
 
-fn refused(reason: &str) -> CommandError {
+fn rejection_error(reason: &str) -> CommandError {
     CommandError::refused(format!("the archive is refused: {reason}; nothing was changed"))
 }
 
-fn too_large() -> String {
+fn too_large_reason() -> String {
     format!("its files have more than {}", format_bytes(UNPACKED_BYTES_MAX))
 }
 
 /// Spawns a tool with its stderr in a file, because a bad archive can cause more messages than a
 /// pipe holds.
 fn spawn_tool(command: &mut Command) -> Result<(Child, File), CommandError> {
-    let messages = access::unnamed_file().map_err(CommandError::error)?;
-    let copy = messages.try_clone().map_err(CommandError::error)?;
-    let child = command.stdout(Stdio::piped()).stderr(copy).spawn();
+    let stderr_file = access::unnamed_file().map_err(CommandError::error)?;
+    let child_stderr = stderr_file.try_clone().map_err(CommandError::error)?;
+    let child = command.stdout(Stdio::piped()).stderr(child_stderr).spawn();
     let name = command.get_program().display().to_string();
     child
-        .map(|child| (child, messages))
+        .map(|child| (child, stderr_file))
         .map_err(|error| CommandError::error(format!("{name}: {error}")))
 }
 
 /// Waits for a tool to exit. If it fails, the error contains the start of its stderr.
-fn wait_for_tool(mut child: Child, mut messages: File) -> Result<(), CommandError> {
+fn wait_for_tool(mut child: Child, mut stderr_file: File) -> Result<(), CommandError> {
     if child.wait().map_err(CommandError::error)?.success() {
         return Ok(());
     }
     let mut text = Vec::new();
-    messages.rewind().map_err(CommandError::error)?;
-    messages.take(MESSAGE_BYTES_MAX).read_to_end(&mut text).map_err(CommandError::error)?;
+    stderr_file.rewind().map_err(CommandError::error)?;
+    stderr_file.take(MESSAGE_BYTES_MAX).read_to_end(&mut text).map_err(CommandError::error)?;
     let text = String::from_utf8_lossy(&text);
     Err(CommandError::refused(format!("the archive cannot be unpacked: {}", text.trim())))
 }

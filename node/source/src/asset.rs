@@ -58,7 +58,7 @@ impl AssetOptions {
         let github = self.github(repository)?;
         let release = github.release(repository.reference())?;
         let asset = release.asset(name)?;
-        let (format, expected) =
+        let (format, expected_checksum) =
             (ArchiveFormat::from_file_name(&asset.name)?, self.checksum(asset)?);
         let origin = github.commit_of(&release.tag, repository.address())?;
         let version = version_of(Some(&release.tag), &origin)?;
@@ -68,15 +68,15 @@ impl AssetOptions {
         });
         let archive = directory.join("archive");
         download(context, &github, asset, &archive)?;
-        verify_checksum(&archive, &asset.name, expected)?;
+        verify_checksum(&archive, &asset.name, expected_checksum)?;
         let files = unpack(&archive, format)?;
         context.print_progress(|| format!("commit {} by {}", origin.commit, origin.author));
         Ok((files, Checkout { origin, version, warning: None }))
     }
 
     fn checksum(&self, asset: &Asset) -> Result<Checksum, CommandError> {
-        let stated = || asset.digest.as_deref().and_then(|digest| digest.parse().ok());
-        self.sha256.or_else(stated).ok_or_else(|| {
+        let github_checksum = || asset.digest.as_deref().and_then(|digest| digest.parse().ok());
+        self.sha256.or_else(github_checksum).ok_or_else(|| {
             let name = &asset.name;
             CommandError::refused(format!(
                 "GitHub states no SHA-256 for {name}, as for assets from before June 2025; upload it again, or add --sha256 with the \
@@ -93,10 +93,9 @@ fn download(
     to: &Path,
 ) -> Result<(), CommandError> {
     check_disk_space(asset.size)?;
-    let meter = context.console.progress_bar();
-    let mut progress = |size| {
-        meter.iter().for_each(|meter_line| meter_line.show(size, asset.size, "bytes downloaded"))
-    };
+    let progress_bar = context.console.progress_bar();
+    let mut progress =
+        |size| progress_bar.iter().for_each(|bar| bar.show(size, asset.size, "bytes downloaded"));
     Ok(github.download_asset(asset, to, &mut progress)?)
 }
 
@@ -134,10 +133,11 @@ fn check_disk_space(needed: u64) -> Result<(), CommandError> {
 fn release_root(files: PathBuf) -> io::Result<PathBuf> {
     let mut entries = std::fs::read_dir(&files)?;
     let (first, second) = (entries.next().transpose()?, entries.next());
-    let only = first.filter(|_| second.is_none());
+    let only_entry = first.filter(|_| second.is_none());
     // A symlink could point anywhere, so it does not count as a directory.
-    let top = only.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    let top = top.map(|entry| entry.path());
-    let top = top.filter(|path| path.join(SERVICE_FILE).symlink_metadata().is_ok());
-    Ok(top.unwrap_or(files))
+    let subdirectory = only_entry.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let subdirectory = subdirectory.map(|entry| entry.path());
+    let subdirectory =
+        subdirectory.filter(|path| path.join(SERVICE_FILE).symlink_metadata().is_ok());
+    Ok(subdirectory.unwrap_or(files))
 }

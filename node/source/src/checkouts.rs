@@ -39,14 +39,14 @@ impl CheckoutDir {
 /// Creates a locked directory, after deleting those that earlier commands have abandoned.
 pub fn temporary_directory() -> Result<CheckoutDir, CommandError> {
     delete_abandoned();
-    let made = access::temporary_directory(CHECKOUTS_DIR, PREFIX).and_then(|directory| {
+    let result = access::temporary_directory(CHECKOUTS_DIR, PREFIX).and_then(|directory| {
         let lock = File::open(&directory)?;
         lock.lock().map(|()| CheckoutDir { directory, _lock: lock })
     });
-    made.map_err(|error| CommandError::refused(format!("{CHECKOUTS_DIR}: {error}")))
+    result.map_err(|error| CommandError::refused(format!("{CHECKOUTS_DIR}: {error}")))
 }
 
-/// Deletes this user's directories that no running command uses. Blocks.
+/// Deletes this user's directories that no running command uses. Does blocking I/O.
 pub fn delete_abandoned() {
     for entry in fs::read_dir(CHECKOUTS_DIR).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_abandoned(&entry.path()) {
@@ -63,6 +63,7 @@ fn is_abandoned(path: &Path) -> bool {
     let Some(metadata) = path.symlink_metadata().ok().filter(is_our_directory) else {
         return false;
     };
+    // Only older versions of baton create a directory that is not private.
     let is_private = metadata.mode() & 0o777 == FileAccess::Private.directory_mode();
     let grace_period = if is_private { LOCK_GRACE_PERIOD } else { LEGACY_GRACE_PERIOD };
     metadata.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= grace_period))

@@ -20,8 +20,8 @@ impl Checksum {
         let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
-            let read = file.read(&mut buffer)?;
-            let Some(bytes) = buffer.get(..read).filter(|bytes| !bytes.is_empty()) else { break };
+            let length = file.read(&mut buffer)?;
+            let Some(bytes) = buffer.get(..length).filter(|bytes| !bytes.is_empty()) else { break };
             hasher.update(bytes);
         }
         Ok(Self(hasher.finalize().into()))

@@ -17,13 +17,14 @@ const REPOSITORY_VARIABLES: [&str; 3] = ["CI_PROJECT_URL", "CIRCLE_REPOSITORY_UR
 /// Returns the commit that this job builds; `None` outside of a CI system.
 pub fn origin() -> Option<Origin> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let is_id = |value: &String| {
+    let is_commit_id = |value: &String| {
         matches!(value.len(), 40 | 64) && value.bytes().all(|it| it.is_ascii_hexdigit())
     };
-    let commit = COMMIT_VARIABLES.into_iter().filter_map(variable).find(is_id)?.to_lowercase();
-    let on_github =
+    let commit =
+        COMMIT_VARIABLES.into_iter().filter_map(variable).find(is_commit_id)?.to_lowercase();
+    let github_url =
         || Some(format!("{}/{}", variable("GITHUB_SERVER_URL")?, variable("GITHUB_REPOSITORY")?));
-    let repository = REPOSITORY_VARIABLES.into_iter().find_map(variable).or_else(on_github);
+    let repository = REPOSITORY_VARIABLES.into_iter().find_map(variable).or_else(github_url);
     // Only GitLab provides the author, as `Name <address>`. The other systems provide the user who
     // started the job.
     let author =

@@ -33,13 +33,15 @@ impl PhpRequirements {
     /// Reads `composer.json` in `directory`. Without that file, there are no requirements.
     pub fn read(directory: &Path) -> Self {
         let file = Project::standalone(directory).read_structured("composer.json");
-        let required = file.get("require").and_then(Value::as_object).into_iter().flatten();
-        let extensions = required.filter_map(|(name, _)| name.strip_prefix("ext-"));
-        let has = |list: &str, name: &str| list.split_whitespace().any(|entry| entry == name);
-        let packages =
-            extensions.map(str::to_ascii_lowercase).filter(|name| !has(BUILT_IN_EXTENSIONS, name));
+        let requirements = file.get("require").and_then(Value::as_object).into_iter().flatten();
+        let extensions = requirements.filter_map(|(name, _)| name.strip_prefix("ext-"));
+        let list_contains =
+            |list: &str, name: &str| list.split_whitespace().any(|entry| entry == name);
+        let packages = extensions
+            .map(str::to_ascii_lowercase)
+            .filter(|name| !list_contains(BUILT_IN_EXTENSIONS, name));
         let packages = packages.map(|name| {
-            let package = PACKAGES.iter().find(|(_, list)| has(list, &name));
+            let package = PACKAGES.iter().find(|(_, list)| list_contains(list, &name));
             format!("php-{}", package.map_or(name.as_str(), |(package, _)| package))
         });
         let php = file.pointer("/require/php").and_then(Value::as_str);

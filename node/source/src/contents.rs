@@ -55,46 +55,47 @@ impl DirectoryScan {
     }
 
     fn with_exclusions(directory: &Path, exclusions: &Exclusions) -> Self {
-        let count = AtomicUsize::new(0);
-        let parts = parallel::walk_breadth_first(PathBuf::new(), |parent| {
-            let (mut found, mut subdirectories) = (Self::default(), Vec::new());
+        let entry_count = AtomicUsize::new(0);
+        let partial_scans = parallel::walk_breadth_first(PathBuf::new(), |parent| {
+            let (mut scan, mut subdirectories) = (Self::default(), Vec::new());
             let entries = fs::read_dir(directory.join(parent)).into_iter().flatten().flatten();
-            for entry in entries.take_while(|_| count.fetch_add(1, Ordering::Relaxed) < ENTRIES_MAX)
+            for entry in
+                entries.take_while(|_| entry_count.fetch_add(1, Ordering::Relaxed) < ENTRIES_MAX)
             {
                 let (path, Ok(kind)) = (parent.join(entry.file_name()), entry.file_type()) else {
                     continue;
                 };
                 if entry.file_name() == GIT_DIR {
-                    found.nested_git_dirs.extend((path != Path::new(GIT_DIR)).then_some(path));
+                    scan.nested_git_dirs.extend((path != Path::new(GIT_DIR)).then_some(path));
                 } else if exclusions.excludes(&path, kind.is_dir()) {
-                    found.excluded.push(if kind.is_dir() { path.join("") } else { path });
+                    scan.excluded.push(if kind.is_dir() { path.join("") } else { path });
                 } else if kind.is_dir() {
                     subdirectories.push(path);
                 } else if kind.is_file() && entry.file_name() != FINDER_FILE {
-                    found.env_files.extend(is_env_file(&path).then(|| path.clone()));
-                    found.files.push(path);
+                    scan.env_files.extend(is_env_file(&path).then(|| path.clone()));
+                    scan.files.push(path);
                 }
             }
-            Ok::<_, ()>((subdirectories, found))
+            Ok::<_, ()>((subdirectories, scan))
         });
-        let mut all = Self::default();
-        for Self { env_files: settings, nested_git_dirs: histories, excluded, files } in
-            parts.unwrap_or_default()
+        let mut merged_scan = Self::default();
+        for Self { env_files, nested_git_dirs, excluded, files } in
+            partial_scans.unwrap_or_default()
         {
-            all.env_files.extend(settings);
-            all.nested_git_dirs.extend(histories);
-            all.excluded.extend(excluded);
-            all.files.extend(files);
+            merged_scan.env_files.extend(env_files);
+            merged_scan.nested_git_dirs.extend(nested_git_dirs);
+            merged_scan.excluded.extend(excluded);
+            merged_scan.files.extend(files);
         }
-        all
+        merged_scan
     }
 
     /// Returns the files that are Git LFS pointers. Costs at least one system call per file.
     pub fn lfs_pointers(&self, directory: &Path) -> Vec<PathBuf> {
-        let pointer = |path: &PathBuf| {
+        let path_if_pointer = |path: &PathBuf| {
             Ok::<_, ()>(is_lfs_pointer(&directory.join(path)).then(|| path.clone()))
         };
-        parallel::map_items(&self.files, pointer).into_iter().flatten().flatten().collect()
+        parallel::map_items(&self.files, path_if_pointer).into_iter().flatten().flatten().collect()
     }
 
     /// Returns a line that lists the excluded paths, top-level ones first; `None` if nothing is
@@ -108,19 +109,19 @@ impl DirectoryScan {
 /// Returns the `.env` files in `copy` that the release excludes and that git does not track in
 /// `project`.
 pub(super) fn excluded_secrets(project: &Path, copy: &Path) -> Vec<PathBuf> {
-    let (exclusions, mut found) = (
+    let (exclusions, mut env_files) = (
         Exclusions::load(copy).unwrap_or_default(),
         DirectoryScan::ignoring_exclusions(copy).env_files,
     );
-    found.retain(|path| exclusions.excludes_file(path) && !git::is_tracked(project, path));
-    found
+    env_files.retain(|path| exclusions.excludes_file(path) && !git::is_tracked(project, path));
+    env_files
 }
 
 fn is_lfs_pointer(file: &Path) -> bool {
-    let mut start = [0; LFS_POINTER_PREFIX.len()];
+    let mut first_bytes = [0; LFS_POINTER_PREFIX.len()];
     file.symlink_metadata().is_ok_and(|file| LFS_POINTER_BYTES.contains(&file.len()))
-        && fs::File::open(file).and_then(|mut file| file.read_exact(&mut start)).is_ok()
-        && start == LFS_POINTER_PREFIX
+        && fs::File::open(file).and_then(|mut file| file.read_exact(&mut first_bytes)).is_ok()
+        && first_bytes == LFS_POINTER_PREFIX
 }
 
 /// Recognizes `.env`, `.env.production` and `production.env`.
@@ -142,30 +143,31 @@ fn is_vendored(path: &Path) -> bool {
 pub fn check(directory: &Path) -> Result<Vec<String>, CommandError> {
     let contents = DirectoryScan::new(directory);
     let pointers = contents.lfs_pointers(directory);
-    let DirectoryScan { env_files: mut settings, nested_git_dirs: histories, .. } = contents;
-    let (vendored, unvendored): (Vec<_>, _) =
+    let DirectoryScan { mut env_files, nested_git_dirs, .. } = contents;
+    let (vendored_pointers, project_pointers): (Vec<_>, _) =
         pointers.into_iter().partition(|path| is_vendored(path));
-    let (missing, plain) = git::split_by_lfs(directory, unvendored);
-    if !missing.is_empty() {
+    let (unfetched_pointers, plain_text_pointers) = git::split_by_lfs(directory, project_pointers);
+    if !unfetched_pointers.is_empty() {
         return Err(CommandError::refused(format!(
             "the directory has pointers of Git LFS in place of the real files: {}. Run git lfs pull in the checkout, and build again. In GitHub Actions, give \
              actions/checkout the input lfs: true",
-            summarize_paths(&missing)
+            summarize_paths(&unfetched_pointers)
         )));
     }
-    settings.retain(|path| !git::is_tracked(directory, path));
-    let mut warnings = Vec::from_iter(pointer_warning(&[plain, vendored].concat()));
-    if !settings.is_empty() {
+    env_files.retain(|path| !git::is_tracked(directory, path));
+    let mut warnings =
+        Vec::from_iter(pointer_warning(&[plain_text_pointers, vendored_pointers].concat()));
+    if !env_files.is_empty() {
         warnings.push(format!(
             "the release contains {}, which git does not track. Every server of the mesh gets these files, and the service may \
              serve them. If they hold secrets, add them to `exclude` in baton.toml, and give them to the group: baton env import",
-            summarize_paths(&settings)
+            summarize_paths(&env_files)
         ));
     }
-    if !histories.is_empty() {
+    if !nested_git_dirs.is_empty() {
         warnings.push(format!(
             "the release leaves out the data of git: {}",
-            summarize_paths(&histories)
+            summarize_paths(&nested_git_dirs)
         ));
     }
     Ok(warnings)

@@ -45,13 +45,16 @@ fn read_build_output(directory: &Path) -> Option<(String, PathBuf, bool)> {
     let text = read_service_file(directory).ok()??;
     let file = service::parse(&text).ok()?;
     let output = file.build?.output()?.as_str().into();
-    Some((text, output, file.spec.is_some_and(|it| it.is_files)))
+    Some((text, output, file.spec.is_some_and(|it| it.is_files_only)))
 }
 
 /// Rejects a site's source directory where its build output is expected, because the web server
 /// would publish all the sources.
 pub(crate) fn reject_unbuilt(directory: &Path) -> Result<(), CommandError> {
-    if load_service_file(directory).is_ok_and(|file| file.build.is_some_and(|it| it.root > 0)) {
+    // `root` is the number of directories between `baton.toml` and the root of the build.
+    if load_service_file(directory)
+        .is_ok_and(|file| file.build.is_some_and(|it| it.levels_to_root > 0))
+    {
         return Err(CommandError::refused(format!(
             "the paths in the baton.toml of {} begin at its build.root, so only a build can release it: add --build",
             directory.display()
@@ -104,8 +107,8 @@ pub fn current_project_has_build() -> Result<bool, CommandError> {
 /// `output` the directory is.
 pub fn service_of(directory: &Path) -> Option<ServiceName> {
     let directory = directory.canonicalize().ok()?;
-    let local = read_service_file(&directory).ok()?;
-    service::parse(&local.or_else(|| project_definition(&directory).map(|(_, text)| text))?)
+    let own_text = read_service_file(&directory).ok()?;
+    service::parse(&own_text.or_else(|| project_definition(&directory).map(|(_, text)| text))?)
         .ok()?
         .service
 }
@@ -127,8 +130,8 @@ pub fn would_copy_from_project(context: &ClientContext, directory: &Path) -> boo
 /// Returns the service spec that a release of the directory would have. Ignores errors in
 /// `baton.toml`, because packing reports them.
 pub fn spec_of(directory: &Path) -> Option<ServiceSpec> {
-    let local = read_service_file(directory).ok()?;
-    service::parse(&local.or_else(|| project_definition(directory).map(|(_, text)| text))?)
+    let own_text = read_service_file(directory).ok()?;
+    service::parse(&own_text.or_else(|| project_definition(directory).map(|(_, text)| text))?)
         .ok()?
         .spec
 }
@@ -142,20 +145,20 @@ pub fn current_spec(data_dir: &Path, group: &GroupName) -> Option<ServiceSpec> {
 /// file is already there.
 pub fn copy_from_project(context: &ClientContext, directory: &Path) -> Result<(), CommandError> {
     let Some((source, text)) = project_definition(directory) else { return Ok(()) };
-    let local = directory.join(SERVICE_FILE);
-    if local.symlink_metadata().is_err() {
+    let target_path = directory.join(SERVICE_FILE);
+    if target_path.symlink_metadata().is_err() {
         context.print_progress(|| format!("using {}", source.display()));
-        let written = FileAccess::Public
-            .create_new_file(&local)
+        let result = FileAccess::Public
+            .create_new_file(&target_path)
             .and_then(|mut file| file.write_all(text.as_bytes()));
-        return written.map_err(|error| {
-            CommandError::refused(format!("{} cannot be written: {error}", local.display()))
+        return result.map_err(|error| {
+            CommandError::refused(format!("{} cannot be written: {error}", target_path.display()))
         });
     }
     if read_service_file(directory).ok().flatten() != Some(text) {
-        let (local, source) = (local.display(), source.display());
+        let (target_path, source) = (target_path.display(), source.display());
         context.console.warn(&format!(
-            "warning: {local} counts, and differs from {source}. To use that one, delete the first"
+            "warning: {target_path} counts, and differs from {source}. To use that one, delete the first"
         ));
     }
     Ok(())
@@ -168,16 +171,16 @@ pub async fn copy_from_current_release(
     group: &GroupName,
     directory: &Path,
 ) -> Result<Option<String>, CommandError> {
-    let missing = directory.join(SERVICE_FILE);
+    let target_path = directory.join(SERVICE_FILE);
     // A link counts as a file. Its target may lie outside the directory, and this command runs as
     // root.
-    if missing.symlink_metadata().is_ok() {
+    if target_path.symlink_metadata().is_ok() {
         return Ok(None);
     }
     let status = context.client.status().await?;
-    let current = status.group(group);
+    let group_status = status.group(group);
     let Some((service, version)) =
-        current.and_then(|view| Some((view.service.as_ref()?, view.version.as_ref()?)))
+        group_status.and_then(|view| Some((view.service.as_ref()?, view.version.as_ref()?)))
     else {
         return Ok(None);
     };
@@ -187,8 +190,8 @@ pub async fn copy_from_current_release(
     });
     let Some(release) = release else { return Ok(None) };
     let source = release_tree_path(&context.data_dir, release).join(SERVICE_FILE);
-    std::fs::copy(&source, &missing).map_err(|error| {
-        CommandError::refused(format!("{} cannot be written: {error}", missing.display()))
+    std::fs::copy(&source, &target_path).map_err(|error| {
+        CommandError::refused(format!("{} cannot be written: {error}", target_path.display()))
     })?;
     Ok(Some(version.clone()))
 }

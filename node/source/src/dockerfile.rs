@@ -70,24 +70,25 @@ pub(crate) fn expand(text: &str, values: &BTreeMap<String, String>) -> String {
     let Ok(variable) = Regex::new(r"\$\$|\$(\w+)|\$\{(\w+)(?::?-([^}]*)|[^}]*)\}") else {
         return text.to_owned();
     };
-    let mut room = EXPANDED_BYTES_MAX;
-    let filled = variable.replace_all(text, |found: &Captures<'_>| {
-        let Some(name) = found.get(1).or(found.get(2)) else { return "$".to_owned() };
+    let mut bytes_left = EXPANDED_BYTES_MAX;
+    let expanded_text = variable.replace_all(text, |captures: &Captures<'_>| {
+        let Some(name) = captures.get(1).or(captures.get(2)) else { return "$".to_owned() };
         let value = values.get(name.as_str()).map(String::as_str).filter(|it| !it.is_empty());
-        let value = value.or(found.get(3).map(|it| it.as_str())).filter(|it| it.len() <= room);
-        room -= value.map_or(0, str::len);
+        let value =
+            value.or(captures.get(3).map(|it| it.as_str())).filter(|it| it.len() <= bytes_left);
+        bytes_left -= value.map_or(0, str::len);
         value.unwrap_or_default().to_owned()
     });
-    filled.into_owned()
+    expanded_text.into_owned()
 }
 
 /// Returns the names and values of `ARG` or `ENV`.
 fn parse_assignments(text: &str) -> Vec<(String, Option<String>)> {
-    let pair = |word: String| match word.split_once('=') {
+    let parse_assignment = |word: String| match word.split_once('=') {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
         None => (word, None),
     };
-    shlex::split(text).unwrap_or_default().into_iter().map(pair).collect()
+    shlex::split(text).unwrap_or_default().into_iter().map(parse_assignment).collect()
 }
 
 fn command_line(command: &Command<'_>) -> String {
@@ -150,56 +151,58 @@ impl Dockerfile {
         values: &mut BTreeMap<String, String>,
     ) {
         match instruction {
-            Instruction::Arg(it) => self.declare_args(&it.arguments.value, values),
-            Instruction::Env(it) => {
-                let mut all = parse_assignments(&it.arguments.value);
+            Instruction::Arg(arg) => self.declare_args(&arg.arguments.value, values),
+            Instruction::Env(env) => {
+                let mut assignments = parse_assignments(&env.arguments.value);
                 // The older form is: ENV NAME value
-                if let [(_, value @ None), (first, _), ..] = all.as_mut_slice() {
-                    *value = Some(first.clone());
+                if let [(_, value @ None), (second_word, _), ..] = assignments.as_mut_slice() {
+                    *value = Some(second_word.clone());
                 }
-                for (name, value) in all.into_iter().filter_map(|(name, it)| Some((name, it?))) {
+                for (name, value) in
+                    assignments.into_iter().filter_map(|(name, it)| Some((name, it?)))
+                {
                     let value = expand(&value, values);
                     values.insert(name.clone(), value.clone());
                     stage.env.insert(name, value);
                 }
             }
-            Instruction::Workdir(it) => {
-                let path = expand(it.arguments.value.trim_matches('"'), values);
+            Instruction::Workdir(workdir) => {
+                let path = expand(workdir.arguments.value.trim_matches('"'), values);
                 let path = Path::new(stage.directory.as_deref().unwrap_or("/")).join(path);
                 stage.directory = Some(path.display().to_string());
             }
-            Instruction::Expose(it) => {
-                let port =
+            Instruction::Expose(expose) => {
+                let parse_port =
                     |text: &str| expand(text, values).trim_end_matches("/tcp").parse::<u16>().ok();
-                stage.ports.extend(it.arguments.iter().filter_map(|it| port(&it.value)));
+                stage.ports.extend(expose.arguments.iter().filter_map(|it| parse_port(&it.value)));
             }
-            Instruction::Volume(it) => {
-                let paths = match &it.arguments {
-                    JsonOrStringArray::Json(all) => &all.value,
-                    JsonOrStringArray::String(all) => all,
+            Instruction::Volume(volume) => {
+                let paths = match &volume.arguments {
+                    JsonOrStringArray::Json(paths) => &paths.value,
+                    JsonOrStringArray::String(paths) => paths,
                 };
                 stage.volumes.extend(paths.iter().map(|it| expand(&it.value, values)));
             }
-            Instruction::Entrypoint(it) => {
-                stage.entrypoint = Some(expand(&command_line(&it.arguments), values))
+            Instruction::Entrypoint(entrypoint) => {
+                stage.entrypoint = Some(expand(&command_line(&entrypoint.arguments), values))
             }
-            Instruction::Cmd(it) => {
-                stage.command = Some(expand(&command_line(&it.arguments), values))
+            Instruction::Cmd(cmd) => {
+                stage.command = Some(expand(&command_line(&cmd.arguments), values))
             }
-            Instruction::Healthcheck(it) => {
-                stage.health = match &it.arguments {
+            Instruction::Healthcheck(healthcheck) => {
+                stage.health = match &healthcheck.arguments {
                     HealthcheckArguments::Cmd { arguments, .. } => {
                         Some(expand(&command_line(arguments), values))
                     }
                     _ => None,
                 };
             }
-            Instruction::Copy(it) => self.apply_copy(&it.options, &it.src, stage),
-            Instruction::Add(it) => self.apply_copy(&it.options, &it.src, stage),
-            Instruction::Run(it) => self.apply_run(it, stage),
+            Instruction::Copy(copy) => self.apply_copy(&copy.options, &copy.src, stage),
+            Instruction::Add(add) => self.apply_copy(&add.options, &add.src, stage),
+            Instruction::Run(run) => self.apply_run(run, stage),
             // `ONBUILD` steps run in the stages that derive from this one.
-            Instruction::Onbuild(it) => {
-                self.apply_instruction(&it.instruction, &mut BuildStage::default(), values)
+            Instruction::Onbuild(onbuild) => {
+                self.apply_instruction(&onbuild.instruction, &mut BuildStage::default(), values)
             }
             _ => {}
         }
@@ -232,8 +235,11 @@ impl Dockerfile {
             };
             match (&*option.name.value, value.as_str()) {
                 ("mount", _) if field(&["type"]) == Some("secret") => {
-                    let of_target = || field(&["target", "dst", "destination"])?.rsplit('/').next();
-                    let id = field(&["id", "source", "src"]).or_else(of_target).unwrap_or_default();
+                    let target_file_name =
+                        || field(&["target", "dst", "destination"])?.rsplit('/').next();
+                    let id = field(&["id", "source", "src"])
+                        .or_else(target_file_name)
+                        .unwrap_or_default();
                     self.secrets.insert(option.span().start, id.to_owned());
                 }
                 ("mount", _)
@@ -251,11 +257,11 @@ impl Dockerfile {
     /// Returns the stage with a name or a number; for `None`, the last one.
     pub(crate) fn stage(&self, name: Option<&str>) -> Option<&BuildStage> {
         let Some(name) = name else { return self.stages.last() };
-        let named = self
+        let named_stage = self
             .stages
             .iter()
             .find(|stage| stage.name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name)));
-        named.or_else(|| self.stages.get(name.parse::<usize>().ok()?))
+        named_stage.or_else(|| self.stages.get(name.parse::<usize>().ok()?))
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -284,8 +290,9 @@ impl Dockerfile {
                 Instruction::Copy(copy) => &copy.options[..],
                 _ => &[],
             });
-            let copied = options.filter(|option| option.name.value == "from").map(flag_value);
-            let names = copied.chain([&*stage.from.image.value]).map(|name| expand(name, &values));
+            let copy_sources = options.filter(|option| option.name.value == "from").map(flag_value);
+            let names =
+                copy_sources.chain([&*stage.from.image.value]).map(|name| expand(name, &values));
             images.extend(names.filter(|name| !stages.contains(&name.to_lowercase())));
             stages.push(number.to_string());
             stages.extend(stage.from.as_.as_ref().map(|(_, name)| name.value.to_lowercase()));
@@ -309,11 +316,13 @@ impl Dockerfile {
     /// engine's cache ignores the values of secrets but not their IDs, so a different mark reruns
     /// these steps.
     pub fn with_cache_mark(&self, mark: &str, instruction: &str) -> String {
-        let mounts = self.secrets.keys().map(|at| (*at, format!("--mount=type=secret,id={mark} ")));
-        let first = self.stages.iter().map(|stage| (stage.from_end, format!("\n{instruction}")));
+        let mounts =
+            self.secrets.keys().map(|offset| (*offset, format!("--mount=type=secret,id={mark} ")));
+        let stage_starts =
+            self.stages.iter().map(|stage| (stage.from_end, format!("\n{instruction}")));
         let mut text = self.text.clone();
-        for (at, inserted) in mounts.chain(first).collect_map().into_iter().rev() {
-            text.insert_str(at, &inserted);
+        for (offset, inserted) in mounts.chain(stage_starts).collect_map().into_iter().rev() {
+            text.insert_str(offset, &inserted);
         }
         text
     }

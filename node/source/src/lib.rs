@@ -57,7 +57,7 @@ pub struct ReleaseSource {
 
 impl ReleaseSource {
     pub fn from_local_path(location: &str) -> Result<Self, CommandError> {
-        let path = absolute(location)?;
+        let path = canonical_path(location)?;
         let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
         Ok(Self { path, origin, version: None, is_commit: false, _checkout: None })
     }
@@ -75,7 +75,7 @@ impl ReleaseSource {
         Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
     }
 
-    /// Switches to a container image, if `arguments` names one or the directory contains an image
+    /// Switches to a container image, if the options name one or the directory contains an image
     /// archive.
     ///
     /// The new source gets the `baton.toml` of this one. If there is none, it gets the file from
@@ -83,13 +83,13 @@ impl ReleaseSource {
     pub async fn with_image(
         self,
         context: &ClientContext,
-        arguments: &ImageOptions,
+        options: &ImageOptions,
         group: Option<&GroupName>,
     ) -> Result<Self, CommandError> {
         let bundled_archive =
             find_archive(&self.path).filter(|_| image::check_definition(&self.path, "").is_ok());
         let Some(name) =
-            &arguments.image.clone().or(bundled_archive.map(|path| path.display().to_string()))
+            &options.image.clone().or(bundled_archive.map(|path| path.display().to_string()))
         else {
             return Ok(self);
         };
@@ -98,11 +98,12 @@ impl ReleaseSource {
         if let Some(text) = read_service_file(&self.path).map_err(CommandError::refused)? {
             FileAccess::Public.write(path.join(SERVICE_FILE), text).map_err(CommandError::error)?;
         } else if let Some(group) = group
-            && let Some(from) = definition::copy_from_current_release(context, group, &path).await?
+            && let Some(source_version) =
+                definition::copy_from_current_release(context, group, &path).await?
         {
             context.print_progress(|| {
                 format!(
-                    "using the baton.toml of release {from}, as {} has none",
+                    "using the baton.toml of release {source_version}, as {} has none",
                     self.path.display()
                 )
             });
@@ -110,7 +111,7 @@ impl ReleaseSource {
         image::check_definition(&path, &self.path.to_string_lossy())?;
         context.print_progress(|| format!("reading the image {name}"));
         let version =
-            self.version.or(Some(image::add_to_release(name, arguments.engine, &path).await?));
+            self.version.or(Some(image::add_to_release(name, options.engine, &path).await?));
         Ok(Self {
             path,
             origin: self.origin,
@@ -133,21 +134,21 @@ impl ReleaseSource {
         }
         let mut warnings =
             context.run_step("checking the files", || contents::check(&self.path))?;
-        let missing = git::missing_paths(&self.path);
-        warnings.extend((!missing.is_empty()).then(|| {
+        let missing_paths = git::missing_paths(&self.path);
+        warnings.extend((!missing_paths.is_empty()).then(|| {
             format!(
                 "this checkout lacks parts of its commit, and so will the release: {}. To get submodules: git submodule update --init \
                  --recursive. To end a sparse checkout: git sparse-checkout disable",
-                contents::summarize_paths(&missing)
+                contents::summarize_paths(&missing_paths)
             )
         }));
-        let named =
+        let named_commit =
             version.and_then(|version| git::commit_with_prefix(&self.path, version.as_str()));
-        if let (Some(named), Some(origin)) = (named, &self.origin)
-            && named != origin.commit
+        if let (Some(named_commit), Some(origin)) = (named_commit, &self.origin)
+            && named_commit != origin.commit
         {
             warnings.push(format!(
-                "the version names the commit {named}, but these files are from {}. To go back to an earlier release, deploy its \
+                "the version names the commit {named_commit}, but these files are from {}. To go back to an earlier release, deploy its \
                  version without a directory",
                 origin.commit
             ));
@@ -156,14 +157,14 @@ impl ReleaseSource {
         Ok(())
     }
 
-    /// Returns the files to pack or, if `builds` is set, the files to run the build on.
+    /// Returns the files to pack or, if a build is requested, the files to run the build on.
     pub fn with_build(
         self,
         context: &ClientContext,
-        builds: bool,
+        should_build: bool,
         asset: &AssetOptions,
     ) -> Result<Self, CommandError> {
-        match (builds, self.is_commit) {
+        match (should_build, self.is_commit) {
             (true, _) => self.for_build(context),
             (false, true) => Ok(self),
             // An asset is already built, and its directory can have any name, so the check for
@@ -186,41 +187,41 @@ impl ReleaseSource {
     pub fn for_upload(
         self,
         context: &ClientContext,
-        builds: bool,
+        should_build: bool,
         asset: &AssetOptions,
     ) -> Result<Self, CommandError> {
-        let is_copied = builds && !self.is_commit;
+        let is_copied = should_build && !self.is_commit;
         let project_dir =
             if is_copied { monorepo::build_root(&self)?.0 } else { self.path.clone() };
-        let source = self.with_build(context, builds, asset)?;
-        let mut left_out = Vec::new();
+        let source = self.with_build(context, should_build, asset)?;
+        let mut omitted_paths = Vec::new();
         if is_copied {
-            let ignored = working_copy::WorkingCopy::new(&project_dir)
-                .and_then(|it| it.ignored())
+            let ignored_paths = working_copy::WorkingCopy::new(&project_dir)
+                .and_then(|it| it.ignored_paths())
                 .map_err(CommandError::refused)?;
-            left_out.extend(
-                ignored
+            omitted_paths.extend(
+                ignored_paths
                     .into_iter()
                     .map(|(path, is_directory)| if is_directory { path.join("") } else { path }),
             );
             for path in contents::excluded_secrets(&project_dir, &source.path) {
                 std::fs::remove_file(source.path.join(&path)).map_err(CommandError::error)?;
-                left_out.push(path);
+                omitted_paths.push(path);
             }
         } else if !source.is_commit && project_dir.is_dir() {
-            left_out = contents::DirectoryScan::new(&project_dir).excluded;
+            omitted_paths = contents::DirectoryScan::new(&project_dir).excluded;
         }
-        if !left_out.is_empty() {
+        if !omitted_paths.is_empty() {
             context.print_progress(|| {
-                format!("not uploaded: {}", baton_api::text::list_paths(&left_out))
+                format!("not uploaded: {}", baton_api::text::list_paths(&omitted_paths))
             });
         }
-        source.warn_of_macos(context);
+        source.warn_about_macos_files(context);
         Ok(source)
     }
 
     /// Warns about files that work only on macOS.
-    pub fn warn_of_macos(&self, context: &ClientContext) {
+    pub fn warn_about_macos_files(&self, context: &ClientContext) {
         macos::warnings(&self.path)
             .iter()
             .for_each(|warning| context.console.warn(&format!("warning: {warning}")));
@@ -229,12 +230,12 @@ impl ReleaseSource {
     /// Copies the project to a temporary directory in which its `[build]` can run. A commit is
     /// already such a copy, and is used in place.
     pub fn for_build(self, context: &ClientContext) -> Result<Self, CommandError> {
-        let shown = self.path.display().to_string();
+        let display_path = self.path.display().to_string();
         let was_commit = self.is_commit;
         let mut source = Self { is_commit: true, ..self };
         if !source.path.is_dir() || !definition::needs_build(&source)? {
             return Err(CommandError::refused(format!(
-                "{shown} has no baton.toml with a [build]: remove --build"
+                "{display_path} has no baton.toml with a [build]: remove --build"
             )));
         }
         if was_commit {
@@ -247,18 +248,21 @@ impl ReleaseSource {
         source.path = root;
         let checkout = temporary_directory()?;
         let path = checkout.path().join("files");
-        let refused = |error| CommandError::refused(format!("{shown}: {error}"));
-        let files = working_copy::WorkingCopy::new(&source.path).map_err(refused)?;
+        let copy_error = |error| CommandError::refused(format!("{display_path}: {error}"));
+        let working_copy = working_copy::WorkingCopy::new(&source.path).map_err(copy_error)?;
         context
-            .run_step("copying the project", || files.copy(&path, &member.join(SERVICE_FILE)))
-            .map_err(refused)?;
+            .run_step("copying the project", || {
+                working_copy.copy(&path, &member.join(SERVICE_FILE))
+            })
+            .map_err(copy_error)?;
         if git::is_unreadable_repository(&source.path) {
             context.console.warn(&format!(
-                "warning: git is missing, or refuses {shown}, so the build gets no file that .gitignore names, not even a tracked one"
+                "warning: git is missing, or refuses {display_path}, so the build gets no file that .gitignore names, not even a tracked one"
             ));
         }
+        // The copy counts as modified unless git can show that it equals the commit.
         if let Some(origin) = &mut source.origin {
-            origin.is_modified |= !files.is_listed_by_git
+            origin.is_modified |= !working_copy.is_listed_by_git
                 || git::has_untracked(&source.path)
                 || !git::missing_paths(&source.path).is_empty()
                 || !git::is_tracked(&source.path, &member.join(SERVICE_FILE))
@@ -299,7 +303,7 @@ impl ReleaseSource {
 }
 
 /// Canonicalizes a path, which must exist.
-pub fn absolute(location: &str) -> Result<PathBuf, CommandError> {
+pub fn canonical_path(location: &str) -> Result<PathBuf, CommandError> {
     let path = Path::new(location).canonicalize();
     path.map_err(|error| CommandError::refused(format!("{location}: {error}")))
 }

@@ -21,31 +21,32 @@ const PREBUILDS_DIR: &str = "prebuilds";
 /// Returns the warnings about a directory that is to be uploaded.
 pub fn warnings(directory: &Path) -> Vec<String> {
     let mut files = DirectoryScan::new(directory).files;
-    let macos_binary = |path: &PathBuf| {
+    let path_if_macos_binary = |path: &PathBuf| {
         let is_foreign =
             path.iter().all(|it| it != PREBUILDS_DIR) && is_mach_o(&directory.join(path));
         Ok::<_, ()>(is_foreign.then(|| path.clone()))
     };
-    let programs =
-        Vec::from_iter(parallel::map_items(&files, macos_binary).into_iter().flatten().flatten());
-    let programs = (!programs.is_empty()).then(|| {
+    let binaries = Vec::from_iter(
+        parallel::map_items(&files, path_if_macos_binary).into_iter().flatten().flatten(),
+    );
+    let binaries_warning = (!binaries.is_empty()).then(|| {
         format!(
             "these programs are for macOS, and do not run on the servers: {}. Let git ignore them, and let a [build] in baton.toml make \
              them on a server: baton new",
-            summarize_paths(&programs)
+            summarize_paths(&binaries)
         )
     });
     files.retain(|path| {
         !ComposingNormalizerBorrowed::new_nfc().is_normalized(&path.to_string_lossy())
     });
-    let names = (!files.is_empty()).then(|| {
+    let names_warning = (!files.is_empty()).then(|| {
         format!(
             "these names are in decomposed Unicode, as macOS writes them: {}. A server does not find them under the name that a person \
              types. To rename them: convmv -r -f utf8 -t utf8 --nfc --notest .",
             summarize_paths(&files)
         )
     });
-    programs.into_iter().chain(names).collect()
+    binaries_warning.into_iter().chain(names_warning).collect()
 }
 
 /// Recognizes a binary for one architecture (`mach-o/loader.h`) or for several (`mach-o/fat.h`).
@@ -54,13 +55,13 @@ fn is_mach_o(path: &Path) -> bool {
         .extension()
         .is_some_and(|extension| LIBRARY_EXTENSIONS.iter().any(|it| extension == *it))
         || path.metadata().is_ok_and(|it| it.mode() & 0o100 != 0);
-    let mut start = [0; 8];
+    let mut first_bytes = [0; 8];
     // A Java class file has the same magic number as a fat binary. In place of the number of
     // architectures, it has a version of 45 or more.
     is_candidate
-        && File::open(path).and_then(|mut it| it.read_exact(&mut start)).is_ok()
+        && File::open(path).and_then(|mut it| it.read_exact(&mut first_bytes)).is_ok()
         && matches!(
-            start,
+            first_bytes,
             [0xce | 0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe | 0xbf, 0, 0, 0, 1..45]
         )
 }

@@ -17,9 +17,10 @@ const COMMAND_KEYWORDS: [&str; 5] =
 /// Returns the first directory of a project that has migrations.
 pub fn find_directory(project: &Path) -> Option<String> {
     let project = Project::standalone(project);
-    let has_any =
+    // Names such as `__init__.py` and `__pycache__` are not migrations.
+    let has_migrations =
         |path: &String| project.find(&format!("{path}/*")).iter().any(|file| !file.contains("/__"));
-    project.find(MIGRATION_DIRS).into_iter().find(has_any)
+    project.find(MIGRATION_DIRS).into_iter().find(has_migrations)
 }
 
 /// Guesses from its text whether a command or script migrates a database.

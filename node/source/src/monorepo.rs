@@ -28,13 +28,15 @@ const WORKSPACE_MARKERS: [&str; 6] =
 /// `build.root` points outside the repository. A cloned project must not be able to send the user's
 /// other files to a server.
 pub(crate) fn build_root(source: &ReleaseSource) -> Result<(PathBuf, PathBuf), CommandError> {
-    let levels =
-        load_service_file(&source.path).ok().and_then(|it| it.build).map_or(0, |it| it.root);
+    let levels_up = load_service_file(&source.path)
+        .ok()
+        .and_then(|it| it.build)
+        .map_or(0, |it| it.levels_to_root);
     let leaves_repository =
-        source.path.ancestors().take(levels).any(|it| it.join(GIT_DIR).exists());
+        source.path.ancestors().take(levels_up).any(|it| it.join(GIT_DIR).exists());
     let root =
-        source.path.ancestors().nth(levels).filter(|root| {
-            levels == 0 || WORKSPACE_MARKERS.iter().any(|it| root.join(it).exists())
+        source.path.ancestors().nth(levels_up).filter(|root| {
+            levels_up == 0 || WORKSPACE_MARKERS.iter().any(|it| root.join(it).exists())
         });
     let root = root.filter(|_| !leaves_repository).ok_or_else(|| {
         CommandError::refused(format!(
@@ -47,8 +49,8 @@ pub(crate) fn build_root(source: &ReleaseSource) -> Result<(PathBuf, PathBuf), C
 
 /// Returns each subdirectory that has a `baton.toml`, with its service, and the errors of the files
 /// that are invalid.
-fn find_members(top: &Path) -> (Vec<(PathBuf, ServiceName)>, Vec<String>) {
-    let mut walk = WalkBuilder::new(top);
+fn find_members(repository_root: &Path) -> (Vec<(PathBuf, ServiceName)>, Vec<String>) {
+    let mut walk = WalkBuilder::new(repository_root);
     walk.standard_filters(false)
         .hidden(true)
         .max_depth(Some(DEPTH_MAX))
@@ -57,16 +59,15 @@ fn find_members(top: &Path) -> (Vec<(PathBuf, ServiceName)>, Vec<String>) {
         .build()
         .flatten()
         .filter(|entry| entry.depth() > 1 && entry.file_name() == SERVICE_FILE);
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    let (mut members, mut errors) = (Vec::new(), Vec::new());
     for directory in files.filter_map(|it| Some(it.path().parent()?.to_owned())) {
         match load_service_file(&directory) {
-            Ok(file) => found.extend(file.service.map(|it| (directory, it))),
-            Err(error) => {
-                errors.push(error.to_string().replace(&format!("{}/", top.display()), ""))
-            }
+            Ok(file) => members.extend(file.service.map(|it| (directory, it))),
+            Err(error) => errors
+                .push(error.to_string().replace(&format!("{}/", repository_root.display()), "")),
         }
     }
-    (found, errors)
+    (members, errors)
 }
 
 /// Returns whether a deployment of these files may run a build.
@@ -91,37 +92,39 @@ pub async fn select_member(
     if !source.is_commit {
         return Ok(());
     }
-    let current = context.client.status().await?.group(group).and_then(|it| it.service.clone());
-    let desired = service.map(ToString::to_string).or(current.clone());
+    let current_service =
+        context.client.status().await?.group(group).and_then(|it| it.service.clone());
+    let desired_service = service.map(ToString::to_string).or(current_service.clone());
     let root_file =
         load_service_file(&source.path).ok().filter(|_| source.path.join(SERVICE_FILE).exists());
+    // Keep the root if its `baton.toml` does not name a different service than the desired one.
     if root_file.as_ref().is_some_and(|file| {
-        file.service
-            .as_ref()
-            .is_none_or(|declared| desired.as_ref().is_none_or(|name| name == declared.as_str()))
+        file.service.as_ref().is_none_or(|declared| {
+            desired_service.as_ref().is_none_or(|name| name == declared.as_str())
+        })
     }) {
         return Ok(());
     }
-    let (all, errors) = find_members(&source.path);
-    let named = Vec::from_iter(all.iter().filter(|(_, member_service)| {
-        member_service.as_str() == desired.as_deref().unwrap_or(group.as_str())
+    let (members, errors) = find_members(&source.path);
+    let matching_members = Vec::from_iter(members.iter().filter(|(_, member_service)| {
+        member_service.as_str() == desired_service.as_deref().unwrap_or(group.as_str())
     }));
-    let names = || Vec::from_iter(all.iter().map(|(_, it)| it.as_str())).join(", ");
+    let names = || Vec::from_iter(members.iter().map(|(_, it)| it.as_str())).join(", ");
     let has_root_file = source.path.join(SERVICE_FILE).symlink_metadata().is_ok();
-    let directory = match (named.as_slice(), all.as_slice()) {
-        ([(directory, _)], _) if desired.is_some() || !has_root_file => directory,
+    let directory = match (matching_members.as_slice(), members.as_slice()) {
+        ([(directory, _)], _) if desired_service.is_some() || !has_root_file => directory,
         _ if has_root_file => return Ok(()),
         _ if !errors.is_empty() => {
             return Err(CommandError::refused(errors.join("\n")));
         }
         // No `baton.toml` anywhere: the root later gets the file of the previous release.
         (_, []) => return Ok(()),
-        ([], _) if current.is_some() => {
-            let (desired, names) = (desired.unwrap_or_default(), names());
-            context.console.warn(&format!("warning: this repository has the services {names}, and not {desired}, so its top is deployed"));
+        ([], _) if current_service.is_some() => {
+            let (desired_service, names) = (desired_service.unwrap_or_default(), names());
+            context.console.warn(&format!("warning: this repository has the services {names}, and not {desired_service}, so its top is deployed"));
             return Ok(());
         }
-        (_, [(directory, _)]) if desired.is_none() => directory,
+        (_, [(directory, _)]) if desired_service.is_none() => directory,
         _ => {
             let names = names();
             return Err(CommandError::refused(format!(
@@ -129,17 +132,19 @@ pub async fn select_member(
             )));
         }
     };
-    let inside =
+    let definition_path =
         directory.strip_prefix(&source.path).map_err(CommandError::error)?.join(SERVICE_FILE);
-    context.print_progress(|| format!("using {}", inside.display()));
-    let levels =
-        load_service_file(directory).map_err(CommandError::refused)?.build.map_or(0, |it| it.root);
-    let root = directory.ancestors().nth(levels).filter(|it| it.starts_with(&source.path));
+    context.print_progress(|| format!("using {}", definition_path.display()));
+    let levels_up = load_service_file(directory)
+        .map_err(CommandError::refused)?
+        .build
+        .map_or(0, |it| it.levels_to_root);
+    let root = directory.ancestors().nth(levels_up).filter(|it| it.starts_with(&source.path));
     let root = root
         .ok_or_else(|| {
             CommandError::refused(format!(
                 "build.root in {} leads out of the repository",
-                inside.display()
+                definition_path.display()
             ))
         })?
         .to_owned();

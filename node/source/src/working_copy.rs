@@ -29,15 +29,15 @@ impl<'a> WorkingCopy<'a> {
     pub(crate) fn new(directory: &'a Path) -> io::Result<Self> {
         // The list is empty if the repository ignores the whole directory. Treat it as outside the
         // repository then.
-        let listed = git::files(directory).filter(|it| !it.is_empty());
-        let is_listed = listed.is_some();
-        let files = listed.map_or_else(|| list_by_gitignore(directory), Ok)?;
+        let git_files = git::files(directory).filter(|it| !it.is_empty());
+        let is_listed_by_git = git_files.is_some();
+        let files = git_files.map_or_else(|| list_by_gitignore(directory), Ok)?;
         let mut names = BTreeMap::<_, BTreeSet<_>>::new();
         let paths = files.iter().flat_map(|it| it.ancestors());
         for (parent, name) in paths.filter_map(|it| it.parent().zip(it.file_name())) {
             names.entry(parent.to_owned()).or_default().insert(name.to_owned());
         }
-        Ok(Self { directory, names, is_listed_by_git: is_listed })
+        Ok(Self { directory, names, is_listed_by_git })
     }
 
     /// Calls `visit` for each entry, with whether the working copy includes it. Enters only
@@ -48,13 +48,13 @@ impl<'a> WorkingCopy<'a> {
     ) -> io::Result<()> {
         let mut pending = vec![PathBuf::new()];
         while let Some(parent) = pending.pop() {
-            let (directory, none) = (self.directory.join(&parent), BTreeSet::new());
-            let listed = self.names.get(&parent).unwrap_or(&none);
+            let (directory, no_names) = (self.directory.join(&parent), BTreeSet::new());
+            let included_names = self.names.get(&parent).unwrap_or(&no_names);
             let mut entries = fs::read_dir(&directory)?
                 .map(|entry| entry.and_then(|it| Ok((it.file_name(), it.file_type()?))))
                 .collect::<io::Result<_>>()?;
             let inode = |name: &OsStr| Some(directory.join(name).symlink_metadata().ok()?.ino());
-            use_git_spelling(&mut entries, listed, inode).map_err(|[one, other]| {
+            use_git_spelling(&mut entries, included_names, inode).map_err(|[one, other]| {
                 io::Error::other(format!(
                     "git has both {} and {}, which are one name on this file system. Rename one of them: git mv",
                     parent.join(one).display(),
@@ -65,7 +65,7 @@ impl<'a> WorkingCopy<'a> {
                 if name == GIT_DIR || name == FINDER_FILE {
                     continue;
                 }
-                let (path, is_included) = (parent.join(&name), listed.contains(&name));
+                let (path, is_included) = (parent.join(&name), included_names.contains(&name));
                 visit(&path, kind, is_included)?;
                 pending.extend((is_included && kind.is_dir()).then_some(path));
             }
@@ -74,16 +74,16 @@ impl<'a> WorkingCopy<'a> {
     }
 
     /// Returns the outermost paths that git ignores, sorted, each with whether it is a directory.
-    pub(crate) fn ignored(&self) -> io::Result<Vec<(PathBuf, bool)>> {
-        let mut found = BTreeSet::new();
+    pub(crate) fn ignored_paths(&self) -> io::Result<Vec<(PathBuf, bool)>> {
+        let mut paths = BTreeSet::new();
         self.walk(|path, kind, is_included| {
             // git lists no empty directory, although it does not ignore one.
             let is_empty =
                 || fs::read_dir(self.directory.join(path)).is_ok_and(|mut it| it.next().is_none());
-            found.extend((!is_included && !is_empty()).then(|| (path.to_owned(), kind.is_dir())));
+            paths.extend((!is_included && !is_empty()).then(|| (path.to_owned(), kind.is_dir())));
             Ok(())
         })?;
-        Ok(found.into_iter().collect())
+        Ok(paths.into_iter().collect())
     }
 
     /// Copies the files into the new directory `to`, where the file `definition` becomes
@@ -104,7 +104,7 @@ impl<'a> WorkingCopy<'a> {
     }
 }
 
-/// Renames `entries` to the spelling that git has `listed` for them.
+/// Renames `entries` to the spelling that git has for them.
 ///
 /// On macOS, `Logo.png` also opens `logo.png`, and a composed `é` also opens a decomposed one. A
 /// checkout on Linux has git's spelling, so the build must get it too.
@@ -113,21 +113,22 @@ impl<'a> WorkingCopy<'a> {
 /// Returns two names that git lists for the same entry.
 fn use_git_spelling<T>(
     entries: &mut BTreeMap<OsString, T>,
-    listed: &BTreeSet<OsString>,
+    git_names: &BTreeSet<OsString>,
     inode: impl Fn(&OsStr) -> Option<u64>,
 ) -> Result<(), [OsString; 2]> {
-    let unseen = listed.iter().filter(|it| !entries.contains_key(*it));
-    let unseen = Vec::from_iter(unseen.filter_map(|it| Some((inode(it)?, it))));
-    if unseen.is_empty() {
+    let unmatched_names = git_names.iter().filter(|it| !entries.contains_key(*it));
+    let unmatched_names = Vec::from_iter(unmatched_names.filter_map(|it| Some((inode(it)?, it))));
+    if unmatched_names.is_empty() {
         return Ok(());
     }
-    let mut stored = entries.keys().filter_map(|it| Some((inode(it)?, it.clone()))).collect_map();
-    for (inode, name) in unseen {
-        let Some(old) = stored.insert(inode, name.clone()) else { continue };
-        if listed.contains(&old) {
-            return Err([old, name.clone()]);
+    let mut names_by_inode =
+        entries.keys().filter_map(|it| Some((inode(it)?, it.clone()))).collect_map();
+    for (inode, name) in unmatched_names {
+        let Some(disk_name) = names_by_inode.insert(inode, name.clone()) else { continue };
+        if git_names.contains(&disk_name) {
+            return Err([disk_name, name.clone()]);
         }
-        let entry = entries.remove(&old);
+        let entry = entries.remove(&disk_name);
         entries.extend(entry.map(|it| (name.clone(), it)));
     }
     Ok(())
@@ -136,18 +137,18 @@ fn use_git_spelling<T>(
 /// Returns the paths that no `.gitignore` matches. Inside a repository, the ignore files of parent
 /// directories also apply.
 fn list_by_gitignore(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_refused = git::is_unreadable_repository(directory);
+    let is_in_repository = git::is_unreadable_repository(directory);
     let mut walk = WalkBuilder::new(directory);
     walk.standard_filters(false)
         .git_ignore(true)
-        .require_git(is_refused)
-        .parents(is_refused)
-        .git_exclude(is_refused);
+        .require_git(is_in_repository)
+        .parents(is_in_repository)
+        .git_exclude(is_in_repository);
     let entries = walk.filter_entry(|entry| entry.file_name() != GIT_DIR).build();
-    let relative = |entry: ignore::DirEntry| {
+    let relative_path = |entry: ignore::DirEntry| {
         entry.path().strip_prefix(directory).map(Path::to_owned).map_err(io::Error::other)
     };
-    entries.map(|entry| relative(entry.map_err(io::Error::other)?)).collect()
+    entries.map(|entry| relative_path(entry.map_err(io::Error::other)?)).collect()
 }
 
 #[cfg(test)]

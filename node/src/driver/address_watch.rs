@@ -34,7 +34,7 @@ const FORMER_ADDRESS_RETENTION: Duration = Duration::from_secs(600);
 pub(super) struct AddressHistory {
     file: PathBuf,
     node: NodeId,
-    earlier: Vec<NodeAddress>,
+    former_addresses: Vec<NodeAddress>,
 }
 
 impl AddressHistory {
@@ -46,10 +46,10 @@ impl AddressHistory {
     pub(super) async fn load(data_dir: &Path, node: NodeId) -> Result<Self, NodeError> {
         let file = data_dir.join(ADDRESSES_FILE);
         let text = std::fs::read_to_string(&file).unwrap_or_default();
-        let earlier = Vec::from_iter(text.lines().filter_map(|line| line.parse().ok()));
-        match find_twin(node, &earlier, &[]).await {
+        let former_addresses = Vec::from_iter(text.lines().filter_map(|line| line.parse().ok()));
+        match find_twin(node, &former_addresses, &[]).await {
             Some(original) => Err(NodeError::CopiedDataDir { original }),
-            None => Ok(Self { file, node, earlier }),
+            None => Ok(Self { file, node, former_addresses }),
         }
     }
 
@@ -57,19 +57,21 @@ impl AddressHistory {
     pub(super) async fn watch(
         mut self,
         current_rx: watch::Receiver<Vec<NodeAddress>>,
-        listening: Vec<SocketAddr>,
+        listen_addresses: Vec<SocketAddr>,
     ) -> NodeError {
-        let (started, mut written) = (Instant::now(), self.earlier.clone());
+        let (started, mut written_addresses) = (Instant::now(), self.former_addresses.clone());
         loop {
             let current = current_rx.borrow().clone();
-            self.earlier.retain(|address| {
+            self.former_addresses.retain(|address| {
                 !current.contains(address) && started.elapsed() < FORMER_ADDRESS_RETENTION
             });
-            let all = [current, self.earlier.clone()].concat();
-            if all != written && self.write(&all) {
-                written = all;
+            let all_addresses = [current, self.former_addresses.clone()].concat();
+            if all_addresses != written_addresses && self.write(&all_addresses) {
+                written_addresses = all_addresses;
             }
-            if let Some(original) = find_twin(self.node, &self.earlier, &listening).await {
+            if let Some(original) =
+                find_twin(self.node, &self.former_addresses, &listen_addresses).await
+            {
                 return NodeError::CopiedDataDir { original };
             }
             sleep(POLL_INTERVAL).await;
@@ -87,12 +89,12 @@ impl AddressHistory {
 async fn find_twin(
     node: NodeId,
     addresses: &[NodeAddress],
-    listening: &[SocketAddr],
+    listen_addresses: &[SocketAddr],
 ) -> Option<NodeAddress> {
     let responses = join_all(addresses.iter().map(|it| identify_node(it.as_str()))).await;
     let is_twin = |response: Option<(NodeId, SocketAddr)>| {
-        response.is_some_and(|(found, at)| {
-            found == node && !local_addresses::is_listened_on(at, listening)
+        response.is_some_and(|(responder, at)| {
+            responder == node && !local_addresses::is_listened_on(at, listen_addresses)
         })
     };
     addresses
@@ -106,24 +108,26 @@ impl Driver {
     /// Notifies the node if this machine's addresses have changed.
     pub(super) fn update_addresses(&mut self) {
         let config = self.node.config();
-        let found =
-            local_addresses::discover(self.resources.net.listen_addresses(), &config.bootstrap);
+        let addresses = local_addresses::discover(
+            self.resources.net.listen_addresses(),
+            &config.bootstrap_addresses,
+        );
         // Without any network, the last addresses are the best guess.
-        let is_offline = found.iter().all(local_addresses::is_loopback);
-        if self.config.advertise.is_empty() && found != config.addresses && !is_offline {
-            let reached_at = Vec::from_iter(found.iter().map(NodeAddress::as_str)).join(" ");
+        let is_offline = addresses.iter().all(local_addresses::is_loopback);
+        if self.config.advertise.is_empty() && addresses != config.addresses && !is_offline {
+            let reached_at = Vec::from_iter(addresses.iter().map(NodeAddress::as_str)).join(" ");
             tracing::info!(reached_at, "this server has other addresses now");
-            self.addresses.send_replace(found.clone());
-            self.feed(Input::Addresses(found));
+            self.addresses.send_replace(addresses.clone());
+            self.feed(Input::Addresses(addresses));
         }
     }
 
     /// Looks for another daemon with the key of this node.
     pub(super) fn start_twin_search(&self, addresses: Vec<NodeAddress>) {
         let (node, result_tx) = (self.node.id(), self.result_tx.clone());
-        let listening = self.resources.net.listen_addresses().to_vec();
+        let listen_addresses = self.resources.net.listen_addresses().to_vec();
         tokio::spawn(async move {
-            let twin = find_twin(node, &addresses, &listening).await;
+            let twin = find_twin(node, &addresses, &listen_addresses).await;
             if let Some(twin) = &twin {
                 tracing::error!(
                     "a copy of this server runs at {twin}, and the mesh takes it for this one. On the copy: systemctl disable --now baton"

@@ -52,13 +52,13 @@ impl Driver {
             while !result_tx.is_closed() {
                 tokio::time::sleep(leftovers::POLL_INTERVAL).await;
                 // A finishing run may have reported leftovers that were gone a moment later.
-                let before = leftovers.list();
+                let before_reaping = leftovers.list();
                 leftovers.reap().await;
-                let now = leftovers.list();
-                if now != reported || now != before {
-                    let _ = result_tx.send(Input::Leftovers(now.clone())).await;
+                let after_reaping = leftovers.list();
+                if after_reaping != reported || after_reaping != before_reaping {
+                    let _ = result_tx.send(Input::Leftovers(after_reaping.clone())).await;
                 }
-                reported = now;
+                reported = after_reaping;
             }
         });
     }
@@ -107,11 +107,11 @@ impl Driver {
     }
 
     pub(super) fn handle_result(&mut self, result: Input) {
-        let cleared =
+        let cleared_group =
             if let Input::Cleared(group, _) = &result { Some(group.clone()) } else { None };
         self.feed(result);
         // An admin may create the group again.
-        if let Some(group) = cleared {
+        if let Some(group) = cleared_group {
             self.instances.extend(self.resources.services.start_group(&group, &self.service_tx));
         }
     }

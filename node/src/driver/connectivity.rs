@@ -35,8 +35,8 @@ impl Connectivity {
             // Some addresses belong to removed nodes. The others are dialed again within seconds.
             dials.clear();
         }
-        let first = || DialAttempts { since: Instant::now(), failure: None };
-        dials.entry(address.to_owned()).or_insert_with(first);
+        let first_attempt = || DialAttempts { since: Instant::now(), failure: None };
+        dials.entry(address.to_owned()).or_insert_with(first_attempt);
     }
 
     pub(super) fn record_failure(&self, address: &str, reason: &str) {
@@ -63,13 +63,17 @@ impl Connectivity {
     }
 
     /// Returns the addresses that were not reached, each with the reason.
-    pub fn unreachable(&self) -> Vec<(String, String)> {
+    pub fn unreachable_addresses(&self) -> Vec<(String, String)> {
         let reason = |dial: &DialAttempts| match &dial.failure {
             Some(reason) => Some(reason.clone()),
             None => (dial.since.elapsed() >= DIAL_REPORT_DELAY).then(|| "no answer".to_owned()),
         };
         let state = self.lock();
-        state.dials.iter().filter_map(|(at, dial)| Some((at.clone(), reason(dial)?))).collect()
+        state
+            .dials
+            .iter()
+            .filter_map(|(address, dial)| Some((address.clone(), reason(dial)?)))
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, ConnectivityState> {

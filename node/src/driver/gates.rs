@@ -1,4 +1,5 @@
-//! Runs a rollout's gate measurements in the background, and feeds the results to the node.
+//! Measures a rollout's gates (the checks that a stage must pass) in the background, and feeds the
+//! results to the node.
 
 use baton_protocol::node::Input;
 use baton_rollout::agent::gates::{GateMeasurement, GateResult};
@@ -8,13 +9,13 @@ use crate::gates::{GateTarget, measure};
 
 impl Driver {
     pub(super) fn measure(&self, measurement: GateMeasurement) {
-        let subject =
+        let target =
             GateTarget::for_group(self.node.cluster(), &measurement.group, measurement.age);
         let gate = self.config.gates.get(&measurement.gate).cloned();
         let gate_tx = self.gate_tx.clone();
         tokio::spawn(async move {
             let result = match &gate {
-                Some(gate) => measure(gate, &subject).await,
+                Some(gate) => measure(gate, &target).await,
                 None => GateResult::Inconclusive { reason: "it is not configured".to_owned() },
             };
             tracing::info!(group = %measurement.group, gate = %measurement.gate, %result, "measured");

@@ -147,17 +147,17 @@ impl NodeHandle {
         let _ = self.requests.send(DriverRequest::Reload).await;
     }
 
-    /// Runs `view` on the node's state between two inputs. Returns `None` if the node is shutting
-    /// down.
+    /// Runs `read_state` on the node's state between two inputs. Returns `None` if the node is
+    /// shutting down.
     pub async fn inspect<T: Send + 'static>(
         &self,
-        view: impl FnOnce(&Node, Instant) -> T + Send + 'static,
+        read_state: impl FnOnce(&Node, Instant) -> T + Send + 'static,
     ) -> Option<T> {
         let (reply_tx, reply_rx) = oneshot::channel();
-        let view: Inspector = Box::new(move |node, now| {
-            let _ = reply_tx.send(view(node, now));
+        let inspector: Inspector = Box::new(move |node, now| {
+            let _ = reply_tx.send(read_state(node, now));
         });
-        self.requests.send(DriverRequest::Inspect(view)).await.ok()?;
+        self.requests.send(DriverRequest::Inspect(inspector)).await.ok()?;
         reply_rx.await.ok()
     }
 
@@ -192,7 +192,7 @@ impl NodeHandle {
         tokio::time::timeout(timeout, reply_rx).await.ok()?.ok()
     }
 
-    /// Makes a release from a directory, or imports a release file, and announces the release to
+    /// *Seeds* a release: makes it from a directory, or imports a release file, and announces it to
     /// the mesh.
     pub async fn seed(&self, seed: SeedSpec) -> Result<SeededRelease, SeedError> {
         let (reply_tx, reply_rx) = oneshot::channel();
@@ -217,20 +217,21 @@ impl NodeHandle {
     /// The node has no such gate, or there is no such group.
     pub async fn measure(&self, group: GroupName, gate: &GateName) -> Result<GateResult, String> {
         let config = self.gates.get(gate).ok_or_else(|| {
-            let known: Vec<_> = self.gates.keys().map(GateName::as_str).collect();
-            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+            let gate_names: Vec<_> = self.gates.keys().map(GateName::as_str).collect();
+            let gate_list = if gate_names.is_empty() { "none".to_owned() } else { gate_names.join(", ") };
             format!(
-                "this server has no gate {gate} (it has {known}): run this command on the server that has it, or describe it in \
+                "this server has no gate {gate} (it has {gate_list}): run this command on the server that has it, or describe it in \
                  /etc/baton/node.toml, as [gates.{gate}], and run: baton config reload"
             )
         })?;
-        let unknown = format!("there is no group {group}; to list the groups: baton group list");
-        let subject = self.inspect(move |node, _| {
+        let unknown_group_error =
+            format!("there is no group {group}; to list the groups: baton group list");
+        let target = self.inspect(move |node, _| {
             let is_known = node.cluster().groups().contains_key(&group);
             is_known.then(|| GateTarget::for_group(node.cluster(), &group, MANUAL_GATE_WINDOW))
         });
-        let subject = subject.await.ok_or("the node is shutting down")?.ok_or(unknown)?;
-        Ok(gates::measure(config, &subject).await)
+        let target = target.await.ok_or("the node is shutting down")?.ok_or(unknown_group_error)?;
+        Ok(gates::measure(config, &target).await)
     }
 
     pub(crate) fn store(&self) -> Arc<Store> {
@@ -251,7 +252,7 @@ impl NodeHandle {
         &self.connectivity
     }
 
-    /// Returns the last lines of a service's output on this node. Blocks.
+    /// Returns the last lines of a service's output on this node. Does blocking I/O.
     pub fn tail(&self, group: &GroupName, lines: u32) -> Vec<String> {
         self.services.tail(group, lines as usize)
     }

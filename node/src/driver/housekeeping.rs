@@ -1,5 +1,5 @@
-//! Logs the node's notes (events that an admin should know of), and does the periodic checks of
-//! connectivity and disk space.
+//! Logs the node's diagnostics (events that an admin should know of), and does the periodic checks
+//! of connectivity and disk space.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ pub(super) const ISOLATION_WARNING_DELAY: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Driver {
-    /// Logs a note of the node, and records whether the mesh has admitted this node.
-    pub(super) fn handle_note(&mut self, note: &NodeDiagnostic) {
-        log_note(note);
-        match note {
+    /// Logs a diagnostic of the node, and records whether the mesh has admitted this node.
+    pub(super) fn handle_diagnostic(&mut self, diagnostic: &NodeDiagnostic) {
+        log_diagnostic(diagnostic);
+        match diagnostic {
             NodeDiagnostic::NotAdmitted { reason } => {
-                self.resources.contact.record_rejection(reason)
+                self.resources.connectivity.record_rejection(reason)
             }
             NodeDiagnostic::Member { name } => {
-                self.resources.contact.record_admission();
+                self.resources.connectivity.record_admission();
                 if *name != self.config.name {
                     let configured = &self.config.name;
                     tracing::warn!(
@@ -57,13 +57,13 @@ impl Driver {
     /// During a rollout, frees disk space for its steps, because a balancer writes files even if it
     /// stores no release. Otherwise fills the reserve.
     pub(super) fn maintain_disk_reserve(&mut self) {
-        let reserve = self.resources.room.reserve();
+        let reserve = self.resources.disk_space.reserve();
         if self
             .node
             .cluster()
             .groups()
             .values()
-            .any(|group| group.active().is_some_and(|rollout| rollout.may_start()))
+            .any(|group| group.active_rollout().is_some_and(|rollout| rollout.may_start()))
         {
             tokio::task::spawn_blocking(move || reserve.make_room());
         } else if clock::now() >= self.fill_reserve_at
@@ -81,8 +81,8 @@ impl Driver {
     /// While the state cannot be written, deletes an unused release and logs an error once a
     /// minute.
     pub(super) fn handle_full_disk(&mut self) {
-        let Some(text) = self.resources.room.full_disk_message() else { return };
-        self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing: 1 }));
+        let Some(text) = self.resources.disk_space.full_disk_message() else { return };
+        self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing_bytes: 1 }));
         if clock::now() >= self.disk_warn_at {
             self.disk_warn_at = clock::now().after(WARNING_INTERVAL);
             tracing::error!("{text}");
@@ -97,15 +97,15 @@ impl Driver {
             self.isolation_warn_at = now.after(ISOLATION_WARNING_DELAY);
         } else if now >= self.isolation_warn_at {
             self.isolation_warn_at = now.after(WARNING_INTERVAL);
-            for (address, reason) in self.resources.contact.unreachable() {
+            for (address, reason) in self.resources.connectivity.unreachable_addresses() {
                 tracing::warn!("cannot reach {address}: {reason}");
             }
         }
     }
 }
 
-fn log_note(note: &NodeDiagnostic) {
-    match note {
+fn log_diagnostic(diagnostic: &NodeDiagnostic) {
+    match diagnostic {
         NodeDiagnostic::Member { name } => tracing::info!(%name, "member of the mesh"),
         NodeDiagnostic::NotAdmitted { reason } => {
             tracing::error!(reason, "the mesh does not let this node in")

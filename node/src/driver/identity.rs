@@ -37,8 +37,9 @@ pub(super) fn load_or_join(config: &Config) -> Result<NodeIdentity, NodeError> {
         config.token.as_ref().or(token).filter(|it| !former_mesh_dir(dir, it.mesh).exists());
     let mesh = match (MeshFile::load(dir, node)?, token) {
         (None, None) => {
-            let missing = config.token_file.as_ref().map(|file| file.path.display().to_string());
-            return Err(missing.map_or(NodeError::NoMesh, NodeError::NoTokenFile));
+            let missing_token_file =
+                config.token_file.as_ref().map(|file| file.path.display().to_string());
+            return Err(missing_token_file.map_or(NodeError::NoMesh, NodeError::NoTokenFile));
         }
         (Some(mesh), Some(token)) if !is_newer(token, &mesh) => mesh,
         (Some(mesh), None) => mesh,
@@ -53,9 +54,11 @@ pub(super) fn load_or_join(config: &Config) -> Result<NodeIdentity, NodeError> {
 
 /// Returns whether the token in the config replaces the one that the node has tried so far. A token
 /// that expires later counts as newer.
-fn is_newer(token: &JoinToken, tried: &MeshFile) -> bool {
-    let end = chain::verify(tried.mesh, &tried.certificate).map_or(UnixTime(0), |it| it.expires);
-    !tried.admitted && token.verified_grant().is_ok_and(|terms| terms.expires > end)
+fn is_newer(token: &JoinToken, stored_mesh: &MeshFile) -> bool {
+    let stored_expiry = chain::verify(stored_mesh.mesh, &stored_mesh.certificate)
+        .map_or(UnixTime(0), |it| it.expires);
+    !stored_mesh.is_admitted
+        && token.verified_grant().is_ok_and(|grant| grant.expires > stored_expiry)
 }
 
 #[cfg(test)]
@@ -74,7 +77,7 @@ mod tests {
         let addresses_with = |expires, address: &str| {
             let terms = TokenTerms {
                 expires: UnixTime(expires),
-                uses: 1,
+                uses_max: 1,
                 role: MemberRole::Member,
                 rights: ServerRights::all(),
             };

@@ -49,21 +49,23 @@ pub(super) fn is_listened_on(address: SocketAddr, listening: &[SocketAddr]) -> b
 }
 
 fn choose(listening: &[SocketAddr], candidates: &[IpAddr]) -> Vec<NodeAddress> {
-    let mut chosen: Vec<SocketAddr> = Vec::new();
-    let specific = listening.iter().filter(|address| !address.ip().is_unspecified());
-    chosen.extend(specific);
+    let mut addresses: Vec<SocketAddr> = Vec::new();
+    let specific_addresses = listening.iter().filter(|address| !address.ip().is_unspecified());
+    addresses.extend(specific_addresses);
     for ip in candidates {
-        let takes = |address: &&SocketAddr| {
+        let is_wildcard_for_ip = |address: &&SocketAddr| {
             address.ip().is_unspecified() && address.is_ipv4() == ip.is_ipv4()
         };
-        let Some(port) = listening.iter().find(takes).map(SocketAddr::port) else { continue };
+        let Some(port) = listening.iter().find(is_wildcard_for_ip).map(SocketAddr::port) else {
+            continue;
+        };
         let address = SocketAddr::new(*ip, port);
-        let useful = !ip.is_loopback() || chosen.is_empty();
-        if useful && !chosen.contains(&address) {
-            chosen.push(address);
+        let is_useful = !ip.is_loopback() || addresses.is_empty();
+        if is_useful && !addresses.contains(&address) {
+            addresses.push(address);
         }
     }
-    let texts = chosen.iter().take(ADDRESSES_MAX).map(ToString::to_string);
+    let texts = addresses.iter().take(ADDRESSES_MAX).map(ToString::to_string);
     texts.filter_map(|text| text.parse().ok()).collect()
 }
 
@@ -77,11 +79,11 @@ fn routed_addresses(bootstrap: &[NodeAddress]) -> impl Iterator<Item = IpAddr> {
     // addresses.
     targets.filter_map(|target| {
         let target: SocketAddr = target.parse().ok()?;
-        let any: IpAddr = match target {
+        let wildcard_ip: IpAddr = match target {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
-        let socket = UdpSocket::bind((any, 0)).ok()?;
+        let socket = UdpSocket::bind((wildcard_ip, 0)).ok()?;
         socket.connect(target).ok()?;
         let ip = socket.local_addr().ok()?.ip();
         (!ip.is_unspecified()).then_some(ip)
@@ -92,10 +94,10 @@ fn routed_addresses(bootstrap: &[NodeAddress]) -> impl Iterator<Item = IpAddr> {
 fn interface_addresses() -> impl Iterator<Item = IpAddr> {
     let mut interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     interfaces.retain(|interface| {
-        let host_only =
+        let is_host_only =
             HOST_ONLY_INTERFACES.iter().any(|prefix| interface.name.starts_with(prefix));
         // A link-local address is of no use without the name of the interface.
-        interface.oper_status != IfOperStatus::Down && !interface.is_link_local() && !host_only
+        interface.oper_status != IfOperStatus::Down && !interface.is_link_local() && !is_host_only
     });
     interfaces.sort_by_key(|it| it.ip().is_ipv6());
     interfaces.into_iter().map(|it| it.ip())

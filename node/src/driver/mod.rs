@@ -90,7 +90,8 @@ const SERVICE_EVENTS_MAX: usize = 1024;
 /// Capacity of the queue of balancer samples. A longer queue would only hold older samples.
 const BALANCER_SAMPLES_MAX: usize = 4;
 
-/// Capacity of the queue for results of gates and visits.
+/// Capacity of the queue for results of gates (a rollout's metric checks) and visits (baton's own
+/// test requests to a site).
 const GATE_RESULTS_MAX: usize = 16;
 
 /// Capacity of the queue for results of tasks and other background work.
@@ -111,8 +112,8 @@ pub async fn start(
     shim: ShimCommand,
     query_handler: QueryHandler,
 ) -> Result<(NodeHandle, impl Future<Output = Result<(), NodeError>>), NodeError> {
-    let init = InitSystem::detect();
-    let groups = classify_groups(&config, init).map_err(NodeError::NeedsSystemd)?;
+    let init_system = InitSystem::detect();
+    let groups = classify_groups(&config, init_system).map_err(NodeError::NeedsSystemd)?;
     let identity = identity::load_or_join(&config)?;
     // The store's lock keeps a second daemon off this directory.
     let store = Arc::new(Store::open(&config.data_dir)?);
@@ -131,7 +132,7 @@ pub async fn start(
         open_timeout: DEFAULT_OPEN_TIMEOUT,
     })
     .await?;
-    let StartedNode { node, is_founding: founds } =
+    let StartedNode { node, is_founding: is_founder } =
         startup::start_node(&config, &identity, &net.handle, &disk)?;
     tracing::info!(
         mesh = %identity.mesh.name,
@@ -150,7 +151,7 @@ pub async fn start(
     }
     let signs_releases = |signer: &Signer| !signer.credential().rights.services.is_empty();
     let publisher = identity.signer.filter(signs_releases).map(Arc::new);
-    let (packing, contact) = Default::default();
+    let (packing, connectivity) = Default::default();
     let (requests, request_rx) = mpsc::channel(REQUESTS_MAX);
     let services =
         Services::new(&config, groups, Arc::clone(&store), shim, agent_check, identity.key.seed());
@@ -164,7 +165,7 @@ pub async fn start(
         data_dir: config.data_dir.clone(),
         services: Arc::clone(&services),
         packing: PackTracker::clone(&packing),
-        connectivity: Connectivity::clone(&contact),
+        connectivity: Connectivity::clone(&connectivity),
         disk_space: disk.disk_space.clone(),
         can_publish: publisher.is_some(),
         store: Arc::clone(&store),
@@ -172,19 +173,20 @@ pub async fn start(
         balancer: Arc::new(config.balancer.clone()),
     };
     let Net { handle: net, events, bulk } = net;
-    let (store_commands, stored) =
+    let (store_commands, store_results) =
         storage::start(Arc::clone(&store), ContainerEngines::from_config(&config), bulk)?;
-    let (service_tx, instances) = mpsc::channel(SERVICE_EVENTS_MAX);
-    let (gate_tx, gates) = mpsc::channel(GATE_RESULTS_MAX);
+    let (service_tx, service_events) = mpsc::channel(SERVICE_EVENTS_MAX);
+    let (gate_tx, gate_results) = mpsc::channel(GATE_RESULTS_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
     let poll_now = Arc::new(Notify::new());
-    let samples = watch_balancer(&config.balancer, &config.data_dir, init, Arc::clone(&poll_now))
-        .map_err(NodeError::Balancer)?;
+    let samples =
+        watch_balancer(&config.balancer, &config.data_dir, init_system, Arc::clone(&poll_now))
+            .map_err(NodeError::Balancer)?;
     let (addresses, addresses_rx) = watch::channel(node.config().addresses.clone());
-    let original_found = address_history.watch(addresses_rx, net.listen_addresses().to_vec());
+    let twin_watch = address_history.watch(addresses_rx, net.listen_addresses().to_vec());
     let driver = Driver {
         addresses,
-        awaits_boot: init == InitSystem::Systemd && boot::is_waiting(),
+        awaits_boot: init_system == InitSystem::Systemd && boot::is_waiting(),
         must_restart: false,
         is_reload_pending: false,
         poll_haproxy_now: poll_now,
@@ -199,8 +201,8 @@ pub async fn start(
             store,
             services,
             net,
-            contact,
-            room: disk.disk_space,
+            connectivity,
+            disk_space: disk.disk_space,
             publisher,
             query_handler,
         },
@@ -216,22 +218,22 @@ pub async fn start(
         queries: PendingQueries::default(),
         isolation_warn_at: clock::now().after(housekeeping::ISOLATION_WARNING_DELAY),
     };
-    let synced = disk.synced;
-    let sources = InputChannels {
+    let synced = disk.synced_tokens;
+    let input_channels = InputChannels {
         synced,
-        events,
-        stored,
-        services: instances,
+        net_events: events,
+        store_results,
+        service_events,
         results,
-        gates,
+        gate_results,
         balancer_samples: samples,
         failed_uploads,
         requests: request_rx,
     };
     let run = async move {
         tokio::select! {
-            result = driver.run(sources, founds) => result,
-            error = original_found => Err(error),
+            result = driver.run(input_channels, is_founder) => result,
+            error = twin_watch => Err(error),
         }
     };
     Ok((handle, run))
@@ -276,11 +278,11 @@ fn watch_balancer(
 
 struct InputChannels {
     synced: mpsc::UnboundedReceiver<WriteToken>,
-    events: mpsc::Receiver<NetEvent>,
-    stored: mpsc::Receiver<StoreResult>,
-    services: mpsc::Receiver<(InstanceName, ServiceEvent)>,
+    net_events: mpsc::Receiver<NetEvent>,
+    store_results: mpsc::Receiver<StoreResult>,
+    service_events: mpsc::Receiver<(InstanceName, ServiceEvent)>,
     results: mpsc::Receiver<Input>,
-    gates: mpsc::Receiver<Input>,
+    gate_results: mpsc::Receiver<Input>,
     balancer_samples: mpsc::Receiver<BalancerObservation>,
     failed_uploads: mpsc::UnboundedReceiver<u64>,
     requests: mpsc::Receiver<DriverRequest>,
@@ -291,8 +293,8 @@ struct Resources {
     store: Arc<Store>,
     services: Arc<Services>,
     net: NetHandle,
-    contact: Connectivity,
-    room: state_db::DiskSpace,
+    connectivity: Connectivity,
+    disk_space: state_db::DiskSpace,
     publisher: Option<Arc<Signer>>,
     query_handler: QueryHandler,
 }
@@ -346,11 +348,11 @@ impl Drop for Driver {
 }
 
 impl Driver {
-    async fn run(mut self, mut from: InputChannels, is_founding: bool) -> Result<(), NodeError> {
-        let mut wall = interval(Duration::from_secs(1));
-        wall.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut addresses = interval(address_watch::POLL_INTERVAL);
-        addresses.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    async fn run(mut self, mut inputs: InputChannels, is_founding: bool) -> Result<(), NodeError> {
+        let mut second_timer = interval(Duration::from_secs(1));
+        second_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut address_timer = interval(address_watch::POLL_INTERVAL);
+        address_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut memory_trim = interval(MEMORY_TRIM_INTERVAL);
         memory_trim.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for group in self.config.groups.keys() {
@@ -361,30 +363,30 @@ impl Driver {
         self.report_staged_releases();
         self.apply_outputs();
         if is_founding {
-            self.record_founding(&mut from.synced).await?;
+            self.record_founding(&mut inputs.synced).await?;
         }
         while !self.must_restart {
             self.finish_boot();
             self.speed_up_haproxy_polls();
             self.publish_applied_index();
-            let wake = self.sleep();
+            let node_timeout = self.sleep_until_timeout();
             tokio::select! {
                             biased;
-                            token = from.synced.recv() => match token {
+                            token = inputs.synced.recv() => match token {
                                 Some(token) => self.feed(Input::Persisted(token)),
                                 None => return Err(state_write_error()),
                             },
                             // The sources that feed reports come first. They have few events, while
                             // a transfer has thousands a second.
-                            Some((instance, event)) = from.services.recv() => {
+                            Some((instance, event)) = inputs.service_events.recv() => {
                                 self.feed(Input::Service(instance, event));
                             }
-                            Some(result) = from.results.recv() => self.handle_result(result),
-                            Some(result) = from.gates.recv() => self.feed(result),
-                            Some(BalancerObservation { group, status, warnings: remarks, site, closure }) = from.balancer_samples.recv() => {
+                            Some(result) = inputs.results.recv() => self.handle_result(result),
+                            Some(result) = inputs.gate_results.recv() => self.feed(result),
+                            Some(BalancerObservation { group, status, warnings: balancer_warnings, site, closure }) = inputs.balancer_samples.recv() => {
                                 self.report_site_closure(&group, closure);
-                                if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
-                                    self.feed(Input::BalancerWarnings(group.clone(), remarks));
+                                if self.node.agent().config_warnings().get(&group).map_or(&[][..], Vec::as_slice) != balancer_warnings {
+                                    self.feed(Input::BalancerWarnings(group.clone(), balancer_warnings));
                                 }
                                 if self.node.agent().site(&group) != site.as_ref() {
                                     self.feed(Input::Site(group.clone(), site));
@@ -392,12 +394,12 @@ impl Driver {
                                 self.feed(Input::Balancer(group, status));
                             }
                             Some(seed_event) = self.seeds.next() => self.handle_seed_event(seed_event),
-                            Some(first) = from.events.recv() => {
-                                batch_with_queued(first, &mut from.events).for_each(|it| self.handle_net_event(it));
+                            Some(first) = inputs.net_events.recv() => {
+                                batch_with_queued(first, &mut inputs.net_events).for_each(|it| self.handle_net_event(it));
                             }
-                            Some(ticket) = from.failed_uploads.recv() => self.handle_upload_failure(ticket),
-                            Some(request) = from.requests.recv() => self.handle_request(request),
-                            _ = wall.tick() => {
+                            Some(ticket) = inputs.failed_uploads.recv() => self.handle_upload_failure(ticket),
+                            Some(request) = inputs.requests.recv() => self.handle_request(request),
+                            _ = second_timer.tick() => {
                                 if self.is_reload_pending && self.operations.is_idle() && self.seeds.is_idle() {
                                     return Err(NodeError::RestartForReload);
                                 }
@@ -408,11 +410,11 @@ impl Driver {
                                 self.reserve_connection_slots();
                             }
                             _ = memory_trim.tick() => self.trim_memory(),
-                            _ = addresses.tick() => self.update_addresses(),
-                            Some(first) = from.stored.recv() => {
-                                batch_with_queued(first, &mut from.stored).for_each(|it| self.handle_store_result(it));
+                            _ = address_timer.tick() => self.update_addresses(),
+                            Some(first) = inputs.store_results.recv() => {
+                                batch_with_queued(first, &mut inputs.store_results).for_each(|it| self.handle_store_result(it));
                             }
-                            () = wake => self.feed(Input::Timeout),
+                            () = node_timeout => self.feed(Input::Timeout),
                         }
         }
         Err(NodeError::RestartAfterRestore)
@@ -434,8 +436,8 @@ impl Driver {
         self.applied_tx.send_if_modified(|current| std::mem::replace(current, applied) != applied);
     }
 
-    /// Polls HAProxy early whenever the log grows while a permit is in use, because a drain may be
-    /// waiting for the samples.
+    /// Polls HAProxy early whenever the log grows while a permit (the leader's permission to take a
+    /// server out of service) is in use, because a drain may be waiting for the samples.
     fn speed_up_haproxy_polls(&mut self) {
         let cluster = self.node.cluster();
         if std::mem::replace(&mut self.permits_checked_at, cluster.applied()) != cluster.applied()
@@ -450,8 +452,10 @@ impl Driver {
         if !self.awaits_boot {
             return;
         }
-        let has_none = self.config.groups.is_empty();
-        if let Some(stale) = self.node.agent().stale_groups().or(has_none.then(Default::default)) {
+        let has_no_groups = self.config.groups.is_empty();
+        if let Some(stale_groups) =
+            self.node.agent().stale_groups().or(has_no_groups.then(Default::default))
+        {
             self.awaits_boot = false;
             for (name, config) in &self.config.groups {
                 let group = self
@@ -464,7 +468,9 @@ impl Driver {
                     boot::hold_workers(name, config);
                 }
             }
-            boot::resume(self.config.groups.iter().filter(|(name, _)| stale.contains(*name)));
+            boot::resume(
+                self.config.groups.iter().filter(|(name, _)| stale_groups.contains(*name)),
+            );
         }
     }
 
@@ -473,20 +479,21 @@ impl Driver {
         &mut self,
         synced: &mut mpsc::UnboundedReceiver<WriteToken>,
     ) -> Result<(), NodeError> {
-        let first = synced.recv().await.ok_or_else(state_write_error)?;
+        let first_token = synced.recv().await.ok_or_else(state_write_error)?;
         keys::mark_founded(&self.config.data_dir)?;
-        self.feed(Input::Persisted(first));
+        self.feed(Input::Persisted(first_token));
         Ok(())
     }
 
+    /// Tells the node which releases are staged (complete in the local store).
     fn report_staged_releases(&mut self) {
-        let mut found = Vec::new();
+        let mut releases = Vec::new();
         for staged in self.resources.store.list() {
             match (
                 self.resources.store.header(staged.id),
                 storage::contents(&self.resources.store, staged.id),
             ) {
-                (Ok(header), Ok(contents)) => found.push((header, contents)),
+                (Ok(header), Ok(contents)) => releases.push((header, contents)),
                 (Err(error), _) | (_, Err(error)) => {
                     // After the check, the store lets the release be fetched again.
                     let damage =
@@ -495,11 +502,11 @@ impl Driver {
                 }
             }
         }
-        self.feed(Input::Store(StoreEvent::Loaded { staged: found }));
+        self.feed(Input::Store(StoreEvent::Loaded { staged: releases }));
     }
 
     /// Sleeps until the next timeout of the node.
-    fn sleep(&self) -> impl Future<Output = ()> + use<> {
+    fn sleep_until_timeout(&self) -> impl Future<Output = ()> + use<> {
         let at = self.node.poll_timeout();
         let now = clock::now();
         async move {
@@ -523,8 +530,8 @@ impl Driver {
 
     fn execute(&mut self, output: Output) {
         match output {
-            Output::Connection(ConnectionCommand::Dial { address, expect }) => {
-                self.resources.contact.record_dial(address.as_str());
+            Output::Connection(ConnectionCommand::Dial { address, expected_node: expect }) => {
+                self.resources.connectivity.record_dial(address.as_str());
                 self.resources.net.dial(address.to_string(), expect);
             }
             Output::Connection(ConnectionCommand::HangUp { node, reason }) => {
@@ -547,26 +554,26 @@ impl Driver {
             Output::Job(action) => self.run_job(action),
             Output::LimitWorkers(group, command) => self.limit_workers(group, command),
             Output::Clear(group) => self.clear_group(group),
-            Output::Settings(group, offer) => {
-                self.resources.services.set_mesh_settings(&group, offer)
+            Output::Settings(group, settings) => {
+                self.resources.services.set_mesh_settings(&group, settings)
             }
             Output::VisitSite(group, command) => self.visit_site(group, command),
             Output::Measure(measurement) => self.measure(measurement),
             Output::SearchTwin(addresses) => self.start_twin_search(addresses),
             Output::Restart => self.must_restart = true,
             Output::Response(request, response) => self.operations.complete(request, response),
-            Output::Query { from, number, query: question } => {
-                self.handle_query(from, number, &question)
+            Output::Query { from, number, query: query_bytes } => {
+                self.handle_query(from, number, &query_bytes)
             }
-            Output::QueryResponse { from, number, response: answer } => {
-                self.queries.complete(from, number, answer);
+            Output::QueryResponse { from, number, response: response_bytes } => {
+                self.queries.complete(from, number, response_bytes);
             }
-            Output::Diagnostic(note) => self.handle_note(&note),
+            Output::Diagnostic(diagnostic) => self.handle_diagnostic(&diagnostic),
         }
     }
 
-    fn handle_store_result(&mut self, stored: StoreResult) {
-        match stored {
+    fn handle_store_result(&mut self, result: StoreResult) {
+        match result {
             StoreResult::Event(event) => self.feed(Input::Store(event)),
             StoreResult::Corrupt { from, object, index } => {
                 self.feed(Input::Transfer(TransferEvent::Corrupt { from, object, index }));

@@ -15,7 +15,9 @@ impl Driver {
     pub(super) fn handle_net_event(&mut self, event: NetEvent) {
         let input = match event {
             NetEvent::Connected { node, address, level } => {
-                address.iter().for_each(|address| self.resources.contact.record_success(address));
+                address
+                    .iter()
+                    .for_each(|address| self.resources.connectivity.record_success(address));
                 let address = address.and_then(|address| address.parse().ok());
                 Input::Connection(ConnectionEvent::Connected { node, address, level })
             }
@@ -27,8 +29,8 @@ impl Driver {
             NetEvent::DialFailed { address, reason } => {
                 tracing::debug!(address, reason, "dial failed");
                 match reason.as_str() {
-                    CONNECTED_ALREADY => self.resources.contact.record_success(&address),
-                    reason => self.resources.contact.record_failure(&address, reason),
+                    CONNECTED_ALREADY => self.resources.connectivity.record_success(&address),
+                    reason => self.resources.connectivity.record_failure(&address, reason),
                 }
                 match address.parse() {
                     Ok(address) => Input::Connection(ConnectionEvent::DialFailed { address }),
@@ -53,7 +55,8 @@ impl Driver {
         }
     }
 
-    /// Reserves connection slots for the members whose IP addresses are in the roster.
+    /// Reserves connection slots for the members whose IP addresses are in the roster (the member
+    /// list of the log).
     pub(super) fn reserve_connection_slots(&mut self) {
         let roster = self.node.replica().roster();
         if Arc::ptr_eq(roster, &self.reserved_roster) {

@@ -12,14 +12,14 @@ pub(super) struct PackTracker(Arc<Mutex<BTreeMap<PathBuf, PackProgress>>>);
 
 impl PackTracker {
     pub(super) fn update(&self, directory: &Path, progress: PackProgress) {
-        let mut all = self.lock();
-        match all.get_mut(directory) {
+        let mut progress_by_directory = self.lock();
+        match progress_by_directory.get_mut(directory) {
             // Several threads report progress, so an older count may arrive last.
             Some(recorded)
                 if (recorded.files_done, recorded.bytes_done)
                     > (progress.files_done, progress.bytes_done) => {}
             Some(recorded) => *recorded = progress,
-            None => drop(all.insert(directory.to_owned(), progress)),
+            None => drop(progress_by_directory.insert(directory.to_owned(), progress)),
         }
     }
 

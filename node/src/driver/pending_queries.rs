@@ -15,10 +15,14 @@ pub(super) struct PendingQueries {
 
 impl PendingQueries {
     /// Records who waits for the response, and returns the number of the query.
-    pub(super) fn register(&mut self, leader: NodeId, reply_tx: oneshot::Sender<Vec<u8>>) -> u64 {
+    pub(super) fn register(
+        &mut self,
+        queried_node: NodeId,
+        reply_tx: oneshot::Sender<Vec<u8>>,
+    ) -> u64 {
         self.waiting.retain(|_, (_, reply_tx)| !reply_tx.is_closed());
         self.last_number += 1;
-        self.waiting.insert(self.last_number, (leader, reply_tx));
+        self.waiting.insert(self.last_number, (queried_node, reply_tx));
         self.last_number
     }
 

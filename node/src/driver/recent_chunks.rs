@@ -20,8 +20,10 @@ pub(super) struct RecentChunks(Arc<Mutex<VecDeque<Chunk>>>);
 impl RecentChunks {
     pub(super) fn get(&self, object: ObjectId, index: u32) -> Option<Arc<Vec<u8>>> {
         let chunks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = chunks.iter().find(|(of, at, _)| (*at, *of) == (index, object));
-        found.map(|(.., bytes)| Arc::clone(bytes))
+        let chunk = chunks.iter().find(|(chunk_object, chunk_index, _)| {
+            (*chunk_index, *chunk_object) == (index, object)
+        });
+        chunk.map(|(.., bytes)| Arc::clone(bytes))
     }
 
     pub(super) fn clear(&self) {

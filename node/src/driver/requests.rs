@@ -42,10 +42,10 @@ impl PendingOperations {
     /// Records who waits for the response, and returns the id of the request.
     fn add(
         &mut self,
-        response: oneshot::Sender<Result<OperationResponse, OperationError>>,
+        reply_tx: oneshot::Sender<Result<OperationResponse, OperationError>>,
     ) -> RequestId {
         self.last_id = self.last_id.next();
-        self.waiting.insert(self.last_id, response);
+        self.waiting.insert(self.last_id, reply_tx);
         self.last_id
     }
 
@@ -58,8 +58,8 @@ impl PendingOperations {
         request: RequestId,
         response: Result<OperationResponse, OperationError>,
     ) {
-        if let Some(waiting) = self.waiting.remove(&request) {
-            let _ = waiting.send(response);
+        if let Some(reply_tx) = self.waiting.remove(&request) {
+            let _ = reply_tx.send(response);
         }
     }
 }
@@ -67,36 +67,36 @@ impl PendingOperations {
 impl Driver {
     pub(super) fn handle_request(&mut self, request: DriverRequest) {
         match request {
-            DriverRequest::Operate(operation, response) => {
-                let request = self.operations.add(response);
+            DriverRequest::Operate(operation, reply_tx) => {
+                let request = self.operations.add(reply_tx);
                 self.feed(Input::Operate(request, operation));
             }
             DriverRequest::Feed(input) => self.feed(input),
             DriverRequest::Reload => self.is_reload_pending = true,
-            DriverRequest::Inspect(view) => view(&self.node, clock::now()),
-            DriverRequest::QueryLeader(query, response) => self.query_leader(query, response),
-            DriverRequest::QueryNode(node, query, response) if node == self.node.id() => {
-                self.reply(node, &query, move |reply| drop(response.send(reply)));
+            DriverRequest::Inspect(inspector) => inspector(&self.node, clock::now()),
+            DriverRequest::QueryLeader(query, reply_tx) => self.query_leader(query, reply_tx),
+            DriverRequest::QueryNode(node, query, reply_tx) if node == self.node.id() => {
+                self.reply(node, &query, move |reply| drop(reply_tx.send(reply)));
             }
-            DriverRequest::QueryNode(node, query, response) => {
-                self.query_node(node, query, response)
+            DriverRequest::QueryNode(node, query, reply_tx) => {
+                self.query_node(node, query, reply_tx)
             }
-            DriverRequest::Seed(seed, response) => self.seed(seed, response),
+            DriverRequest::Seed(seed, reply_tx) => self.seed(seed, reply_tx),
         }
     }
 
     /// Forwards a query to the leader. If no other node is the leader, the reply channel is
     /// dropped.
-    fn query_leader(&mut self, query: Vec<u8>, response: oneshot::Sender<Vec<u8>>) {
+    fn query_leader(&mut self, query: Vec<u8>, reply_tx: oneshot::Sender<Vec<u8>>) {
         if let Some(leader) = self.node.leader() {
-            self.query_node(leader, query, response);
+            self.query_node(leader, query, reply_tx);
         }
     }
 
     /// Sends a query to another node. If that node is not connected, the reply channel is dropped.
-    fn query_node(&mut self, node: NodeId, query: Vec<u8>, response: oneshot::Sender<Vec<u8>>) {
+    fn query_node(&mut self, node: NodeId, query: Vec<u8>, reply_tx: oneshot::Sender<Vec<u8>>) {
         if self.node.connected().any(|it| it == node) {
-            let number = self.queries.register(node, response);
+            let number = self.queries.register(node, reply_tx);
             self.send_message(node, &Message::Query(number, query));
         }
     }

@@ -46,7 +46,7 @@ struct ScrubReport {
 #[derive(Clone)]
 pub(crate) struct ScrubHandle {
     report: Arc<Mutex<ScrubReport>>,
-    wake: SyncSender<()>,
+    wake_tx: SyncSender<()>,
 }
 
 impl ScrubHandle {
@@ -57,38 +57,39 @@ impl ScrubHandle {
         result_tx: mpsc::Sender<Input>,
     ) -> io::Result<Self> {
         let file = data_dir.join(REPORT_FILE);
-        let (report, (wake, woken)) = (Arc::new(Mutex::new(load(&file))), sync_channel(1));
+        let (report, (wake, wake_rx)) = (Arc::new(Mutex::new(load(&file))), sync_channel(1));
         // A sleeping thread must not keep the lock of the store.
         let (store, services) = (Arc::downgrade(store), Arc::downgrade(services));
         let scrubber = Scrubber { store, services, result_tx, report: Arc::clone(&report), file };
         let run = move || {
             let mut pause = FIRST_PASS_DELAY;
-            while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected)
+            while wake_rx.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected)
                 && scrubber.run_pass().is_some()
             {
                 pause = PASS_INTERVAL;
             }
         };
         std::thread::Builder::new().name("scrub".to_owned()).spawn(run)?;
-        Ok(Self { report, wake })
+        Ok(Self { report, wake_tx: wake })
     }
 
     /// Starts a pass at once, or after the current one.
     pub(crate) fn request_pass(&self) {
         // A full queue means that a pass is already requested.
-        let _ = self.wake.try_send(());
+        let _ = self.wake_tx.try_send(());
     }
 
     /// Returns one file that still differs for the store, and one for each group's directory.
-    /// Blocks.
+    /// Does blocking I/O.
     pub(crate) fn differing_files(&self) -> Vec<(Option<GroupName>, PathBuf)> {
-        let first = |group: Option<&GroupName>, differences: &ModifiedFiles| {
-            Some((group.cloned(), differences.first_remaining()?))
+        let first_difference = |group: Option<&GroupName>, differences: &ModifiedFiles| {
+            Some((group.cloned(), differences.first_still_modified()?))
         };
         let ScrubReport { store, directories } = &*lock(&self.report);
-        let stored = store.iter().find_map(|files| first(None, files));
-        let served = directories.iter().filter_map(|(group, files)| first(Some(group), files));
-        stored.into_iter().chain(served).collect()
+        let store_file = store.iter().find_map(|files| first_difference(None, files));
+        let directory_files =
+            directories.iter().filter_map(|(group, files)| first_difference(Some(group), files));
+        store_file.into_iter().chain(directory_files).collect()
     }
 }
 
@@ -104,14 +105,14 @@ impl Scrubber {
     /// Returns `None` if the node has stopped. The service directories come first, because their
     /// files are served to users.
     fn run_pass(&self) -> Option<()> {
-        let pace = &mut |bytes: u64| {
+        let throttle = &mut |bytes: u64| {
             let micros = bytes.max(READ_BYTES_MIN) * 1_000_000 / BYTES_PER_SECOND_MAX;
             sleep(Duration::from_micros(micros));
         };
-        let directories = self.services.upgrade()?.scrub_directories(pace);
+        let directories = self.services.upgrade()?.scrub_directories(throttle);
         // A directory that cannot be read keeps its earlier differences.
         self.update(|report| report.directories.extend(directories));
-        let result = self.store.upgrade()?.scrub(pace);
+        let result = self.store.upgrade()?.scrub(throttle);
         for release in result.corrupt {
             self.result_tx.blocking_send(Input::Store(StoreEvent::Corrupt { release })).ok()?;
         }
@@ -122,8 +123,8 @@ impl Scrubber {
     fn update(&self, change: impl FnOnce(&mut ScrubReport)) {
         let mut report = lock(&self.report);
         change(&mut report);
-        report.store.retain(|files| files.first_remaining().is_some());
-        report.directories.retain(|_, files| files.first_remaining().is_some());
+        report.store.retain(|files| files.first_still_modified().is_some());
+        report.directories.retain(|_, files| files.first_still_modified().is_some());
         let text = serde_json::to_string(&*report).map_err(io::Error::from);
         if let Err(error) = text.and_then(|text| replace_private(&self.file, &text)) {
             tracing::warn!(%error, "cannot store the result of the scrub");
@@ -132,8 +133,8 @@ impl Scrubber {
 }
 
 fn load(file: &Path) -> ScrubReport {
-    let read = std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    read.unwrap_or_else(|error| {
+    let read_result = std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    read_result.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(%error, "cannot read the result of the last scrub");
         }

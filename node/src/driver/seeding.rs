@@ -1,5 +1,8 @@
 //! Seeding adds a release to the mesh, by packing a directory or by importing a release file. The
 //! work runs on blocking threads, outside the node's loop.
+//!
+//! A *portion* is a run of chunks of one file that is offered to other nodes while the rest of the
+//! directory is still being read.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
@@ -141,10 +144,10 @@ impl Driver {
     /// Asks the node to remove an expendable release, such as one that is kept only for rollbacks.
     /// Returns whether one was removed.
     fn make_room(&mut self, missing: u64) -> bool {
-        let releases = |node: &Node| node.agent().release_manager().releases().count();
-        let before = releases(&self.node);
-        self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing }));
-        releases(&self.node) < before
+        let release_count = |node: &Node| node.agent().release_manager().releases().count();
+        let count_before = release_count(&self.node);
+        self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing_bytes: missing }));
+        release_count(&self.node) < count_before
     }
 
     fn known_releases(&self) -> Vec<SignedHeader> {
@@ -162,12 +165,12 @@ impl Driver {
 
     fn handle_seed_outcome(&mut self, outcome: SeedOutcome) {
         if let Err(SeedError::NoRoom { missing, .. }) = outcome.result {
-            let free = self.resources.store.free_bytes().unwrap_or_default();
+            let free_bytes = self.resources.store.free_bytes().unwrap_or_default();
             if self.make_room(missing) {
                 return self.seed_when_free(
                     outcome.seed,
                     outcome.reply_tx,
-                    free.saturating_add(missing),
+                    free_bytes.saturating_add(missing),
                 );
             }
         }
@@ -205,9 +208,9 @@ impl SeedContext {
     /// Waits while the store removes a release. Otherwise the next attempt would ask for the
     /// removal of one more.
     fn wait_for_free_space(&self, required_free_bytes: u64) {
-        let until = Instant::now() + REMOVAL_TIMEOUT;
+        let deadline = Instant::now() + REMOVAL_TIMEOUT;
         let is_free = || self.store.free_bytes().is_ok_and(|free| free >= required_free_bytes);
-        while !is_free() && Instant::now() < until {
+        while !is_free() && Instant::now() < deadline {
             std::thread::sleep(FREE_SPACE_POLL_INTERVAL);
         }
     }
@@ -216,13 +219,14 @@ impl SeedContext {
         self.has_converted || self.units.iter().any(UnitConfig::is_adopted)
     }
 
-    /// Rejects a release that some servers may be unable to read.
+    /// Rejects a release that needs a higher feature level than the mesh has, because some servers
+    /// may be unable to read it.
     fn check_level(&self, signed: &SignedHeader) -> Result<(), SeedError> {
         let (needed, current) = (Level::for_frame(&signed.bytes), self.level);
         if needed <= current {
             return Ok(());
         }
-        let rejection = CommandRejection::NeedsLevel { needed, present: current };
+        let rejection = CommandRejection::NeedsLevel { needed, current };
         Err(SeedError::Source(format!(
             "the baton.toml of the release uses newer keys: {rejection}"
         )))
@@ -230,26 +234,28 @@ impl SeedContext {
 
     fn pack_request(&self, seed: &SeedSpec) -> Result<PackRequest, SeedError> {
         // The directory of a service also holds files that belong to the server, such as uploads.
-        let local = self.units.iter().filter(|unit| unit.directory == seed.source);
+        let source_units = self.units.iter().filter(|unit| unit.directory == seed.source);
         let now = clock::wall();
         let headers = self.known_releases.iter().filter_map(|signed| signed.header().ok());
-        let taken = headers.clone().map(|header| header.version);
+        let taken_versions = headers.clone().map(|header| header.version);
         let headers = headers.filter(|header| !header.is_from_future(now));
-        let highest = headers.map(|header| header.sequence).max();
-        let version =
-            seed.version.clone().map_or_else(|| versions::reserve(self.store.root(), taken), Ok);
+        let highest_sequence = headers.map(|header| header.sequence).max();
+        let version = seed
+            .version
+            .clone()
+            .map_or_else(|| versions::reserve(self.store.root(), taken_versions), Ok);
         Ok(PackRequest {
             source: seed.source.clone(),
             service: seed.service.clone(),
             version: version.at("reserve a version in", self.store.root())?,
-            sequence: highest.unwrap_or_default().next(),
+            sequence: highest_sequence.unwrap_or_default().next(),
             expires: None,
             origin: seed.origin.clone(),
             // Older daemons could not read the header. Without the record, a build with variables
             // is never reused.
             build: seed.build.clone().filter(|_| self.level >= Level::FIFTH),
-            except: local.flat_map(|unit| unit.persist.clone()).collect(),
-            known: self.known_releases.clone(),
+            excluded_paths: source_units.flat_map(|unit| unit.persist.clone()).collect(),
+            known_releases: self.known_releases.clone(),
         })
     }
 
@@ -291,53 +297,54 @@ impl SeedContext {
             return self.pack_for_job(seed, job, on_progress);
         }
         let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
-        let named = check_runnable(&seed.source, self.has_adopted_unit())?;
-        if let Some(service) = seed.service.as_ref().or(named.as_ref()) {
-            release::check(self.credentials.newest(publisher.credential()), service)?;
+        let service_in_spec = check_runnable(&seed.source, self.has_adopted_unit())?;
+        if let Some(service) = seed.service.as_ref().or(service_in_spec.as_ref()) {
+            release::check_publisher(self.credentials.newest(publisher.credential()), service)?;
         }
         let request = self.pack_request(seed)?;
         let is_signed = |packed: &PackedRelease| {
             release::verify(&packed.signed, self.mesh, &self.credentials).is_ok()
         };
-        let offered = Cell::new(None);
+        let offered_release = Cell::new(None);
         let offer = |packed: &PackedRelease| {
             if self.check_level(&packed.signed).is_ok() {
                 let signed = packed.signed.clone();
                 let header =
                     if is_signed(packed) { signed } else { publisher.sign_frame(signed.bytes) };
-                offered.set(Some(packed.id));
+                offered_release.set(Some(packed.id));
                 events(StoreEvent::Offered { header, contents: contents_of(&packed.manifest) });
             }
         };
         let withdraw = |error: &StoreError| {
-            offered.get().into_iter().for_each(|release| {
+            offered_release.get().into_iter().for_each(|release| {
                 events(StoreEvent::Failed { release, reason: error.to_string() })
             });
         };
-        let portioned = OnceLock::new();
+        let portioned_service = OnceLock::new();
         let send = &|signed, portion: Portion| {
-            portioned.get_or_init(|| portion.service.clone());
+            portioned_service.get_or_init(|| portion.service.clone());
             events(StoreEvent::Portion(PortionEvent::Cut(signed, portion)));
         };
         let end_portions = || {
-            portioned.get().into_iter().for_each(|service| {
+            portioned_service.get().into_iter().for_each(|service| {
                 events(StoreEvent::Portion(PortionEvent::ReadFinished(service.clone())))
             })
         };
-        let outlet = PortionSink { seed: self.node, signer: publisher, send };
-        let packed = self.store.pack_and_offer(&request, on_progress, Some(outlet), &|packed| {
-            end_portions();
-            offer(packed);
-        });
+        let portion_sink = PortionSink { seed: self.node, signer: publisher, send };
+        let packed =
+            self.store.pack_and_offer(&request, on_progress, Some(portion_sink), &|packed| {
+                end_portions();
+                offer(packed);
+            });
         end_portions();
-        if packed.is_err() && portioned.get().is_some() {
+        if packed.is_err() && portioned_service.get().is_some() {
             // The open files would occupy disk space that the next attempt needs.
-            self.store.discard_portions(portioned.get());
+            self.store.discard_portions(portioned_service.get());
         }
         // Another seed of the same files may have succeeded.
-        let is_lost = offered.get().is_some_and(|it| !self.store.is_staged(it));
+        let is_offer_broken = offered_release.get().is_some_and(|it| !self.store.is_staged(it));
         let packed = packed.inspect_err(|error| {
-            if is_lost {
+            if is_offer_broken {
                 withdraw(error);
             }
         })?;
@@ -367,9 +374,9 @@ impl SeedContext {
         self.check_level(&file.signed)?;
         release::verify(&file.signed, self.mesh, &self.credentials)
             .and_then(|trusted| trusted.check_time(clock::wall()))?;
-        let (header, known) =
+        let (header, was_staged) =
             self.store.import(file, &self.known_releases, self.has_adopted_unit())?;
-        Ok(SeededRelease { header, already_staged: known })
+        Ok(SeededRelease { header, already_staged: was_staged })
     }
 }
 

@@ -1,8 +1,9 @@
-//! Visits the live site through its balancer during a rollout, in the background.
+//! Visits the live site (sends baton's own test requests) through its balancer during a rollout, in
+//! the background.
 //!
 //! The balancer chooses the server, so the front page is requested until both the old and the new
-//! release have responded. A tour is one pass over the page and its files, and a stop is one
-//! request in a tour.
+//! release (the two *sides*) have responded. A *tour* is one pass over the page and its files, and
+//! a *stop* is one request in a tour.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ use baton_rollout::agent::visit::real_site::{
 use baton_rollout::agent::visit::{ResourceKind, VisitResponse, VisitResult, VisitedResource};
 
 use super::Driver;
-use crate::site_visitor::visitor;
+use crate::site_visitor::front_page_client;
 use baton_balancer::nginx::VisitLog;
 use baton_balancer::site_frontend::{self, FrontendLookup, SiteFrontend, VisitTracking};
 use baton_service::visit::VisitClient;
@@ -45,10 +46,10 @@ impl Driver {
         tokio::spawn(async move {
             let mut visit = SiteVisitResult { id: request.id, ..SiteVisitResult::default() };
             let work = async {
-                if let Ok(FrontendLookup::Found(entrance)) =
+                if let Ok(FrontendLookup::Found(frontend)) =
                     tokio::task::spawn_blocking(move || site_frontend::find(&data_dir, &name)).await
                 {
-                    SiteVisitTask { visitor: visitor(&entrance).1, frontend: entrance, request }
+                    SiteVisitTask { visitor: front_page_client(&frontend).1, frontend, request }
                         .run(&mut visit)
                         .await;
                 }
@@ -56,9 +57,9 @@ impl Driver {
             let is_whole = tokio::time::timeout(SITE_VISIT_TIMEOUT, work).await.is_ok();
             let pages = Vec::from_iter(
                 visit
-                    .tours
+                    .results
                     .iter()
-                    .filter_map(|(side, tour)| Some((side, &tour.stops.first()?.answer))),
+                    .filter_map(|(side, tour)| Some((side, &tour.resources.first()?.response))),
             );
             tracing::info!(%group, ?pages, is_whole, "visited the real site");
             let _ = gate_tx.send(Input::SiteVisited(group, visit)).await;
@@ -67,7 +68,7 @@ impl Driver {
 }
 
 fn tour(stops: Vec<VisitedResource>) -> VisitResult {
-    VisitResult { stops, ..VisitResult::default() }
+    VisitResult { resources: stops, ..VisitResult::default() }
 }
 
 impl SiteVisitTask {
@@ -84,58 +85,68 @@ impl SiteVisitTask {
             .filter(|path| is_logged && path.starts_with('/'))
         {
             // A cache may still have the file of the old release.
-            let uncached = format!("{path}?baton={}", self.request.id.1);
+            let uncached_path = format!("{path}?baton={}", self.request.id.1);
             let (file, responders) =
-                self.traced(self.visitor.open(ResourceKind::Style, &uncached)).await;
-            if file.resource.answer.works()
+                self.with_responders(self.visitor.open(ResourceKind::Style, &uncached_path)).await;
+            // No server has seen the request, so nginx serves this file itself.
+            if file.resource.response.works()
                 && responders.is_some_and(|responders| responders.is_empty())
             {
-                visit.own_files.insert(path.clone());
+                visit.files_served_by_site.insert(path.clone());
             }
         }
-        match Vec::from_iter(self.request.sides.keys())[..] {
+        match Vec::from_iter(self.request.addresses_by_release.keys())[..] {
             [] => return,
-            [side] => visit.tours.push((*side, tour(self.visitor.visit(&pages).await))),
+            [side] => visit.results.push((*side, tour(self.visitor.visit(&pages).await))),
             _ if is_logged => self.visit_both_releases(visit).await,
             _ => {}
         }
-        if visit.tours.is_empty() && self.request.takes_any {
+        if visit.results.is_empty() && self.request.accepts_unknown_release {
             for number in 0..BLIND_TOURS {
                 // The balancer rotates through its servers, so tours of equal length could all
                 // start at the same server.
                 if number % 2 == 1 {
                     self.visitor.open(ResourceKind::Page, &self.frontend.path).await;
                 }
-                visit.tours.push((ServingRelease::Unknown, tour(self.visitor.visit(&pages).await)));
+                visit
+                    .results
+                    .push((ServingRelease::Unknown, tour(self.visitor.visit(&pages).await)));
             }
         }
+        // The balancer counts these requests like those of users, so report their number. A
+        // redirect adds one.
         if self.frontend.tracking == VisitTracking::Counted {
-            let served = visit
-                .tours
+            let served_stops = visit
+                .results
                 .iter()
-                .flat_map(|(_, tour)| &tour.stops)
-                .filter(|stop| !stop.answer.is_broken());
-            visit.counted = served.map(|stop| 1 + u64::from(stop.led_to.is_some())).sum();
+                .flat_map(|(_, tour)| &tour.resources)
+                .filter(|stop| !stop.response.is_broken());
+            visit.counted_requests =
+                served_stops.map(|stop| 1 + u64::from(stop.redirect_target.is_some())).sum();
         }
     }
 
     async fn visit_both_releases(&self, visit: &mut SiteVisitResult) {
-        let instances: usize = self.request.sides.values().map(BTreeSet::len).sum();
+        let instances: usize = self.request.addresses_by_release.values().map(BTreeSet::len).sum();
         for _ in 0..(ATTEMPTS_PER_INSTANCE * instances).min(ATTEMPTS_MAX) {
-            let (page, responders) =
-                self.traced(self.visitor.open(ResourceKind::Page, &self.frontend.path)).await;
+            let (page, responders) = self
+                .with_responders(self.visitor.open(ResourceKind::Page, &self.frontend.path))
+                .await;
             let Some(responders) = responders else { continue };
-            let is_new = |side: &ServingRelease| visit.tours.iter().all(|(known, _)| known != side);
+            let is_new = |side: &ServingRelease| {
+                visit.results.iter().all(|(visited_side, _)| visited_side != side)
+            };
             // nginx may have tried both releases, and a redirect loop may have reached both.
             let Some(side) = self.side_of(responders.iter()).filter(is_new) else {
-                if matches!(page.resource.answer, VisitResponse::Silence(_))
+                if matches!(page.resource.response, VisitResponse::Silence(_))
                     && responders.is_empty()
                 {
                     return;
                 }
                 continue;
             };
-            let (mut stops, responders) = self.traced(self.visitor.fetch_assets(vec![page])).await;
+            let (mut stops, responders) =
+                self.with_responders(self.visitor.fetch_assets(vec![page])).await;
             let Some(responders) = responders else { continue };
             // The other release may not have this release's files, so ignore the files that it
             // served.
@@ -143,10 +154,10 @@ impl SiteVisitTask {
                 stop.kind == ResourceKind::Page
                     || self
                         .side_of(responders.iter().filter(|(path, _)| stop.path.starts_with(path)))
-                        .is_none_or(|asked| asked == side)
+                        .is_none_or(|responding_side| responding_side == side)
             });
-            visit.tours.push((side, tour(stops)));
-            if visit.tours.len() > 1 {
+            visit.results.push((side, tour(stops)));
+            if visit.results.len() > 1 {
                 return;
             }
         }
@@ -159,20 +170,20 @@ impl SiteVisitTask {
     ) -> Option<ServingRelease> {
         let servers = responders.map(|(_, server)| *server).collect_set();
         self.request
-            .sides
+            .addresses_by_release
             .iter()
-            .find(|(_, own)| !servers.is_empty() && servers.is_subset(own))
+            .find(|(_, side_servers)| !servers.is_empty() && servers.is_subset(side_servers))
             .map(|(side, _)| *side)
     }
 
     /// Runs `requests`, and also returns which servers responded to them, if nginx's log shows
     /// that.
-    async fn traced<T>(
+    async fn with_responders<T>(
         &self,
         requests: impl Future<Output = T>,
     ) -> (T, Option<Vec<(String, SocketAddr)>>) {
         let log = if let VisitTracking::Logged(path) = &self.frontend.tracking {
-            VisitLog::mark(path)
+            VisitLog::open_at_end(path)
         } else {
             None
         };

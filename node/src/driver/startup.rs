@@ -42,19 +42,26 @@ pub(super) fn start_node(
     net: &NetHandle,
     disk: &state_db::StateDb,
 ) -> Result<StartedNode, NodeError> {
-    let is_founding =
-        should_found(&config.data_dir, identity, !disk.stored.contains_key(&DiskKey::Incarnation))?;
+    let is_founding = should_found(
+        &config.data_dir,
+        identity,
+        !disk.initial_entries.contains_key(&DiskKey::Incarnation),
+    )?;
     let node_config = node_config(config, identity, net)?;
     let (now, wall) = (clock::now(), clock::wall());
     let name = identity.mesh.name.clone();
     let node = match is_founding {
         true => match restore::load_inherited_state(&config.data_dir)? {
-            Some(state) => {
-                Node::found_with_state(node_config, (now, wall), name, &disk.stored, &state)?
-            }
-            None => Node::found(node_config, now, wall, name)?,
+            Some(state) => Node::found_mesh_with_state(
+                node_config,
+                (now, wall),
+                name,
+                &disk.initial_entries,
+                &state,
+            )?,
+            None => Node::found_mesh(node_config, now, wall, name)?,
         },
-        false => Node::start(node_config, now, wall, &disk.stored)?,
+        false => Node::start(node_config, now, wall, &disk.initial_entries)?,
     };
     Ok(StartedNode { node, is_founding })
 }
@@ -64,13 +71,13 @@ pub(super) fn start_node(
 fn should_found(
     data_dir: &Path,
     identity: &NodeIdentity,
-    is_empty: bool,
+    is_state_empty: bool,
 ) -> Result<bool, NodeError> {
-    let has_root = keys::load(data_dir, KeyFile::Root)?.is_some();
-    if !has_root || !identity.mesh.contacts.voters.nodes.is_empty() {
+    let has_root_key = keys::load(data_dir, KeyFile::Root)?.is_some();
+    if !has_root_key || !identity.mesh.contacts.voters.nodes.is_empty() {
         return Ok(false);
     }
-    match (is_empty, keys::has_founded(data_dir)?) {
+    match (is_state_empty, keys::has_founded(data_dir)?) {
         (true, true) => Err(NodeError::StateGone(data_dir.to_owned())),
         (true, false) => Ok(true),
         (false, true) => Ok(false),
@@ -88,8 +95,8 @@ fn node_config(
     net: &NetHandle,
 ) -> Result<NodeConfig, NodeError> {
     let parse = |text: &String| text.parse::<NodeAddress>().ok();
-    let known = identity.mesh.contacts.addresses.iter().chain(&config.bootstrap);
-    let bootstrap: Vec<_> = known.filter_map(parse).collect();
+    let contact_addresses = identity.mesh.contacts.addresses.iter().chain(&config.bootstrap);
+    let bootstrap: Vec<_> = contact_addresses.filter_map(parse).collect();
     let addresses = match config.advertise.is_empty() {
         true => local_addresses::discover(net.listen_addresses(), &bootstrap),
         false => config.advertise.iter().filter_map(parse).collect(),
@@ -100,7 +107,7 @@ fn node_config(
         node: identity.node,
         key: identity.key.clone(),
         operator: identity.signer.clone(),
-        recovery: keys::load(&config.data_dir, KeyFile::Root)?
+        recovery_key: keys::load(&config.data_dir, KeyFile::Root)?
             .filter(|it| it.public() == identity.mesh.mesh.0),
         mesh: identity.mesh.mesh,
         certificate: identity.mesh.certificate.clone(),
@@ -110,17 +117,17 @@ fn node_config(
         name: config.name.clone(),
         zone: config.zone.clone(),
         addresses,
-        voters: identity.mesh.contacts.voters.clone(),
-        bootstrap,
+        token_voters: identity.mesh.contacts.voters.clone(),
+        bootstrap_addresses: bootstrap,
         groups: config
             .groups
             .iter()
             .map(|(name, it)| (name.clone(), ports(config, name, it)))
             .collect_map(),
-        watches: config.balancer.groups().map(|(group, _)| group.clone()).collect(),
+        watched_groups: config.balancer.groups().map(|(group, _)| group.clone()).collect(),
         gates: config.gates.keys().cloned().collect_set(),
-        hooks: config.groups_with_hooks().cloned().collect_set(),
-        persist: config
+        groups_with_hooks: config.groups_with_hooks().cloned().collect_set(),
+        persist_paths: config
             .groups
             .iter()
             .map(|(name, group)| (name.clone(), persist::reported_paths(&group.unit)))
@@ -128,18 +135,18 @@ fn node_config(
         fixed_ports: config.sources.fixed_ports(),
         seed,
         log_tail: LOG_TAIL_ENTRIES,
-        pace: AnnounceTiming::default(),
+        announce_timing: AnnounceTiming::default(),
         bandwidth: config.bandwidth,
     })
 }
 
 /// Returns the ports that a balancer needs. The variable `port` holds the port of the service.
 fn ports(config: &Config, name: &GroupName, group: &GroupConfig) -> Ports {
-    let configured = group.vars.get("port");
-    let service = configured.and_then(|port| port.parse().ok());
+    let port_variable = group.vars.get("port");
+    let service = port_variable.and_then(|port| port.parse().ok());
     // A release may use the variable for something else, such as `:8000`, so this is only a
     // warning.
-    if let (Some(port), None) = (configured, service) {
+    if let (Some(port), None) = (port_variable, service) {
         tracing::warn!(
             group = %name,
             "the variable port is \"{port}\", and not a number from 1 to 65535: no balancer can be configured for this \

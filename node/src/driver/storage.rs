@@ -56,14 +56,14 @@ pub(super) fn start(
     // Each release has at most one command in progress, which bounds the queue. The loop must never
     // wait for the store, because the store may be waiting for the loop.
     let (commands, mut command_rx) = mpsc::unbounded_channel::<StoreCommand>();
-    let (result_tx, stored) = mpsc::channel(RESULTS_MAX);
-    let checks = start_checker(Arc::clone(&store), result_tx.clone())?;
+    let (result_tx, result_rx) = mpsc::channel(RESULTS_MAX);
+    let check_tx = start_checker(Arc::clone(&store), result_tx.clone())?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     std::thread::Builder::new().name("store".to_owned()).spawn(move || {
         while let Some(job) = runtime.block_on(next_job(&mut command_rx, &mut chunks)) {
             let results = match job {
                 StoreJob::Command(command) => {
-                    Vec::from_iter(apply(&store, &engines, &checks, command))
+                    Vec::from_iter(apply(&store, &engines, &check_tx, command))
                 }
                 StoreJob::Chunk(chunk) => write_batch(&store, chunk, &mut chunks),
             };
@@ -72,11 +72,11 @@ pub(super) fn start(
             }
         }
     })?;
-    Ok((commands, stored))
+    Ok((commands, result_rx))
 }
 
-/// Waits for the next job. Commands and chunks can be taken in any order, because `Seal` is only
-/// sent after the last chunk was written.
+/// Waits for the next job. Commands and chunks can be taken in any order, because `Seal` (which
+/// completes a release) is only sent after the last chunk was written.
 async fn next_job(
     commands: &mut mpsc::UnboundedReceiver<StoreCommand>,
     chunks: &mut mpsc::Receiver<BulkEvent>,
@@ -92,9 +92,9 @@ fn start_checker(
     store: Arc<Store>,
     result_tx: mpsc::Sender<StoreResult>,
 ) -> std::io::Result<Sender<(ReleaseId, CheckScope)>> {
-    let (checks, releases) = std::sync::mpsc::channel();
+    let (check_tx, check_rx) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("check".to_owned()).spawn(move || {
-        for (release, scope) in releases {
+        for (release, scope) in check_rx {
             let damage = find_damage(&store, release, scope);
             damage
                 .iter()
@@ -103,16 +103,16 @@ fn start_checker(
                 .blocking_send(StoreResult::Event(StoreEvent::Checked { release, damage }));
         }
     })?;
-    Ok(checks)
+    Ok(check_tx)
 }
 
 /// Checks a release. Returns a description of its damage, or `None` if it is intact.
 pub(super) fn find_damage(store: &Store, release: ReleaseId, scope: CheckScope) -> Option<String> {
-    let damaged = match scope {
+    let damaged_paths = match scope {
         CheckScope::All => store.check(release),
         CheckScope::Unverified => store.check_changed(release),
     };
-    match damaged.as_deref() {
+    match damaged_paths.as_deref() {
         Ok([]) => None,
         Ok([path]) => Some(format!("damage in {}", path.display())),
         Ok([path, more @ ..]) => {
@@ -125,7 +125,7 @@ pub(super) fn find_damage(store: &Store, release: ReleaseId, scope: CheckScope) 
 fn apply(
     store: &Arc<Store>,
     engines: &ContainerEngines,
-    checks: &Sender<(ReleaseId, CheckScope)>,
+    check_tx: &Sender<(ReleaseId, CheckScope)>,
     command: StoreCommand,
 ) -> Option<StoreResult> {
     let (release, result) = match command {
@@ -153,11 +153,11 @@ fn apply(
             (release, store.retry_after_purge(|| prepare(store, engines, release)))
         }
         StoreCommand::Seal { release } => {
-            let sealed = store.seal(release).map(|()| engines.load(store, release));
-            (release, sealed.map(|()| StoreEvent::Sealed { release }))
+            let seal_result = store.seal(release).map(|()| engines.load(store, release));
+            (release, seal_result.map(|()| StoreEvent::Sealed { release }))
         }
         StoreCommand::Check { release, scope } => {
-            let _ = checks.send((release, scope));
+            let _ = check_tx.send((release, scope));
             return None;
         }
         StoreCommand::Portion(PortionCommand::Reserve(id, portion)) => {
@@ -196,7 +196,7 @@ fn failure_event(release: ReleaseId, error: &StoreError) -> StoreEvent {
     tracing::error!(%error, "store");
     let reason = error.to_string();
     match error.missing_bytes() {
-        Some(missing) => StoreEvent::NoRoom { release, missing, reason },
+        Some(missing) => StoreEvent::NoRoom { release, missing_bytes: missing, reason },
         None => StoreEvent::Failed { release, reason },
     }
 }
@@ -243,15 +243,15 @@ fn write_batch(
 
 fn write_chunk(store: &Store, chunk: BulkEvent) -> Option<StoreResult> {
     // The chunk keeps its share of the queue's capacity until it is written.
-    let BulkEvent { from, frame, queue_permit: _room } = chunk;
-    let BulkFrame { release, manifest, index, bytes } = frame;
+    let BulkEvent { from, frame, queue_permit: _queue_permit } = chunk;
+    let BulkFrame { release, is_manifest_piece: manifest, index, bytes } = frame;
     let part = if manifest { ReleasePart::Manifest } else { ReleasePart::Content };
     let object = ObjectId { release, part };
-    let written = match part {
+    let write_result = match part {
         ReleasePart::Manifest => store.write_manifest_piece(release, index, &bytes),
         ReleasePart::Content => store.write_chunk(release, index, &bytes),
     };
-    match written {
+    match write_result {
         Ok(_) => Some(StoreResult::ChunkWritten { from, object, index }),
         Err(StoreError::ChunkHashMismatch { .. }) => {
             Some(StoreResult::Corrupt { from, object, index })
@@ -267,7 +267,7 @@ fn write_chunk(store: &Store, chunk: BulkEvent) -> Option<StoreResult> {
     }
 }
 
-/// Reads a chunk and verifies it. Blocks.
+/// Reads a chunk and verifies it. Does blocking I/O.
 pub(super) fn read_chunk(
     store: &Store,
     object: ObjectId,
@@ -301,8 +301,8 @@ mod tests {
             expires: None,
             origin: None,
             build: None,
-            except: Vec::new(),
-            known: Vec::new(),
+            excluded_paths: Vec::new(),
+            known_releases: Vec::new(),
         };
         let release = store.pack(&request, &|_| {}).unwrap().id;
         let from = NodeId([1; 32]);
@@ -311,7 +311,12 @@ mod tests {
             let bytes = read_chunk(&store, ObjectId { release, part }, 0).unwrap();
             let event = |bytes: Vec<u8>| BulkEvent {
                 from,
-                frame: BulkFrame { release, manifest, index: 0, bytes: bytes.into() },
+                frame: BulkFrame {
+                    release,
+                    is_manifest_piece: manifest,
+                    index: 0,
+                    bytes: bytes.into(),
+                },
                 queue_permit: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
             };
             let good = write_chunk(&store, event(bytes));

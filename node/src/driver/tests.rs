@@ -30,7 +30,7 @@ fn init(data_dir: &Path) {
         name: "prod".parse().unwrap(),
         certificate: trust::founder_certificate(&root, [2; 32], NodeId(node.public())),
         contacts: MeshContacts::default(),
-        admitted: true,
+        is_admitted: true,
     };
     mesh.store(data_dir).unwrap();
 }

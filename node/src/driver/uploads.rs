@@ -40,9 +40,9 @@ pub(super) struct Uploads {
 struct ChunkSender {
     store: Arc<Store>,
     net: NetHandle,
-    recent: RecentChunks,
-    reads: Mutex<ReadQueue>,
-    failed: mpsc::UnboundedSender<u64>,
+    recent_chunks: RecentChunks,
+    read_queue: Mutex<ReadQueue>,
+    failed_tx: mpsc::UnboundedSender<u64>,
 }
 
 /// Uploads that wait for their bytes, and the number of threads that read them.
@@ -53,31 +53,33 @@ struct ReadQueue {
 }
 
 impl ChunkSender {
-    fn reads(&self) -> MutexGuard<'_, ReadQueue> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_read_queue(&self) -> MutexGuard<'_, ReadQueue> {
+        self.read_queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends waiting uploads until none is left. Blocks.
+    /// Sends waiting uploads until none is left. Does blocking I/O.
     fn drain_queue(&self) {
-        let next = || {
-            let mut reads = self.reads();
+        let take_next = || {
+            let mut reads = self.lock_read_queue();
             let next = reads.waiting.pop_front();
+            // A thread exits when it finds the queue empty, so uncount it under the same lock.
             reads.threads -= usize::from(next.is_none());
             next
         };
-        while let Some((ticket, upload)) = next() {
+        while let Some((ticket, upload)) = take_next() {
             self.send(ticket, upload, self.read(upload));
         }
     }
 
     fn read(&self, Upload { object, index, .. }: Upload) -> Option<Arc<Vec<u8>>> {
-        self.recent.get(object, index).or_else(|| match storage::read_chunk(&self.store, object, index) {
+        self.recent_chunks.get(object, index).or_else(|| match storage::read_chunk(&self.store, object, index) {
             Ok(bytes) => {
                 let bytes = Arc::new(bytes);
-                self.recent.add(object, index, &bytes);
+                self.recent_chunks.add(object, index, &bytes);
                 Some(bytes)
             }
-            // A portion may be deleted while its chunks wait here.
+            // A portion (chunks that are offered early, while their release is still being packed)
+            // may be deleted while its chunks wait here.
             Err(StoreError::Unknown(_)) => None,
             Err(error) => {
                 tracing::warn!(%error, "a chunk cannot be served; to repair it: baton release scrub");
@@ -88,7 +90,7 @@ impl ChunkSender {
 
     fn send(&self, ticket: u64, upload: Upload, bytes: Option<Arc<Vec<u8>>>) {
         if !bytes.is_some_and(|bytes| self.net.send_bulk(upload.to, ticket, frame(upload, bytes))) {
-            let _ = self.failed.send(ticket);
+            let _ = self.failed_tx.send(ticket);
         }
     }
 }
@@ -99,7 +101,13 @@ impl Uploads {
     pub(super) fn new(store: Arc<Store>, net: NetHandle) -> (Self, mpsc::UnboundedReceiver<u64>) {
         let (failed, failures) = mpsc::unbounded_channel();
         let (recent, reads, in_progress) = Default::default();
-        let sender = Arc::new(ChunkSender { store, net, recent, reads, failed });
+        let sender = Arc::new(ChunkSender {
+            store,
+            net,
+            recent_chunks: recent,
+            read_queue: reads,
+            failed_tx: failed,
+        });
         (Self { sender, in_progress, last_ticket: 0 }, failures)
     }
 
@@ -108,10 +116,10 @@ impl Uploads {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         self.in_progress.insert(ticket, upload);
-        if let Some(bytes) = self.sender.recent.get(upload.object, upload.index) {
+        if let Some(bytes) = self.sender.recent_chunks.get(upload.object, upload.index) {
             return self.sender.send(ticket, upload, Some(bytes));
         }
-        let mut reads = self.sender.reads();
+        let mut reads = self.sender.lock_read_queue();
         reads.waiting.push_back((ticket, upload));
         if reads.waiting.len() > reads.threads * READS_PER_THREAD && reads.threads < THREADS_MAX {
             reads.threads += 1;
@@ -127,7 +135,7 @@ impl Uploads {
             self.in_progress.iter().find(|(_, it)| **it == upload).map(|(ticket, _)| *ticket);
         if let Some(ticket) = ticket {
             self.in_progress.remove(&ticket);
-            let mut reads = self.sender.reads();
+            let mut reads = self.sender.lock_read_queue();
             match reads.waiting.iter().position(|(it, _)| *it == ticket) {
                 Some(at) => _ = reads.waiting.remove(at),
                 None => self.sender.net.cancel_bulk(upload.to, ticket),
@@ -142,20 +150,21 @@ impl Uploads {
 
     /// Returns whether the cache was cleared.
     pub(super) fn clear_cache_if_idle(&self) -> bool {
-        self.in_progress.is_empty().then(|| self.sender.recent.clear()).is_some()
+        self.in_progress.is_empty().then(|| self.sender.recent_chunks.clear()).is_some()
     }
 
     /// Drops the uploads to a node that is gone.
     pub(super) fn cancel_all_to(&mut self, node: NodeId) {
         self.in_progress.retain(|_, upload| upload.to != node);
-        self.sender.reads().waiting.retain(|(_, upload)| upload.to != node);
+        self.sender.lock_read_queue().waiting.retain(|(_, upload)| upload.to != node);
     }
 }
 
 fn frame(upload: Upload, mut bytes: Arc<Vec<u8>>) -> BulkFrame {
     let Upload { object: ObjectId { release, part }, index, .. } = upload;
+    // A deliberate bug, which only mutation tests switch on.
     if mutant::active(Mutant::ServesWrongBytes) {
         Arc::make_mut(&mut bytes).reverse();
     }
-    BulkFrame { release, manifest: part == ReleasePart::Manifest, index, bytes }
+    BulkFrame { release, is_manifest_piece: part == ReleasePart::Manifest, index, bytes }
 }

@@ -35,8 +35,8 @@ pub(crate) struct GateTarget {
     /// Servers that run the release.
     pub(crate) updated: Vec<GateServer>,
     /// Servers that do not run it yet.
-    pub(crate) others: Vec<GateServer>,
-    pub(crate) green: Vec<GreenInstance>,
+    pub(crate) not_updated: Vec<GateServer>,
+    pub(crate) green_instances: Vec<GreenInstance>,
     /// Age of the oldest data that says anything about the release.
     pub(crate) window: Duration,
 }
@@ -76,15 +76,15 @@ impl GateTarget {
         if updated.is_empty() && !others.is_empty() {
             updated.push(others.remove(0));
         }
-        let active = cluster.groups().get(group).and_then(Group::active);
-        let release = active.and_then(|rollout| cluster.releases().get(&rollout.release));
+        let active_rollout = cluster.groups().get(group).and_then(Group::active_rollout);
+        let release = active_rollout.and_then(|rollout| cluster.releases().get(&rollout.release));
         let version = release.map(|release| release.header.version.clone());
         Self {
             group: group.clone(),
             version,
             updated,
-            others,
-            green: green_instances(cluster, group),
+            not_updated: others,
+            green_instances: green_instances(cluster, group),
             window,
         }
     }
@@ -94,14 +94,14 @@ fn green_instances(cluster: &ClusterState, name: &GroupName) -> Vec<GreenInstanc
     let group = cluster
         .groups()
         .get(name)
-        .filter(|group| group.active().is_some_and(Rollout::is_preparing));
+        .filter(|group| group.active_rollout().is_some_and(Rollout::is_preparing));
     let Some(group) = group else { return Vec::new() };
     let green = |node: NodeId| {
         let member = group.members.get(&node).filter(|member| member.prepared)?;
         let announced = cluster.members().get(&node)?.addresses.clone();
         Some(GreenInstance { node, announced, port: member.ports.for_slot(member.green_slot)? })
     };
-    group.counted().filter_map(green).collect()
+    group.counted_members().filter_map(green).collect()
 }
 
 impl GreenInstance {
@@ -109,10 +109,10 @@ impl GreenInstance {
     async fn address(&self) -> Option<String> {
         let announced = self.announced.iter().map(NodeAddress::as_str).collect();
         let ports = Ports { service: Some(self.port), ..Ports::default() };
-        let at = ProbeTarget { node: self.node, announced, ports }
+        let address_index = ProbeTarget { node: self.node, announced, ports }
             .choose_address(None, AddressPreference::KeepCurrent)
             .await;
-        Some(format!("{}:{}", host_of(self.announced.get(at)?.as_str()), self.port))
+        Some(format!("{}:{}", host_of(self.announced.get(address_index)?.as_str()), self.port))
     }
 }
 
@@ -142,7 +142,7 @@ async fn run_command(argv: &[String], target: &GateTarget) -> GateResult {
         names.join(" ")
     };
     let (program, arguments) = argv.split_first().map_or(("", argv), |(it, rest)| (it, rest));
-    let green = join_all(target.green.iter().map(GreenInstance::address)).await;
+    let green_addresses = join_all(target.green_instances.iter().map(GreenInstance::address)).await;
     let mut command = Command::new(program);
     command
         .args(arguments)
@@ -150,9 +150,9 @@ async fn run_command(argv: &[String], target: &GateTarget) -> GateResult {
         .envs(executable::environment())
         .env("BATON_GROUP", target.group.as_str())
         .env("BATON_VERSION", target.version.as_ref().map_or("", Version::as_str))
-        .env("BATON_GREEN", Vec::from_iter(green.into_iter().flatten()).join(" "))
+        .env("BATON_GREEN", Vec::from_iter(green_addresses.into_iter().flatten()).join(" "))
         .env("BATON_UPDATED", names(&target.updated))
-        .env("BATON_OTHERS", names(&target.others));
+        .env("BATON_OTHERS", names(&target.not_updated));
     let output = match command::run(command).await {
         Ok(output) => output,
         Err(error) => return GateResult::Inconclusive { reason: format!("{program}: {error}") },
@@ -189,9 +189,9 @@ mod tests {
             group: "web".parse().unwrap(),
             version: Some("v2".parse().unwrap()),
             updated: vec![server("web1")],
-            others: vec![server("web2"), server("web3")],
+            not_updated: vec![server("web2"), server("web3")],
             window: Duration::from_secs(60),
-            green: Vec::new(),
+            green_instances: Vec::new(),
         };
         let argv = ["sh", "-c", script].map(str::to_owned).to_vec();
         measure(&GateConfig { check: GateCheck::Command(argv), timeout }, &target).await

@@ -18,7 +18,7 @@ async fn try_measure(check: &PrometheusCheck, target: &GateTarget) -> Result<Gat
         let window = format!("{}s", target.window.as_secs().max(1));
         query_number(&check.server, &query.replace("${window}", &window)).await
     };
-    for (side, servers) in [("updated", &target.updated), ("other", &target.others)] {
+    for (side, servers) in [("updated", &target.updated), ("other", &target.not_updated)] {
         let query = check.requests.replace("${servers}", &instance_pattern(servers));
         let count = run_query(&query).await;
         let count =
@@ -32,20 +32,20 @@ async fn try_measure(check: &PrometheusCheck, target: &GateTarget) -> Result<Gat
         }
     }
     let query = check.query.replace("${updated}", &instance_pattern(&target.updated));
-    let query = query.replace("${others}", &instance_pattern(&target.others));
+    let query = query.replace("${others}", &instance_pattern(&target.not_updated));
     let value = run_query(&query).await?;
     Ok(evaluate(check, value))
 }
 
 fn evaluate(check: &PrometheusCheck, value: f64) -> GateResult {
     let PrometheusCheck { pass, fail, .. } = check;
-    let shown = (value * 10_000.0).round() / 10_000.0;
+    let rounded = (value * 10_000.0).round() / 10_000.0;
     if fail.is_met(value) {
-        GateResult::Failed { finding: format!("{shown} is {fail}") }
+        GateResult::Failed { finding: format!("{rounded} is {fail}") }
     } else if pass.is_met(value) {
-        GateResult::Passed { finding: format!("{shown} is {pass}") }
+        GateResult::Passed { finding: format!("{rounded} is {pass}") }
     } else {
-        let reason = format!("{shown} is neither {pass}, so that it would pass, nor {fail}");
+        let reason = format!("{rounded} is neither {pass}, so that it would pass, nor {fail}");
         GateResult::Inconclusive { reason }
     }
 }
@@ -62,11 +62,11 @@ fn instance_pattern(servers: &[GateServer]) -> String {
 /// Escapes special characters as character classes, because a backslash would have to be escaped
 /// again in a query.
 fn escape_regex(text: &str) -> String {
-    let letter = |c: char| match c {
+    let escape_char = |c: char| match c {
         c if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | ':') => c.to_string(),
         c => format!("[{c}]"),
     };
-    text.chars().map(letter).collect()
+    text.chars().map(escape_char).collect()
 }
 
 async fn query_number(server: &str, query: &str) -> Result<f64, String> {
@@ -102,16 +102,16 @@ struct Series {
 }
 
 fn parse_number(response: &str) -> Result<f64, String> {
-    let invalid = |error| format!("this is not an answer of Prometheus: {error}");
-    let QueryData { kind, result } = match serde_json::from_str(response).map_err(invalid)? {
+    let parse_error = |error| format!("this is not an answer of Prometheus: {error}");
+    let QueryData { kind, result } = match serde_json::from_str(response).map_err(parse_error)? {
         QueryResponse::Success { data } => data,
         QueryResponse::Error { error } => {
             return Err(format!("Prometheus refuses the query: {error}"));
         }
     };
     let (_, text) = match kind.as_str() {
-        "scalar" => serde_json::from_value(result).map_err(invalid)?,
-        "vector" => single_sample(serde_json::from_value(result).map_err(invalid)?)?,
+        "scalar" => serde_json::from_value(result).map_err(parse_error)?,
+        "vector" => single_sample(serde_json::from_value(result).map_err(parse_error)?)?,
         _ => return Err(format!("the query returns a {kind}, and the gate needs a number")),
     };
     let number = text.parse().ok().filter(|number: &f64| number.is_finite());

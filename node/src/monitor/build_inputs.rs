@@ -21,7 +21,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BuildInputsQuery {
-    build_for: GroupName,
+    #[serde(rename = "build_for")]
+    group: GroupName,
 }
 
 /// Inputs of a build that only a server of the group knows.
@@ -35,8 +36,8 @@ pub(crate) struct GroupBuildInputs {
 impl BuildInputsQuery {
     /// Responds to the server `from`, which the encrypted connection has authenticated.
     pub(super) fn respond(&self, from: NodeId, state: &Node, config: &Config) -> Option<Vec<u8>> {
-        let variables = state.variables_for_builder(&self.build_for, from)?;
-        let directory = config.groups.get(&self.build_for)?.unit.directory.clone();
+        let variables = state.variables_for_builder(&self.group, from)?;
+        let directory = config.groups.get(&self.group)?.unit.directory.clone();
         serde_json::to_vec(&GroupBuildInputs { directory, variables }).ok()
     }
 }
@@ -54,10 +55,10 @@ pub(crate) async fn fetch(
         let servers = Vec::from_iter(cluster.groups().get(&name)?.members.keys().copied());
         Some((builder != state.id(), servers, state.build_variables(&name)))
     });
-    let Some((is_other, servers, local_variables)) = snapshot.await.flatten() else {
+    let Some((is_built_elsewhere, servers, local_variables)) = snapshot.await.flatten() else {
         return Ok(None);
     };
-    if is_other {
+    if is_built_elsewhere {
         return Err(ApiError::refused(BuildRejection::OtherServer(group.clone())));
     }
     // A server may not have the latest change yet, or may lack the key for it.
@@ -67,7 +68,7 @@ pub(crate) async fn fetch(
             .map(|(name, (key, _))| (name, key))
             .eq(local_variables.iter().map(|(name, (key, _))| (name, key)))
     };
-    let query = BuildInputsQuery { build_for: group.clone() };
+    let query = BuildInputsQuery { group: group.clone() };
     let query = NodeQuery::BuildInputs(query).encode();
     for server in servers {
         let response = node.query_node(server, query.clone(), QUERY_TIMEOUT).await;

@@ -39,21 +39,21 @@ pub(super) fn authorize(
                 |rejection| {
                     // A daemon that has just started may not know the rights of a new key yet, so
                     // it returns an error that the command retries.
-                    let failed = if node.agent().has_current_log() {
+                    let make_error = if node.agent().has_current_log() {
                         CommandError::refused
                     } else {
                         CommandError::error
                     };
-                    failed(baton_api::with_current_names(rejection))
+                    make_error(baton_api::with_current_names(rejection))
                 },
             )?;
             let variables = node.compare_builds(&call.group).keys();
             Ok(AuthorizedCall { key, group: call.group, body: call.body, variables })
         });
-    let applied = node.cluster().applied();
+    let applied_index = node.cluster().applied();
     move |config| {
         let response = authorized.and_then(|authorized| authorized.execute(config));
-        (applied, response.unwrap_or_else(|failed| encode_response::<()>(Err(failed))))
+        (applied_index, response.unwrap_or_else(|error| encode_response::<()>(Err(error))))
     }
 }
 
@@ -71,8 +71,8 @@ impl AuthorizedCall {
                 )))
             }
             BuildJobRequest::Put(chunks) if chunks.len() <= OFFERED_CHUNKS_MAX => {
-                let stored = UploadCache::for_key(self.key.key)?.put_for_key(&chunks);
-                encode_response(stored.map_err(|error| {
+                let put_result = UploadCache::for_key(self.key.key)?.put_for_key(&chunks);
+                encode_response(put_result.map_err(|error| {
                     CommandError::refused(format!("the upload has failed: {error}"))
                 }))
             }
@@ -107,7 +107,8 @@ impl AuthorizedCall {
     }
 
     fn job_of_key(&self, id: JobId) -> Result<BuildJob, CommandError> {
-        let is_own = BuildJob(id).spec().is_some_and(|spec| spec.task.key() == Some(self.key.key));
-        is_own.then_some(BuildJob(id)).ok_or_else(|| CommandError::refused("the server no longer has this build, as after a reboot; run the same command again"))
+        let belongs_to_key =
+            BuildJob(id).spec().is_some_and(|spec| spec.task.remote_key() == Some(self.key.key));
+        belongs_to_key.then_some(BuildJob(id)).ok_or_else(|| CommandError::refused("the server no longer has this build, as after a reboot; run the same command again"))
     }
 }

@@ -33,33 +33,35 @@ const COMPARED_SERVERS_MAX: usize = 3;
 
 struct ConsistencyCheck {
     /// The report that the log currently has.
-    logged: ConsistencyReport,
+    logged_report: ConsistencyReport,
     /// Config snippets that this server must have, or `None` if it cannot read them.
     snippets: Option<ConfigSnippets>,
-    others: Vec<NodeId>,
+    /// Servers in service whose storage is compared with this one's, the connected ones first.
+    compared_servers: Vec<NodeId>,
     level: Level,
     /// Set if the leader has found that none of the other servers is serving: the addresses of
     /// their services, and the paths in `persist`.
-    last_check: Option<(Vec<String>, String)>,
+    sole_candidate_check: Option<(Vec<String>, String)>,
 }
 
 /// Reports the results to the log until the node stops.
 pub(super) async fn report(node: NodeHandle) {
-    let mut since = Instant::now();
-    while let Some(due) = node.inspect(|state, _| ConsistencyCheck::pending(state)).await {
-        if due.is_empty() {
-            since = Instant::now();
+    let mut pending_since = Instant::now();
+    while let Some(pending_checks) = node.inspect(|state, _| ConsistencyCheck::pending(state)).await
+    {
+        if pending_checks.is_empty() {
+            pending_since = Instant::now();
         }
-        for check in due {
-            let consistency = check.run(&node, since.elapsed() < PEER_GRACE_PERIOD).await;
+        for check in pending_checks {
+            let consistency = check.run(&node, pending_since.elapsed() < PEER_GRACE_PERIOD).await;
             if let Some(consistency) =
-                consistency.filter(|consistency| *consistency != check.logged.parity)
+                consistency.filter(|consistency| *consistency != check.logged_report.consistency)
             {
                 // If the report does not reach the log, the next poll repeats it.
                 let _ = node
                     .submit(Operation::ReportConsistency(ConsistencyReport {
-                        parity: consistency,
-                        ..check.logged
+                        consistency,
+                        ..check.logged_report
                     }))
                     .await;
             }
@@ -71,32 +73,33 @@ pub(super) async fn report(node: NodeHandle) {
 impl ConsistencyCheck {
     fn pending(state: &Node) -> Vec<Self> {
         let (cluster, node) = (state.cluster(), state.id());
-        let due = cluster.groups().iter().filter_map(|(name, group)| {
-            let (consistency, parts) = (
+        let checks = cluster.groups().iter().filter_map(|(name, group)| {
+            let (consistency, snippet_targets) = (
                 Consistency::Lacks(cluster.inconsistency(group, node)?),
                 group.snippet_targets(node),
             );
-            let key = group.settings.lines.as_ref().map(|snippets| snippets.key);
-            let mut others = Vec::from_iter(group.counted().filter(|_| group.may_share_storage()));
+            let key = group.settings.snippets.as_ref().map(|snippets| snippets.key);
+            let mut others =
+                Vec::from_iter(group.counted_members().filter(|_| group.may_share_storage()));
             others
                 .sort_by_cached_key(|other| state.connected().all(|connected| connected != *other));
             others.truncate(COMPARED_SERVERS_MAX);
             Some(Self {
-                logged: ConsistencyReport {
+                logged_report: ConsistencyReport {
                     group: name.clone(),
                     node,
-                    lines: key,
-                    parity: consistency,
+                    snippets_key: key,
+                    consistency,
                     person: String::new(),
                 },
-                snippets: if parts.is_empty() {
+                snippets: if snippet_targets.is_empty() {
                     Some(ConfigSnippets::default())
                 } else {
-                    state.snippets(name).map(|snippets| snippets.for_targets(&parts))
+                    state.snippets(name).map(|snippets| snippets.for_targets(&snippet_targets))
                 },
-                others,
+                compared_servers: others,
                 level: cluster.level(),
-                last_check: group.is_only_candidate(node).then(|| {
+                sole_candidate_check: group.is_only_candidate(node).then(|| {
                     let persist = group
                         .settings
                         .definition
@@ -109,25 +112,26 @@ impl ConsistencyCheck {
                 }),
             })
         });
-        due.collect()
+        checks.collect()
     }
 
-    /// Returns `None` if the result is not known yet.
-    async fn run(&self, node: &NodeHandle, is_early: bool) -> Option<Consistency> {
+    /// Returns `None` if the result is not known yet. `in_grace_period` says that
+    /// [`PEER_GRACE_PERIOD`] has not passed.
+    async fn run(&self, node: &NodeHandle, in_grace_period: bool) -> Option<Consistency> {
         let Some(snippets) = self.snippets.clone() else {
-            return (!is_early).then_some(Consistency::Lacks(Inconsistency::Lines));
+            return (!in_grace_period).then_some(Consistency::Lacks(Inconsistency::Lines));
         };
-        let group = self.logged.group.clone();
+        let group = self.logged_report.group.clone();
         if !tokio::task::spawn_blocking(move || snippet_files::are_active(&group, &snippets))
             .await
             .ok()?
         {
             return Some(Consistency::Lacks(Inconsistency::Lines));
         }
-        if self.others.is_empty() {
+        if self.compared_servers.is_empty() {
             return Some(Consistency::Equal);
         }
-        if let Some((addresses, paths)) = &self.last_check {
+        if let Some((addresses, paths)) = &self.sole_candidate_check {
             // A service keeps running without its daemon, and the leader cannot always see that.
             let connect = |address| timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
             let attempts = join_all(Vec::from_iter(addresses.iter().cloned().map(connect))).await;
@@ -140,29 +144,31 @@ impl ConsistencyCheck {
         }
         // A known inconsistency does not end just because the other servers do not respond. For
         // missing files, the leader ends it once no other server is serving.
-        let waits = is_early
+        let keeps_waiting = in_grace_period
             || matches!(
-                self.logged.parity,
+                self.logged_report.consistency,
                 Consistency::Lacks(Inconsistency::Storage(_) | Inconsistency::Files(_))
             );
-        let (group, new) = (&self.logged.group, self.logged.node);
-        let found = match (
-            shared_storage::compare(node, group, new, &self.others).await,
-            self.others.as_slice(),
+        let (group, new_server) = (&self.logged_report.group, self.logged_report.node);
+        let result = match (
+            shared_storage::compare(node, group, new_server, &self.compared_servers).await,
+            self.compared_servers.as_slice(),
         ) {
-            (None | Some(Consistency::Equal), [only]) if self.level >= Level::SEVENTH => {
-                shared_storage::compare_with_only_server(node, group, new, *only).await
+            (None | Some(Consistency::Equal), [only_server]) if self.level >= Level::SEVENTH => {
+                shared_storage::compare_with_only_server(node, group, new_server, *only_server)
+                    .await
             }
-            (found, _) => found,
+            (comparison, _) => comparison,
         };
-        found.or((!waits).then_some(Consistency::Equal))
+        result.or((!keeps_waiting).then_some(Consistency::Equal))
     }
 }
 
 /// Returns the service addresses of the group's servers to which this node has no connection.
 fn disconnected_service_addresses(state: &Node, group: &Group) -> Vec<String> {
     let mut addresses = Vec::new();
-    for node in group.counted().filter(|node| state.connected().all(|connected| connected != *node))
+    for node in
+        group.counted_members().filter(|node| state.connected().all(|connected| connected != *node))
     {
         let (Some(server), Some(member)) =
             (state.cluster().members().get(&node), group.members.get(&node))

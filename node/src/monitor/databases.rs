@@ -31,14 +31,15 @@ type DatabasesResponse = Result<Vec<StrayDatabase>, InspectionError>;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct DatabasesQuery {
-    databases_of: GroupName,
+    #[serde(rename = "databases_of")]
+    group: GroupName,
     /// Paths whose databases are left out of the response, which has a limited size.
     disposable: Vec<PathBuf>,
 }
 
 impl DatabasesQuery {
     pub(super) async fn respond(self, config: &Config) -> Vec<u8> {
-        let response: DatabasesResponse = match config.groups.get(&self.databases_of) {
+        let response: DatabasesResponse = match config.groups.get(&self.group) {
             Some(settings) => stray::databases(settings, &self.disposable).await,
             None => Ok(Vec::new()),
         };
@@ -71,42 +72,43 @@ pub(super) async fn add_to_plan(
         let group = state.cluster().groups().get(&name)?;
         Some((group.protects_databases, group.settings.definition.clone().unwrap_or_default()))
     });
-    let Some((protects, definition)) = snapshot.await.flatten() else { return };
+    let Some((protects_databases, definition)) = snapshot.await.flatten() else { return };
     let is_lost = |database: &StrayDatabase| {
-        let is_in_volume = database.is_of_service
+        let is_in_volume = database.is_in_service_container
             && requirements.volumes.iter().any(|volume| database.path.starts_with(volume));
         !(database.is_in_persist || is_in_volume)
     };
-    let disposable = definition.disposable.iter().flatten().map(PathBuf::from).collect();
-    let query = DatabasesQuery { databases_of: group.clone(), disposable };
+    let disposable = definition.disposable_paths.iter().flatten().map(PathBuf::from).collect();
+    let query = DatabasesQuery { group: group.clone(), disposable };
     let responses =
         join_all(Vec::from_iter(servers.iter().map(|(id, _)| query_server(node, &query, *id))))
             .await;
-    let (mut lost, mut holders, mut texts) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let (mut lost_databases, mut affected_servers, mut texts) =
+        (Vec::new(), BTreeSet::new(), Vec::new());
     for ((_, server), response) in servers.into_iter().zip(responses) {
         match response {
-            Ok(found) if found.iter().any(is_lost) => {
-                lost.extend(found.into_iter().filter(is_lost));
-                holders.insert(server);
+            Ok(databases) if databases.iter().any(is_lost) => {
+                lost_databases.extend(databases.into_iter().filter(is_lost));
+                affected_servers.insert(server);
             }
             Ok(_) => {}
-            Err(InspectionError { why, unsaved }) => {
+            Err(InspectionError { reason: why, unsaved_container: unsaved }) => {
                 let text = format!(
                     "on {server}: baton cannot look for databases outside the container's volumes: {why}"
                 );
                 match unsaved {
-                    Some(unsaved) => texts.push(format!(
-                        "{text}. The stopped container {unsaved} stays there for its data, so the present one cannot stay, too. Take the files that you need out of {unsaved}, and remove it"
+                    Some(unsaved_container) => texts.push(format!(
+                        "{text}. The stopped container {unsaved_container} stays there for its data, so the present one cannot stay, too. Take the files that you need out of {unsaved_container}, and remove it"
                     )),
                     None => plan.warnings.push(text),
                 }
             }
         }
     }
-    if !lost.is_empty() {
-        texts.push(describe_loss(group, definition.layout.kind, &lost, holders));
+    if !lost_databases.is_empty() {
+        texts.push(describe_loss(group, definition.layout.kind, &lost_databases, affected_servers));
     }
-    match protects && !requirements.is_rollback && !texts.is_empty() {
+    match protects_databases && !requirements.is_rollback && !texts.is_empty() {
         true => plan.discarded = Some(texts.join("\n")),
         false => plan.lost_data.extend(texts),
     }
@@ -116,26 +118,28 @@ pub(super) async fn add_to_plan(
 fn describe_loss(
     group: &GroupName,
     kind: Option<GroupKind>,
-    lost: &[StrayDatabase],
-    holders: BTreeSet<String>,
+    lost_databases: &[StrayDatabase],
+    affected_servers: BTreeSet<String>,
 ) -> String {
-    let paths = Vec::from_iter(lost.iter().map(|database| database.path.clone()).collect_set());
+    let paths =
+        Vec::from_iter(lost_databases.iter().map(|database| database.path.clone()).collect_set());
     let summary = format!(
         "on {}: a container has the SQLite database {} outside its volumes, so the next container does not get that data",
-        Vec::from_iter(holders).join(", "),
+        Vec::from_iter(affected_servers).join(", "),
         list_paths(&paths)
     );
-    let (fixes, copies) = (describe_fixes(group, kind, lost, &paths), rescue::directory(group));
+    let (fixes, rescue_directory) =
+        (describe_fixes(group, kind, lost_databases, &paths), rescue::directory(group));
     format!(
         "{summary}.\n{fixes}\nWhen a container stops, baton keeps a copy of such a database in {}, if it has at most 1 GiB and the disk has room",
-        copies.display()
+        rescue_directory.display()
     )
 }
 
 fn describe_fixes(
     group: &GroupName,
     kind: Option<GroupKind>,
-    lost: &[StrayDatabase],
+    lost_databases: &[StrayDatabase],
     paths: &[PathBuf],
 ) -> String {
     // A container chooses these names and an admin pastes the command, so they must be quoted.
@@ -148,7 +152,7 @@ fn describe_fixes(
             false => format!("'{}'", list.replace('\'', r"'\''")),
         }
     };
-    let directories = lost
+    let directories = lost_databases
         .iter()
         .filter_map(|database| database.persist_argument(kind))
         .map(str::to_owned)
@@ -160,15 +164,15 @@ fn describe_fixes(
             shell_list(directories.into_iter().collect())
         ));
     }
-    let unkept = lost
+    let unpersistable_paths = lost_databases
         .iter()
         .filter(|database| database.persist_argument(kind).is_none())
         .map(|database| database.path.clone())
         .collect_set();
-    if !unkept.is_empty() {
+    if !unpersistable_paths.is_empty() {
         lines.push(format!(
             "To keep {}, move it to a directory that has no files of the image, and make that a VOLUME. The steps are in baton's docs/reference/containers.md",
-            list_paths(&Vec::from_iter(unkept))
+            list_paths(&Vec::from_iter(unpersistable_paths))
         ));
     }
     let paths = shell_list(paths.iter().map(|path| path.display().to_string()).collect());

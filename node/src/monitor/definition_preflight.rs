@@ -34,7 +34,8 @@ const CONCURRENT_QUERIES_MAX: usize = 32;
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DefinitionPreflightQuery {
-    pub(crate) fit_for: GroupName,
+    #[serde(rename = "fit_for")]
+    pub(crate) group: GroupName,
     pub(crate) definition: GroupDefinition,
 }
 
@@ -52,9 +53,10 @@ impl DefinitionPreflightQuery {
         let responses = stream::iter(servers).map(|server| async move {
             loop {
                 let response = node.query_node(server, query.clone(), QUERY_TIMEOUT).await;
-                let fit = response.and_then(|response| serde_json::from_slice(&response).ok());
-                if fit.is_some() || started.elapsed() >= retry_timeout {
-                    return Some((server, fit?));
+                let preflight =
+                    response.and_then(|response| serde_json::from_slice(&response).ok());
+                if preflight.is_some() || started.elapsed() >= retry_timeout {
+                    return Some((server, preflight?));
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -72,45 +74,51 @@ impl DefinitionPreflightQuery {
         now: Instant,
         config: Arc<Config>,
     ) -> impl Future<Output = Option<ServerPreflight>> + use<> {
-        let (local_id, group, new) =
-            (node.id(), node.cluster().groups().get(&self.fit_for), &self.definition);
-        let old = group.and_then(|group| group.settings.definition.clone()).unwrap_or_default();
-        let leaves = old.servers.contains(&local_id) && !new.servers.contains(&local_id);
-        let serves = new.servers.contains(&local_id)
-            || (!leaves && group.is_some_and(|group| group.members.contains_key(&local_id)));
+        let (local_id, group, new_definition) =
+            (node.id(), node.cluster().groups().get(&self.group), &self.definition);
+        let old_definition =
+            group.and_then(|group| group.settings.definition.clone()).unwrap_or_default();
+        let is_leaving = old_definition.servers.contains(&local_id)
+            && !new_definition.servers.contains(&local_id);
+        let serves = new_definition.servers.contains(&local_id)
+            || (!is_leaving && group.is_some_and(|group| group.members.contains_key(&local_id)));
         let (role, leaves_data) = (
-            (serves, new.balancers.contains(&local_id)),
-            leaves || !old.layout.persist.is_subset(&new.layout.persist),
+            (serves, new_definition.balancers.contains(&local_id)),
+            is_leaving || !old_definition.layout.persist.is_subset(&new_definition.layout.persist),
         );
         let slot = node
             .agent()
             .report(now)
             .services
-            .get(&self.fit_for)
+            .get(&self.group)
             .map(|service| service.slot)
             .unwrap_or_default();
-        let is_current = node.agent().has_current_log();
+        let has_current_log = node.agent().has_current_log();
         async move {
-            let data = match config.groups.get(&self.fit_for).filter(|_| leaves_data) {
+            let data_locations = match config.groups.get(&self.group).filter(|_| leaves_data) {
                 Some(settings) => {
-                    baton_service::user_data::group_locations(&self.fit_for, settings).await
+                    baton_service::user_data::group_locations(&self.group, settings).await
                 }
                 None => Vec::new(),
             };
-            let fit = tokio::task::spawn_blocking(move || self.inspect_server(&config, role))
+            let preflight = tokio::task::spawn_blocking(move || self.inspect_server(&config, role))
                 .await
                 .ok()??;
-            is_current.then_some(ServerPreflight { slot, data, ..fit })
+            has_current_log.then_some(ServerPreflight {
+                slot,
+                data_paths: data_locations,
+                ..preflight
+            })
         }
     }
 
-    /// Blocks.
+    /// Does blocking I/O.
     fn inspect_server(
         &self,
         config: &Config,
         (serves, balances): (bool, bool),
     ) -> Option<ServerPreflight> {
-        let Self { fit_for: group, definition } = self;
+        let Self { group, definition } = self;
         // Provisioning writes node.toml, but the daemon loads that file only when the operator
         // command arrives. So read it from disk.
         let mut sources = baton_service::adopted::changes::local_config(&config.data_dir)
@@ -118,7 +126,7 @@ impl DefinitionPreflightQuery {
             .sources;
         sources.definitions.insert(
             group.clone(),
-            LocalDefinition { layout: definition.layout.clone(), is_named: true },
+            LocalDefinition { layout: definition.layout.clone(), lists_this_server: true },
         );
         let settings = sources.resolve(&config.data_dir).remove(group)?;
         let ports = Ports {
@@ -126,16 +134,21 @@ impl DefinitionPreflightQuery {
             agent_check: None,
             side_by_side: settings.side_by_side(),
         };
-        let listening = tcp_table::listening().ok()?.into_iter().map(|socket| socket.local.port());
+        let listening_ports =
+            tcp_table::listening().ok()?.into_iter().map(|socket| socket.local.port());
         let (kind, grant) =
             (definition.layout.kind.filter(|_| serves), SiteGrant::load(group).ok().flatten());
-        let checks = [
+        // All must hold: the kind of service, a site's port, the external balancer, the domains,
+        // nginx's settings files, and no interrupted provisioning.
+        let provisioning_checks = [
             kind.is_none() || kind == baton_service::settings_support::provisioned_kind(&settings),
             !kind.is_some_and(GroupKind::is_site)
                 || ports.service.is_some_and(|port| site::has_port(group, port)),
             !serves
-                || definition.behind.is_none()
-                || grant.as_ref().is_some_and(|grant| grant.behind == definition.behind),
+                || definition.external_balancer.is_none()
+                || grant
+                    .as_ref()
+                    .is_some_and(|grant| grant.external_balancer == definition.external_balancer),
             !balances
                 || grant.map(|grant| (grant.domains, grant.is_default_server)).unwrap_or_default()
                     == (
@@ -149,12 +162,13 @@ impl DefinitionPreflightQuery {
         ];
         Some(ServerPreflight {
             ports,
-            listening: listening
+            listening_ports: listening_ports
                 .filter(|port| slot_ports(ports).contains(&Some(*port)))
                 .collect_set(),
-            is_prepared: !checks.contains(&false),
+            is_prepared: !provisioning_checks.contains(&false),
             is_adopted: settings.unit.is_adopted(),
-            is_bare: balances && baton_balancer::remote_setup::has_no_custom_balancer(group),
+            lacks_balancer_program: balances
+                && baton_balancer::remote_setup::has_no_custom_balancer(group),
             ..ServerPreflight::default()
         })
     }
@@ -165,7 +179,7 @@ impl DefinitionPreflightQuery {
 pub(super) fn hops(definition: &GroupDefinition, role: (bool, bool)) -> Vec<NginxHop> {
     NginxHop::for_server(
         definition.layout.kind,
-        (definition.has_balancer_site(), definition.behind.is_some()),
+        (definition.has_balancer_site(), definition.external_balancer.is_some()),
         role,
     )
 }

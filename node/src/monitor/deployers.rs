@@ -16,7 +16,7 @@ use crate::driver::NodeHandle;
 /// Short, because `baton status` waits for the responses.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the id of this server's key, if the key may sign releases. Blocks.
+/// Returns the id of this server's key, if the key may sign releases. Does blocking I/O.
 pub(super) fn release_key_id(data_dir: &Path) -> Option<KeyId> {
     let signer = keys::load_signer(data_dir, MeshFile::read_mesh_id(data_dir).ok()??).ok()??;
     let credential = signer.credential();
@@ -41,16 +41,16 @@ pub(crate) async fn fetch(node: &NodeHandle) -> Deployers {
         let response = node.query_node(id?, NodeQuery::ReleaseKey.encode(), QUERY_TIMEOUT).await?;
         serde_json::from_slice::<Option<KeyId>>(&response).ok()
     });
-    let mut found = Deployers::default();
+    let mut deployers = Deployers::default();
     for (response, (_, name, role)) in
         join_all(Vec::from_iter(responses)).await.into_iter().zip(servers)
     {
         match response {
-            Some(Some(key)) if !invalid_keys.contains(&key) => found.with_key.insert(name),
+            Some(Some(key)) if !invalid_keys.contains(&key) => deployers.with_key.insert(name),
             _ if role == MemberRole::Witness => continue,
-            Some(_) => found.without_key.insert(name),
-            None => found.unknown.insert(name),
+            Some(_) => deployers.without_key.insert(name),
+            None => deployers.unknown.insert(name),
         };
     }
-    found
+    deployers
 }

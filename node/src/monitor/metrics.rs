@@ -111,8 +111,12 @@ impl MetricsBuilder {
     fn collect(&self, status: &MeshStatus, local: &LocalState) -> prometheus::Result<String> {
         let help =
             "Problems that `baton status` shows on this server; 0 if all is well. Only on voters.";
-        self.gauge("problems", help, local.problems.as_ref().map(|all| all.len() as f64))?;
-        let each = local.problems.iter().flatten().map(|problem| {
+        self.gauge(
+            "problems",
+            help,
+            local.problems.as_ref().map(|problems| problems.len() as f64),
+        )?;
+        let problem_samples = local.problems.iter().flatten().map(|problem| {
             let (group, server) = (problem.group.clone(), problem.servers.first().cloned());
             (
                 [
@@ -127,7 +131,7 @@ impl MetricsBuilder {
         self.gauges(
             ("problem", "The same problems, by their kind and place. Only on voters."),
             ["kind", "severity", "group", "server"],
-            each,
+            problem_samples,
         )?;
         self.add_server_metrics(local)?;
         self.add_mesh_metrics(status)?;
@@ -184,11 +188,11 @@ impl MetricsBuilder {
         self.gauges(("build_info", "Version of baton."), ["version"], version)?;
         self.gauge("is_leader", "Whether this server leads.", Some(bool_value(local.is_leader)))?;
         self.gauge("disk_free_bytes", "Free space for releases on this server.", local.free_bytes)?;
-        let missing = Some(local.bytes_to_fetch as f64);
+        let remaining_bytes = Some(local.bytes_to_fetch as f64);
         self.gauge(
             "transfer_remaining_bytes",
             "Bytes that this server still has to fetch.",
-            missing,
+            remaining_bytes,
         )?;
         let crashes = local.services.iter().map(|(group, service)| {
             ([group.to_string()], service.crashes.as_ref().map_or(0, |it| it.count.into()))
@@ -223,17 +227,17 @@ impl MetricsBuilder {
             "Last log entry that this server has applied.",
             Some(status.applied as f64),
         )?;
-        let is_expected = |name: &&String| {
+        let is_in_maintenance = |name: &&String| {
             status.maintenance.iter().any(|it| it.node == **name && it.permit.is_some())
         };
-        let silent = status
+        let unreachable_count = status
             .silent
             .as_ref()
-            .and_then(|names| count(names.iter().filter(|it| !is_expected(it)).count()));
+            .and_then(|names| count(names.iter().filter(|it| !is_in_maintenance(it)).count()));
         self.gauge(
             "silent_members",
             "Servers that do not answer, and are not in maintenance. Only on the leader.",
-            silent,
+            unreachable_count,
         )?;
         let failed = status.maintenance.iter().filter(|it| it.state == MaintenanceState::Failed);
         self.gauge(
@@ -249,27 +253,31 @@ impl MetricsBuilder {
     }
 
     fn add_group_metrics(&self, groups: &[GroupView]) -> RegisterResult {
-        let each = |name, help, value: fn(&GroupView) -> Option<usize>| {
+        let add_group_gauge = |name, help, value: fn(&GroupView) -> Option<usize>| {
             let samples = groups
                 .iter()
                 .filter_map(|group| Some(([group.name.clone()], value(group)? as f64)));
             self.gauges((name, help), ["group"], samples)
         };
-        each("group_members", "Servers of the group that count for its cap.", |group| {
-            Some(group.counted)
-        })?;
-        each("group_cap_members", "Servers that may be out of service at once.", |group| {
-            Some(group.limit? as usize)
-        })?;
-        each(
+        add_group_gauge(
+            "group_members",
+            "Servers of the group that count for its cap.",
+            |group| Some(group.counted),
+        )?;
+        add_group_gauge(
+            "group_cap_members",
+            "Servers that may be out of service at once.",
+            |group| Some(group.limit? as usize),
+        )?;
+        add_group_gauge(
             "group_alarms",
             "Alarms about failed requests, a crash loop or a shared failure.",
             |it| Some(it.alarms.len()),
         )?;
-        let versions = |name, help, value: fn(RequestCount) -> u64| {
-            let all =
+        let add_version_gauge = |name, help, value: fn(RequestCount) -> u64| {
+            let group_traffic =
                 groups.iter().flat_map(|group| group.traffic.iter().map(move |it| (group, it)));
-            let samples = all.filter_map(|(group, traffic)| {
+            let samples = group_traffic.filter_map(|(group, traffic)| {
                 Some((
                     [group.name.clone(), traffic.version.clone()],
                     value(traffic.requests?) as f64,
@@ -277,28 +285,28 @@ impl MetricsBuilder {
             });
             self.gauges((name, help), ["group", "version"], samples)
         };
-        versions(
+        add_version_gauge(
             "version_recent_requests",
             "Requests that the balancers have sent to a version in the last minute. Only on the leader.",
             RequestCount::total,
         )?;
-        versions(
+        add_version_gauge(
             "version_recent_failed_requests",
             "Those of them that got a status from 500 on, or no answer.",
             |it| it.failed,
         )?;
-        versions(
+        add_version_gauge(
             "version_recent_refused_requests",
             "Those of them that got a status from 400 to 499.",
             |it| it.refused,
         )?;
-        each("group_permits", "Open permits in the group.", |it| Some(it.permits))?;
-        each(
+        add_group_gauge("group_permits", "Open permits in the group.", |it| Some(it.permits))?;
+        add_group_gauge(
             "group_serving_members",
             "Servers that are proven to serve. Only on the leader.",
             |it| it.serving,
         )?;
-        each(
+        add_group_gauge(
             "group_down_members",
             "Servers whose service is down without a permit. Only on the leader.",
             |group| {
@@ -318,21 +326,25 @@ impl MetricsBuilder {
     }
 
     fn add_rollout_metrics(&self, rollouts: &[&RolloutView]) -> RegisterResult {
-        let each = |name, help, value: fn(&RolloutView) -> Option<f64>| {
+        let add_rollout_gauge = |name, help, value: fn(&RolloutView) -> Option<f64>| {
             let samples = rollouts.iter().filter_map(|it| Some(([it.group.clone()], value(it)?)));
             self.gauges((name, help), ["group"], samples)
         };
-        each(
+        add_rollout_gauge(
             "rollout_progress_ratio",
             "Share of the servers that are done with the last rollout.",
             |rollout| (rollout.total > 0).then(|| rollout.arrived as f64 / rollout.total as f64),
         )?;
-        each("rollout_start_timestamp_seconds", "Start of the last rollout.", |rollout| {
-            Some(rollout.created_at as f64)
-        })?;
-        each("rollout_end_timestamp_seconds", "End of the last rollout.", |rollout| {
-            Some(rollout.ended_at? as f64)
-        })?;
+        add_rollout_gauge(
+            "rollout_start_timestamp_seconds",
+            "Start of the last rollout.",
+            |rollout| Some(rollout.created_at as f64),
+        )?;
+        add_rollout_gauge(
+            "rollout_end_timestamp_seconds",
+            "End of the last rollout.",
+            |rollout| Some(rollout.ended_at? as f64),
+        )?;
         let states = rollouts.iter().flat_map(|rollout| {
             RolloutState::ALL.map(|state| {
                 ([rollout.group.clone(), state.to_string()], bool_value(rollout.phase == state))

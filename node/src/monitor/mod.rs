@@ -64,14 +64,14 @@ pub(crate) struct MonitorState {
 
 impl MonitorState {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
-        let (is_survey_requested, nginx_faults, room, scrub) = Default::default();
+        let (is_survey_requested, nginx_faults, disk_space, scrub) = Default::default();
         let survey = Sender::new(Survey::load(&config.data_dir));
         Arc::new(Self {
             notifier: Notifier::new(config),
             survey,
             is_survey_requested,
             nginx_errors: nginx_faults,
-            disk_space: room,
+            disk_space,
             scrub,
         })
     }
@@ -101,11 +101,14 @@ impl Monitor {
         monitor
     }
 
-    /// Runs `view` between two inputs of the node.
+    /// Runs `read_state` between two inputs of the node.
     async fn inspect<T: Send + 'static>(
         &self,
-        view: impl FnOnce(&Node, Instant) -> T + Send + 'static,
+        read_state: impl FnOnce(&Node, Instant) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
-        self.node.inspect(view).await.ok_or_else(|| ApiError::busy("the node is shutting down"))
+        self.node
+            .inspect(read_state)
+            .await
+            .ok_or_else(|| ApiError::busy("the node is shutting down"))
     }
 }

@@ -33,26 +33,27 @@ pub(super) async fn forward(state: Arc<MonitorState>, groups: BTreeSet<GroupName
     }
     let (mut logs, mut faults) = (ErrorLogReader::new(&groups), BTreeMap::new());
     loop {
-        let Ok((found, reader)) = tokio::task::spawn_blocking(move || (logs.read(), logs)).await
+        let Ok((lines_by_group, reader)) =
+            tokio::task::spawn_blocking(move || (logs.read(), logs)).await
         else {
             return;
         };
         logs = reader;
-        for (group, lines) in found.into_iter().filter(|(_, lines)| !lines.is_empty()) {
+        for (group, lines) in lines_by_group.into_iter().filter(|(_, lines)| !lines.is_empty()) {
             if let Err(error) = write_to_journal(&group, &lines) {
                 tracing::debug!(%error, "nginx's errors are only in its own log");
             }
             for fault in lines.into_iter().filter_map(|line| line.fault) {
-                let latest = faults.entry(group.clone()).or_insert_with(Vec::new);
-                latest.insert(0, (Instant::now(), fault));
-                latest.truncate(FAULTS_MIN);
+                let latest_faults = faults.entry(group.clone()).or_insert_with(Vec::new);
+                latest_faults.insert(0, (Instant::now(), fault));
+                latest_faults.truncate(FAULTS_MIN);
             }
         }
-        let recent = faults.iter().filter_map(|(group, latest)| {
-            let (at, fault) = latest.get(FAULTS_MIN - 1)?;
+        let current_faults = faults.iter().filter_map(|(group, latest_faults)| {
+            let (at, fault) = latest_faults.get(FAULTS_MIN - 1)?;
             (at.elapsed() < FAULT_WINDOW).then(|| (group.clone(), fault.clone()))
         });
-        state.nginx_errors.send_replace(recent.collect_map());
+        state.nginx_errors.send_replace(current_faults.collect_map());
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -62,10 +63,10 @@ pub(super) async fn forward(state: Arc<MonitorState>, groups: BTreeSet<GroupName
 fn write_to_journal(group: &GroupName, lines: &[ErrorLine]) -> io::Result<()> {
     let (socket, unit) = (UnixDatagram::unbound()?, nginx_log_unit(group));
     socket.set_nonblocking(true)?;
-    let rest = (lines.len() > LINES_PER_POLL_MAX).then(|| {
+    let overflow_line = (lines.len() > LINES_PER_POLL_MAX).then(|| {
         format!("and {} more lines in nginx's error log", lines.len() - LINES_PER_POLL_MAX)
     });
-    for text in lines.iter().take(LINES_PER_POLL_MAX).map(|line| &line.text).chain(&rest) {
+    for text in lines.iter().take(LINES_PER_POLL_MAX).map(|line| &line.text).chain(&overflow_line) {
         socket.send_to(
             format!("MESSAGE={text}\nSYSLOG_IDENTIFIER=nginx\nOBJECT_SYSTEMD_UNIT={unit}\n")
                 .as_bytes(),

@@ -12,9 +12,9 @@ use baton_host::follower_state;
 /// Returns the mesh as this node sees it, with the groups as the leader sees them.
 pub(crate) async fn status(monitor: &Monitor) -> Result<MeshStatus, ApiError> {
     let local = monitor.inspect(view::status).await?;
-    let (leader, survey) =
+    let (leader_status, survey) =
         tokio::join!(monitor.node.query_leader(&LeaderQuery::Status), latest_survey(monitor));
-    Ok(survey.add_problems(merge_status(monitor, local, leader).await?))
+    Ok(survey.add_problems(merge_status(monitor, local, leader_status).await?))
 }
 
 /// Returns the status with all servers and the recent past.
@@ -22,20 +22,21 @@ pub(crate) async fn overview(monitor: &Monitor) -> Result<Overview, ApiError> {
     let local = monitor.inspect(view::overview).await?;
     let (response, survey) =
         tokio::join!(monitor.node.query_leader(&LeaderQuery::Servers), latest_survey(monitor));
-    let (leader, servers) = response.unzip();
-    let status = survey.add_problems(merge_status(monitor, local.status, leader).await?);
+    let (leader_status, servers) = response.unzip();
+    let status = survey.add_problems(merge_status(monitor, local.status, leader_status).await?);
     Ok(Overview { status, servers: servers.unwrap_or(local.servers), ..local })
 }
 
-/// Returns the last survey, updated with this node's current notification errors.
+/// Returns the last survey (the self-checks that the leader has collected from all servers),
+/// updated with this node's current notification errors.
 async fn latest_survey(monitor: &Monitor) -> Survey {
-    let of_leader = monitor.node.query_leader(&SurveyQuery::LastSurvey).await;
-    let mut survey: Survey = of_leader.unwrap_or_else(|| monitor.state.survey.borrow().clone());
-    let here = monitor.node.inspect(|node, _| node.cluster().node_name(node.id())).await;
-    if let Some(local) =
-        survey.health.nodes.iter_mut().find(|node| Some(&node.node) == here.as_ref())
+    let leader_survey = monitor.node.query_leader(&SurveyQuery::LastSurvey).await;
+    let mut survey: Survey = leader_survey.unwrap_or_else(|| monitor.state.survey.borrow().clone());
+    let local_name = monitor.node.inspect(|node, _| node.cluster().node_name(node.id())).await;
+    if let Some(local_health) =
+        survey.health.nodes.iter_mut().find(|node| Some(&node.node) == local_name.as_ref())
     {
-        (local.undelivered, local.notification_errors) =
+        (local_health.undelivered, local_health.notification_errors) =
             (monitor.notifier.failures(), monitor.notifier.errors());
     }
     survey
@@ -45,9 +46,9 @@ async fn latest_survey(monitor: &Monitor) -> Survey {
 pub(super) async fn merge_status(
     monitor: &Monitor,
     local: MeshStatus,
-    leader: Option<MeshStatus>,
+    leader_status: Option<MeshStatus>,
 ) -> Result<MeshStatus, ApiError> {
-    let mut status = match leader {
+    let mut status = match leader_status {
         Some(MeshStatus {
             groups,
             there_twice,
@@ -64,9 +65,9 @@ pub(super) async fn merge_status(
         }
         None => local,
     };
-    let failed = monitor.node.connectivity().unreachable();
+    let failed_dials = monitor.node.connectivity().unreachable_addresses();
     status.unreachable =
-        monitor.inspect(|node, _| view::unreachable_addresses(node, failed)).await?;
+        monitor.inspect(|node, _| view::unreachable_addresses(node, failed_dials)).await?;
     status.refused = monitor.node.connectivity().rejection().map(baton_api::with_current_names);
     let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
     status.followers = follower_state::load(&monitor.node.data_dir, &groups);

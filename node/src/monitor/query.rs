@@ -11,12 +11,12 @@ use super::{build_inputs, databases, requirements, service_logs, shared_storage}
 use baton_api::LeaderQuery;
 use baton_balancer::remote_setup::BalancerSetupRequest;
 
-const BUILD: &[u8] = b"build ";
-const DATA: &[u8] = b"data of users";
-const FITNESS: &[u8] = b"fitness ";
-const HEALTH: &[u8] = b"health";
-const KEY: &[u8] = b"key for releases";
-const SITE: &[u8] = b"site ";
+const BUILD_PREFIX: &[u8] = b"build ";
+const DATA_PATHS_QUERY: &[u8] = b"data of users";
+const RELEASE_PREFLIGHT_PREFIX: &[u8] = b"fitness ";
+const HEALTH_QUERY: &[u8] = b"health";
+const RELEASE_KEY_QUERY: &[u8] = b"key for releases";
+const SITE_PREFIX: &[u8] = b"site ";
 
 /// A node that does not know a query sends an empty response.
 pub(crate) enum NodeQuery {
@@ -31,7 +31,7 @@ pub(crate) enum NodeQuery {
     ReleasePreflight(GroupName),
     /// A self-check that an admin has requested. It tries to connect to every member.
     Health,
-    Invitation(BalancerSetupRequest),
+    BalancerSetup(BalancerSetupRequest),
     /// Id of the key with which the node signs releases.
     ReleaseKey,
     Leader(LeaderQuery),
@@ -47,24 +47,26 @@ pub(crate) enum NodeQuery {
 pub(crate) enum SurveyQuery {
     /// The periodic self-check.
     SelfCheck(DialTargets),
-    /// Result of the leader's last survey.
+    /// Result of the leader's last survey, in which it collects the self-checks of all servers.
     LastSurvey,
 }
 
 impl NodeQuery {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let json = match self {
-            Self::Build(frame) => return [BUILD, frame].concat(),
-            Self::DataPaths => return DATA.to_vec(),
-            Self::ReleasePreflight(group) => return [FITNESS, group.as_str().as_bytes()].concat(),
-            Self::Health => return HEALTH.to_vec(),
-            Self::ReleaseKey => return KEY.to_vec(),
-            Self::Site(group) => return [SITE, group.as_str().as_bytes()].concat(),
+            Self::Build(frame) => return [BUILD_PREFIX, frame].concat(),
+            Self::DataPaths => return DATA_PATHS_QUERY.to_vec(),
+            Self::ReleasePreflight(group) => {
+                return [RELEASE_PREFLIGHT_PREFIX, group.as_str().as_bytes()].concat();
+            }
+            Self::Health => return HEALTH_QUERY.to_vec(),
+            Self::ReleaseKey => return RELEASE_KEY_QUERY.to_vec(),
+            Self::Site(group) => return [SITE_PREFIX, group.as_str().as_bytes()].concat(),
             Self::BuildInputs(query) => to_vec(query),
             Self::Claim(claim) => to_vec(claim),
             Self::Databases(query) => to_vec(query),
             Self::DefinitionPreflight(query) => to_vec(query),
-            Self::Invitation(invitation) => to_vec(invitation),
+            Self::BalancerSetup(request) => to_vec(request),
             Self::Leader(query) => to_vec(query),
             Self::Requirements(query) => to_vec(query),
             Self::ServiceLog(query) => to_vec(query),
@@ -78,9 +80,9 @@ impl NodeQuery {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let group = |prefix: &[u8]| str::from_utf8(bytes.strip_prefix(prefix)?).ok()?.parse().ok();
         match bytes {
-            DATA => Some(Self::DataPaths),
-            HEALTH => Some(Self::Health),
-            KEY => Some(Self::ReleaseKey),
+            DATA_PATHS_QUERY => Some(Self::DataPaths),
+            HEALTH_QUERY => Some(Self::Health),
+            RELEASE_KEY_QUERY => Some(Self::ReleaseKey),
             [b'{' | b'"', ..] => from_slice(bytes)
                 .map(Self::Leader)
                 .or_else(|_| from_slice(bytes).map(Self::DefinitionPreflight))
@@ -91,13 +93,13 @@ impl NodeQuery {
                 .or_else(|_| from_slice(bytes).map(Self::BuildInputs))
                 .or_else(|_| from_slice(bytes).map(Self::Requirements))
                 .or_else(|_| from_slice(bytes).map(Self::Databases))
-                .or_else(|_| from_slice(bytes).map(Self::Invitation))
+                .or_else(|_| from_slice(bytes).map(Self::BalancerSetup))
                 .ok(),
             _ => bytes
-                .strip_prefix(BUILD)
+                .strip_prefix(BUILD_PREFIX)
                 .map(|frame| Self::Build(frame.to_vec()))
-                .or_else(|| group(FITNESS).map(Self::ReleasePreflight))
-                .or_else(|| group(SITE).map(Self::Site)),
+                .or_else(|| group(RELEASE_PREFLIGHT_PREFIX).map(Self::ReleasePreflight))
+                .or_else(|| group(SITE_PREFIX).map(Self::Site)),
         }
     }
 }

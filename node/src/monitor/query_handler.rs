@@ -34,19 +34,20 @@ const CONCURRENT_QUERIES_MAX: usize = 32;
 const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHandler {
-    let (mut claims, self_checks) = (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
+    let (mut claims, self_check_permits) =
+        (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
     let (config, query_permits) =
         (Arc::new(config), Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX)));
-    let reads = Arc::new(Semaphore::new(service_logs::CONCURRENT_READS_MAX));
-    let checks = Arc::new(Semaphore::new(shared_storage::CONCURRENT_CHECKS_MAX));
-    let build_calls = Arc::new(Semaphore::new(build_jobs::CONCURRENT_CALLS_MAX));
+    let log_read_permits = Arc::new(Semaphore::new(service_logs::CONCURRENT_READS_MAX));
+    let storage_check_permits = Arc::new(Semaphore::new(shared_storage::CONCURRENT_CHECKS_MAX));
+    let build_permits = Arc::new(Semaphore::new(build_jobs::CONCURRENT_CALLS_MAX));
     Box::new(move |(from, payload), node, now| {
         let Some(query) = NodeQuery::decode(payload) else { return QueryReply::Now(Vec::new()) };
         let config = Arc::clone(&config);
         match query {
             NodeQuery::Build(frame) => {
                 let response = build_jobs::authorize(&frame, node);
-                reply_blocking(&build_calls, move || response(&config))
+                reply_blocking(&build_permits, move || response(&config))
             }
             NodeQuery::BuildInputs(payload) => {
                 QueryReply::Now(payload.respond(from, node, &config).unwrap_or_default())
@@ -76,7 +77,7 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
             NodeQuery::Health => {
                 state.is_survey_requested.store(true, Ordering::Relaxed);
                 reply_async(
-                    &self_checks,
+                    &self_check_permits,
                     SelfCheck::new(node, now, &config, &state, &DialTargets::All).run(),
                 )
             }
@@ -84,12 +85,12 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                 &query_permits,
                 SelfCheck::new(node, now, &config, &state, &dials).run(),
             ),
-            NodeQuery::Invitation(invitation) => {
-                let checked = invitation.check(node);
+            NodeQuery::BalancerSetup(request) => {
+                let check_result = request.check(node);
                 reply_blocking(&query_permits, move || {
-                    checked.map_or_else(
+                    check_result.map_or_else(
                         |why| BalancerSetup::Failed { why },
-                        |()| invitation.respond(&config),
+                        |()| request.respond(&config),
                     )
                 })
             }
@@ -100,13 +101,18 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                 QueryReply::Now(payload.respond(node, now).unwrap_or_default())
             }
             NodeQuery::Requirements(payload) => reply_async(&query_permits, payload.respond()),
-            NodeQuery::ServiceLog(payload) => payload.respond(from, node, config, &reads),
+            NodeQuery::ServiceLog(payload) => {
+                payload.respond(from, node, config, &log_read_permits)
+            }
             NodeQuery::Site(group) => {
                 let is_http =
                     node.agent().site(&group).is_some() && node.agent().closure(&group).is_none();
-                let known = node.cluster().groups().get(&group);
-                let releases = known.into_iter().flat_map(|known| {
-                    known.stable.into_iter().chain(known.active().map(|rollout| rollout.release))
+                let group_state = node.cluster().groups().get(&group);
+                let releases = group_state.into_iter().flat_map(|known| {
+                    known
+                        .stable
+                        .into_iter()
+                        .chain(known.active_rollout().map(|rollout| rollout.release))
                 });
                 let intended = IntendedResponses(
                     releases
@@ -120,7 +126,7 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                     )
                 })
             }
-            NodeQuery::Storage(payload) => payload.respond(&config, &checks),
+            NodeQuery::Storage(payload) => payload.respond(&config, &storage_check_permits),
         }
     })
 }
@@ -167,16 +173,16 @@ impl Monitor {
         let checks = targets
             .into_iter()
             .map(|(node, name)| async move { (name, self.fetch_health(node, payload).await) });
-        let mut all = MeshHealth::default();
+        let mut mesh_health = MeshHealth::default();
         for (name, health) in join_all(checks).await {
             match health {
-                Some(health) => all.nodes.push(health),
-                None => all.silent.push(name),
+                Some(health) => mesh_health.nodes.push(health),
+                None => mesh_health.silent.push(name),
             }
         }
-        all.nodes.sort_by(|a, b| a.node.cmp(&b.node));
-        all.silent.sort();
-        all
+        mesh_health.nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        mesh_health.silent.sort();
+        mesh_health
     }
 
     async fn fetch_health(&self, node: NodeId, payload: &[u8]) -> Option<NodeHealth> {

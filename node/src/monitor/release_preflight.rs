@@ -42,9 +42,9 @@ impl GroupSnapshot {
             let (cluster, group) = (state.cluster(), state.cluster().groups().get(&name)?);
             let servers = group.members.keys().map(|id| (*id, cluster.node_name(*id))).collect();
             let only_server = group
-                .counted()
+                .counted_members()
                 .next()
-                .filter(|_| group.counted().count() == 1 && group.may_share_storage());
+                .filter(|_| group.counted_members().count() == 1 && group.may_share_storage());
             Some(Self {
                 only_server,
                 name,
@@ -90,11 +90,12 @@ impl GroupSnapshot {
         release: Option<&ReleaseFeatures>,
     ) -> Vec<String> {
         group_by_text(responses, |response| {
-            let own = response.own.iter();
-            own.flat_map(|local| {
-                local.ineffective_settings(self.name.as_str(), &self.settings, release)
-            })
-            .collect()
+            let local_settings = response.local_settings.iter();
+            local_settings
+                .flat_map(|local| {
+                    local.ineffective_settings(self.name.as_str(), &self.settings, release)
+                })
+                .collect()
         })
     }
 
@@ -105,17 +106,21 @@ impl GroupSnapshot {
     /// Returns a warning if the service keeps data in its home directory, which is separate on each
     /// server.
     fn unshared_homes(&self, responses: &Responses) -> Option<String> {
-        let found = group_by_text(responses, |preflight| {
+        let descriptions = group_by_text(responses, |preflight| {
             let paths = Vec::from_iter(
-                preflight.data.iter().filter(|path| home::is_managed(path)).cloned(),
+                preflight
+                    .data_outside_persist
+                    .iter()
+                    .filter(|path| home::is_managed(path))
+                    .cloned(),
             );
             Vec::from_iter((!paths.is_empty()).then(|| list_paths(&paths)))
         });
-        (self.servers.len() > 1 && !self.has_separate_files() && !found.is_empty()).then(|| {
+        (self.servers.len() > 1 && !self.has_separate_files() && !descriptions.is_empty()).then(|| {
             format!(
                 "the service keeps data in its HOME, which baton copies to no other server ({}). Let it use a database or shared storage, \
                  or use one server. If separate files are intended: baton group set {} --separate-files",
-                found.join("; "),
+                descriptions.join("; "),
                 self.name
             )
         })
@@ -130,9 +135,9 @@ fn group_by_text(
     responses: &Responses,
     texts_of: impl Fn(&PreflightFacts) -> Vec<String>,
 ) -> Vec<String> {
-    let texts_of = Vec::from_iter(responses.iter().map(|(name, it)| (name, texts_of(it))));
+    let texts_by_server = Vec::from_iter(responses.iter().map(|(name, it)| (name, texts_of(it))));
     RolloutPlan::group_by_text(
-        texts_of.iter().flat_map(|(name, texts)| texts.iter().map(move |it| (*name, it))),
+        texts_by_server.iter().flat_map(|(name, texts)| texts.iter().map(move |it| (*name, it))),
     )
 }
 
@@ -147,21 +152,22 @@ pub(crate) async fn fetch_effects(node: &NodeHandle, group: &GroupName) -> Optio
         }
     };
     let local_data = async {
-        let found = shared_storage::paths_with_data(node, group, snapshot.only_server?).await?;
-        let local = found.into_iter().filter(|kept| !kept.is_remote);
-        Some(local.map(|kept| kept.path.display().to_string()).collect())
+        let data_paths =
+            shared_storage::paths_with_data(node, group, snapshot.only_server?).await?;
+        let local = data_paths.into_iter().filter(|status| !status.is_remote);
+        Some(local.map(|status| status.path.display().to_string()).collect())
     };
     let (responses, unshared, local_data) =
         tokio::join!(snapshot.query_servers(node, |_| true), unshared, local_data);
     let (requirements, store, release) =
         (PreflightRequirements::default(), node.store(), snapshot.release);
-    let read = tokio::task::spawn_blocking(move || {
+    let read_features = tokio::task::spawn_blocking(move || {
         Some(ReleaseFeatures::from_spec(store.manifest(release?).ok()?.service()?))
     });
-    let uses = read.await.ok().flatten();
+    let features = read_features.await.ok().flatten();
     let own_values = group_by_text(&responses, |response| {
         let keys = response
-            .own
+            .local_settings
             .iter()
             .flat_map(|it| &it.keys)
             .map(|(key, value)| format!("{key} = {value}"));
@@ -169,16 +175,19 @@ pub(crate) async fn fetch_effects(node: &NodeHandle, group: &GroupName) -> Optio
     });
     let without_effect = [
         snapshot.lost_data(&responses, &requirements),
-        snapshot.ineffective_settings(&responses, uses.as_ref()),
+        snapshot.ineffective_settings(&responses, features.as_ref()),
     ];
     let other_data = group_by_text(&responses, |preflight| {
-        Vec::from_iter((!preflight.data.is_empty()).then(|| list_paths(&preflight.data)))
+        Vec::from_iter(
+            (!preflight.data_outside_persist.is_empty())
+                .then(|| list_paths(&preflight.data_outside_persist)),
+        )
     });
     let unshared = unshared
         .into_iter()
         .chain(snapshot.unshared_homes(&responses))
         .reduce(|all, next| format!("{all}\n{next}"));
-    let overriding = snapshot.settings.overriding(uses.as_ref());
+    let overriding = snapshot.settings.overriding_variables(features.as_ref());
     Some(SettingsEffects {
         own_values,
         without_effect: without_effect.concat(),
@@ -198,54 +207,56 @@ pub(crate) async fn add_to_plan(
     let Ok(group) = plan.group.parse() else { return };
     let Some(snapshot) = GroupSnapshot::load(node, group).await else { return };
     let names = [plan.installs.clone(), plan.restarts.clone()].concat();
-    let unmet = super::requirements::check_servers(
+    let unmet_requirements = super::requirements::check_servers(
         node,
         snapshot.name.clone(),
         names.iter().cloned().collect_set(),
         requirements.host_requirements.clone(),
     );
-    let (responses, unmet) =
-        tokio::join!(snapshot.query_servers(node, move |name| names.contains(name)), unmet);
+    let (responses, unmet_requirements) = tokio::join!(
+        snapshot.query_servers(node, move |name| names.contains(name)),
+        unmet_requirements
+    );
     if snapshot.has_separate_files() {
         plan.own_files.clear();
     } else if !plan.own_files.is_empty() {
-        let found = snapshot.check_storage(node).await;
-        plan.own_files.retain(|it| !found.is_shared(it));
+        let sharing = snapshot.check_storage(node).await;
+        plan.own_files.retain(|it| !sharing.is_shared(it));
     }
     plan.lost_data = snapshot.lost_data(&responses, requirements);
     let replaces_container = |(_, name): &&(NodeId, String)| {
         plan.restarts.contains(name)
             && responses
                 .get(name)
-                .and_then(|preflight| preflight.own.as_ref())
-                .is_some_and(|own| own.has_engine())
+                .and_then(|preflight| preflight.local_settings.as_ref())
+                .is_some_and(|local_settings| local_settings.has_engine())
     };
     let servers = Vec::from_iter(snapshot.servers.iter().filter(replaces_container).cloned());
     databases::add_to_plan(plan, node, &snapshot.name, servers, requirements).await;
     plan.warnings.extend(override_warning(
         snapshot.name.as_str(),
-        &snapshot.settings.overriding(requirements.features.as_ref()),
+        &snapshot.settings.overriding_variables(requirements.features.as_ref()),
     ));
     plan.without_effect = snapshot.ineffective_settings(&responses, requirements.features.as_ref());
     let blocker = |preflight: &PreflightFacts| {
-        let of_site = || {
+        let site_blocker = || {
             preflight
-                .own
+                .local_settings
                 .as_ref()?
                 .site_blocker(snapshot.name.as_str(), requirements.features.as_ref()?)
         };
-        preflight.blocker(requirements).or_else(of_site)
+        preflight.blocker(requirements).or_else(site_blocker)
     };
     plan.unfit =
         responses.iter().filter_map(|(name, it)| Some((name.clone(), blocker(it)?))).collect_map();
-    let problems = responses
-        .iter()
-        .flat_map(|(name, response)| response.variables.iter().map(move |it| (name, &it.text)));
+    let problems = responses.iter().flat_map(|(name, response)| {
+        response.variable_problems.iter().map(move |it| (name, &it.text))
+    });
     plan.variables = RolloutPlan::group_by_text(
         problems.filter(|(name, text)| plan.unfit.get(*name) != Some(*text)),
     );
-    plan.warnings.extend(unmet.doubts);
-    for (name, missing) in unmet.missing {
+    plan.warnings.extend(unmet_requirements.doubts);
+    for (name, missing) in unmet_requirements.missing {
         plan.unfit.entry(name).and_modify(|it| *it += &format!("; {missing}")).or_insert(missing);
     }
 }

@@ -38,13 +38,13 @@ pub(crate) async fn for_group(node: &NodeHandle, group: GroupName) -> Option<Rel
     let release =
         node.inspect(move |state, _| state.cluster().groups().get(&group)?.stable).await??;
     let store = node.store();
-    let read = move || {
+    let read_requirements = move || {
         Some(detection::for_release(
             store.manifest(release).ok()?.service()?,
             &store.tree(release).ok()?,
         ))
     };
-    tokio::task::spawn_blocking(read).await.ok()?
+    tokio::task::spawn_blocking(read_requirements).await.ok()?
 }
 
 /// Checks the servers in `names`. The group's other servers are queried too, but only to compare
@@ -53,19 +53,21 @@ pub(crate) async fn check_servers(
     node: &NodeHandle,
     group: GroupName,
     names: BTreeSet<String>,
-    needs: ReleaseRequirements,
+    requirements: ReleaseRequirements,
 ) -> MissingRequirements {
     let requested = names.clone();
     let servers = node.inspect(move |state, _| {
-        let is_in = |id: &NodeId| {
+        let is_group_member = |id: &NodeId| {
             state.cluster().groups().get(&group).is_some_and(|it| it.members.contains_key(id))
         };
-        let all = state.cluster().members().iter().map(|(id, it)| (*id, it.name.to_string()));
-        Vec::from_iter(all.filter(|(id, name)| requested.contains(name) || is_in(id)))
+        let members = state.cluster().members().iter().map(|(id, it)| (*id, it.name.to_string()));
+        Vec::from_iter(members.filter(|(id, name)| requested.contains(name) || is_group_member(id)))
     });
-    let servers =
-        servers.await.filter(|_| needs != ReleaseRequirements::default()).unwrap_or_default();
-    let query = NodeQuery::Requirements(RequirementsQuery { needs }).encode();
+    let servers = servers
+        .await
+        .filter(|_| requirements != ReleaseRequirements::default())
+        .unwrap_or_default();
+    let query = NodeQuery::Requirements(RequirementsQuery { needs: requirements }).encode();
     let mut pending = Vec::new();
     for (id, name) in servers {
         let response = node.query_node(id, query.clone(), QUERY_TIMEOUT);
@@ -74,9 +76,10 @@ pub(crate) async fn check_servers(
         });
     }
     let responses = join_all(pending).await.into_iter().flatten().collect_map();
-    let named = || responses.iter().filter(|(name, _)| names.contains(*name));
+    let requested_responses = || responses.iter().filter(|(name, _)| names.contains(*name));
     let mut doubts = RolloutPlan::group_by_text(
-        named().flat_map(|(name, response)| response.doubts.iter().map(move |it| (name, it))),
+        requested_responses()
+            .flat_map(|(name, response)| response.warnings.iter().map(move |it| (name, it))),
     );
     for binary in responses.values().flat_map(|it| it.versions.keys()).collect_set() {
         let versions = RolloutPlan::group_by_text(
@@ -87,8 +90,8 @@ pub(crate) async fn check_servers(
         }));
     }
     MissingRequirements {
-        missing: named()
-            .filter_map(|(name, response)| Some((name.clone(), response.certain.clone()?)))
+        missing: requested_responses()
+            .filter_map(|(name, response)| Some((name.clone(), response.missing_message.clone()?)))
             .collect_map(),
         doubts,
     }

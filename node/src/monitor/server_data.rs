@@ -19,10 +19,10 @@ const PATHS_MAX: usize = 100;
 /// Queries a server. If it is unreachable or runs an older baton, returns the paths that its groups
 /// are defined to keep. Returns `None` if there is no such server.
 pub(crate) async fn fetch(node: &NodeHandle, name: NodeName) -> Option<ServerData> {
-    let found = node.inspect(move |state, _| {
+    let id_lookup = node.inspect(move |state, _| {
         state.cluster().members().iter().find(|(_, it)| it.name == name).map(|(id, _)| *id)
     });
-    let id = found.await??;
+    let id = id_lookup.await??;
     let response = node.query_node(id, NodeQuery::DataPaths.encode(), QUERY_TIMEOUT).await;
     Some(match response.and_then(|bytes| serde_json::from_slice::<Vec<String>>(&bytes).ok()) {
         Some(paths) => {
@@ -34,9 +34,9 @@ pub(crate) async fn fetch(node: &NodeHandle, name: NodeName) -> Option<ServerDat
 
 async fn expected_paths(node: &NodeHandle, id: NodeId) -> Option<Vec<String>> {
     let groups = node.inspect(move |state, _| {
-        let member_of =
+        let server_groups =
             state.cluster().groups().iter().filter(|(_, it)| it.members.contains_key(&id));
-        Vec::from_iter(member_of.map(|(name, group)| {
+        Vec::from_iter(server_groups.map(|(name, group)| {
             (
                 name.clone(),
                 group.settings.definition.clone().unwrap_or_default().layout,
@@ -49,7 +49,7 @@ async fn expected_paths(node: &NodeHandle, id: NodeId) -> Option<Vec<String>> {
         let mut paths = Vec::new();
         for (group, layout, release) in groups {
             let image = release
-                .and_then(|it| ImageSettings::load(&store.tree(it).ok()?).ok())
+                .and_then(|release_id| ImageSettings::load(&store.tree(release_id).ok()?).ok())
                 .unwrap_or_default();
             let volumes = image.volumes().into_iter().map(|it| it.display().to_string());
             let has_home = release.is_some() && layout.port.is_some() && layout.kind.is_none();

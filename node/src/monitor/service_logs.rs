@@ -26,8 +26,10 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ServiceLogQuery {
-    output_of: GroupName,
+    #[serde(rename = "output_of")]
+    group: GroupName,
     query: OutputQuery,
+    /// Signed permission to read the group's logs.
     pass: Option<LogAccessPass>,
 }
 
@@ -47,25 +49,25 @@ impl ServiceLogQuery {
         from: NodeId,
         node: &Node,
         config: Arc<Config>,
-        reads: &Arc<Semaphore>,
+        read_permits: &Arc<Semaphore>,
     ) -> QueryReply {
-        let Self { output_of: group, query, pass } = self;
-        let encoded =
+        let Self { group, query, pass } = self;
+        let encode =
             |response: ServiceLogResponse| serde_json::to_vec(&response).unwrap_or_default();
         if from != node.id()
             && let Err(rejection) =
                 node.cluster().check_log_access(clock::wall(), from, &group, pass.as_ref())
         {
-            return QueryReply::Now(encoded(ServiceLogResponse::Forbidden(
+            return QueryReply::Now(encode(ServiceLogResponse::Forbidden(
                 baton_api::with_current_names(rejection),
             )));
         }
-        let Ok(permit) = Arc::clone(reads).try_acquire_owned() else {
-            return QueryReply::Now(encoded(ServiceLogResponse::Busy));
+        let Ok(permit) = Arc::clone(read_permits).try_acquire_owned() else {
+            return QueryReply::Now(encode(ServiceLogResponse::Busy));
         };
         let read = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            encoded(
+            encode(
                 output::read(&config, &group, &query)
                     .map_or_else(ServiceLogResponse::Failed, ServiceLogResponse::Page),
             )
@@ -85,15 +87,16 @@ pub(crate) async fn fetch_page(
 ) -> Result<OutputPage, ApiError> {
     output::validate(&query).map_err(ApiError::refused)?;
     let name = server.clone();
-    let asked = handle.inspect(move |node, _| {
+    let lookup = handle.inspect(move |node, _| {
         let (id, _) = node.cluster().members().iter().find(|(_, it)| it.name == name)?;
-        let own = || Some(LogAccessPass::sign(node.config().operator.as_ref()?, node.id(), &group));
-        let pass = pass.or_else(own);
-        Some((*id, ServiceLogQuery { output_of: group, query, pass }))
+        let sign_pass =
+            || Some(LogAccessPass::sign(node.config().operator.as_ref()?, node.id(), &group));
+        let pass = pass.or_else(sign_pass);
+        Some((*id, ServiceLogQuery { group, query, pass }))
     });
-    let asked = asked.await.ok_or_else(|| ApiError::busy("the node is shutting down"))?;
+    let lookup = lookup.await.ok_or_else(|| ApiError::busy("the node is shutting down"))?;
     let (node, log_query) =
-        asked.ok_or_else(|| ApiError::unknown(format!("there is no server {server}")))?;
+        lookup.ok_or_else(|| ApiError::unknown(format!("there is no server {server}")))?;
     let log_query = NodeQuery::ServiceLog(log_query).encode();
     let response = handle.query_node(node, log_query, QUERY_TIMEOUT).await;
     let response = response.ok_or_else(|| ApiError::busy(format!("{server} does not answer")))?;

@@ -32,7 +32,8 @@ const MARKER_TTL: Duration = Duration::from_secs(6);
 /// Every response lists all of the server's directories, whatever the step is.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct StorageQuery {
-    storage_of: GroupName,
+    #[serde(rename = "storage_of")]
+    group: GroupName,
     marker: StorageMarker,
     step: MarkerStep,
     #[serde(default)]
@@ -50,17 +51,17 @@ impl StorageQuery {
     fn new(group: &GroupName) -> Self {
         let marker = StorageMarker(u64::try_from(unix_time().as_nanos()).unwrap_or_default());
         Self {
-            storage_of: group.clone(),
+            group: group.clone(),
             marker,
             step: MarkerStep::Look,
             paths: CheckedPaths::Directories,
         }
     }
 
-    pub(super) fn respond(self, config: &Config, checks: &Arc<Semaphore>) -> QueryReply {
-        let Self { storage_of, marker, step, paths } = self;
+    pub(super) fn respond(self, config: &Config, permits: &Arc<Semaphore>) -> QueryReply {
+        let Self { group: storage_of, marker, step, paths } = self;
         let (Ok(permit), Some(settings)) =
-            (Arc::clone(checks).try_acquire_owned(), config.groups.get(&storage_of).cloned())
+            (Arc::clone(permits).try_acquire_owned(), config.groups.get(&storage_of).cloned())
         else {
             return QueryReply::Now(Vec::new());
         };
@@ -71,16 +72,16 @@ impl StorageQuery {
                 MarkerStep::Look => {}
                 MarkerStep::Remove(path) => marker.remove(&settings, path),
             }
-            let mut found = marker.inspect(&settings, paths);
-            if paths == CheckedPaths::All && found.iter().any(|dir| dir.place.is_none()) {
+            let mut statuses = marker.inspect(&settings, paths);
+            if paths == CheckedPaths::All && statuses.iter().any(|dir| dir.mount_path.is_none()) {
                 let has_data =
                     Handle::current().block_on(volumes_have_data(&storage_of, &settings));
-                found
+                statuses
                     .iter_mut()
-                    .filter(|dir| dir.place.is_none())
+                    .filter(|dir| dir.mount_path.is_none())
                     .for_each(|dir| dir.has_data = has_data);
             }
-            let _ = reply_tx.send(serde_json::to_vec(&found).unwrap_or_default());
+            let _ = reply_tx.send(serde_json::to_vec(&statuses).unwrap_or_default());
             if let MarkerStep::Put(path) = step {
                 std::thread::sleep(MARKER_TTL);
                 marker.remove(&settings, &path);
@@ -110,20 +111,21 @@ impl StorageQuery {
             servers.iter().map(|(id, _)| self.send(node, *id, MarkerStep::Look)),
         ))
         .await;
-        let mut seen: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for ((id, name), answer) in servers.iter().zip(responses) {
-            for dir in answer.unwrap_or_default() {
-                seen.entry(dir.path.clone()).or_default().push(ServerView {
+        let mut views_by_path: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for ((id, name), response) in servers.iter().zip(responses) {
+            for dir in response.unwrap_or_default() {
+                views_by_path.entry(dir.path.clone()).or_default().push(ServerView {
                     id: *id,
                     name: name.clone(),
                     dir,
                 });
             }
         }
-        seen
+        views_by_path
     }
 }
 
+/// What one server sees at one directory.
 struct ServerView {
     id: NodeId,
     name: String,
@@ -132,7 +134,8 @@ struct ServerView {
 
 enum Sharing {
     Shared,
-    /// These servers do not see the files of the others, which have mounted storage at `place`.
+    /// These servers do not see the files of the others, which have mounted storage at
+    /// `mount_point`. An empty list means that no two servers share the directory.
     Separate {
         servers: Vec<String>,
         mount_point: Option<PathBuf>,
@@ -155,43 +158,43 @@ pub(super) async fn check(
     if servers.len() < 2 {
         return results;
     }
-    for (path, seen) in query.collect_views(node, servers).await {
-        let place = match seen.as_slice() {
-            [first, _, ..] => first.dir.place.clone(),
+    for (path, views) in query.collect_views(node, servers).await {
+        let mount_point = match views.as_slice() {
+            [first, _, ..] => first.dir.mount_path.clone(),
             _ => continue,
         };
-        let Some(writer) = seen.iter().find(|it| it.dir.is_mounted).map(|it| it.id) else {
-            results.0.insert(path, Sharing::Separate { servers: Vec::new(), mount_point: place });
+        let Some(writer) = views.iter().find(|it| it.dir.is_mounted).map(|it| it.id) else {
+            results.0.insert(path, Sharing::Separate { servers: Vec::new(), mount_point });
             continue;
         };
-        let responding = Vec::from_iter(seen.iter().map(|it| (it.id, it.name.clone())));
+        let responding = Vec::from_iter(views.iter().map(|it| (it.id, it.name.clone())));
         query.send(node, writer, MarkerStep::Put(path.clone())).await;
-        let seen = query.collect_views(node, &responding).await.remove(&path).unwrap_or_default();
+        let views = query.collect_views(node, &responding).await.remove(&path).unwrap_or_default();
         query.send(node, writer, MarkerStep::Remove(path.clone())).await;
-        let (sharing, others): (Vec<_>, Vec<_>) =
-            seen.into_iter().partition(|it| it.dir.has_marker);
-        let servers = Vec::from_iter(others.into_iter().map(|it| it.name));
-        let sharing_result = match sharing.len() {
+        let (with_marker, without_marker): (Vec<_>, Vec<_>) =
+            views.into_iter().partition(|it| it.dir.has_marker);
+        let servers = Vec::from_iter(without_marker.into_iter().map(|it| it.name));
+        let sharing_result = match with_marker.len() {
             0 => continue,
             _ if servers.is_empty() => Sharing::Shared,
-            1 => Sharing::Separate { servers: Vec::new(), mount_point: place },
-            _ => Sharing::Separate { servers, mount_point: place },
+            1 => Sharing::Separate { servers: Vec::new(), mount_point },
+            _ => Sharing::Separate { servers, mount_point },
         };
         results.0.insert(path, sharing_result);
     }
     results
 }
 
-/// Checks whether a `new` server has the storage that the `others` share. Returns `None` if the
-/// responses are inconclusive.
+/// Checks whether a `new_server` server has the storage that the `others` share. Returns `None` if
+/// the responses are inconclusive.
 pub(super) async fn compare(
     node: &NodeHandle,
     group: &GroupName,
-    new: NodeId,
+    new_server: NodeId,
     others: &[NodeId],
 ) -> Option<Consistency> {
     let query = StorageQuery::new(group);
-    let look = async || {
+    let look_at_others = async || {
         let responses = join_all(Vec::from_iter(
             others.iter().map(|other| query.send(node, *other, MarkerStep::Look)),
         ))
@@ -201,40 +204,47 @@ pub(super) async fn compare(
                 .iter()
                 .copied()
                 .zip(responses)
-                .filter_map(|(other, answer)| Some((other, answer?))),
+                .filter_map(|(other, response)| Some((other, response?))),
         )
     };
-    let (first, mut mounted) = (look().await, BTreeMap::new());
-    let enough = others.len().min(2);
-    let mut is_certain =
-        first.len() >= enough || first.iter().flat_map(|(_, all)| all).any(|dir| dir.is_mounted);
-    for (other, all) in first {
-        mounted.extend(
-            all.into_iter()
+    let (first_responses, mut mounted_dirs) = (look_at_others().await, BTreeMap::new());
+    let required_responses = others.len().min(2);
+    let mut is_certain = first_responses.len() >= required_responses
+        || first_responses.iter().flat_map(|(_, dirs)| dirs).any(|dir| dir.is_mounted);
+    for (other, dirs) in first_responses {
+        mounted_dirs.extend(
+            dirs.into_iter()
                 .filter(|dir| dir.is_mounted)
                 .map(|dir| (dir.path.clone(), (other, dir))),
         );
     }
-    for (path, (writer, theirs)) in mounted {
+    for (path, (writer, writer_dir)) in mounted_dirs {
         query.send(node, writer, MarkerStep::Put(path.clone())).await;
-        let (seen, local) = tokio::join!(look(), query.send(node, new, MarkerStep::Look));
+        let (other_responses, new_server_dirs) =
+            tokio::join!(look_at_others(), query.send(node, new_server, MarkerStep::Look));
         query.send(node, writer, MarkerStep::Remove(path.clone())).await;
-        let sharing = seen
+        let marker_count = other_responses
             .iter()
-            .flat_map(|(_, all)| all)
+            .flat_map(|(_, dirs)| dirs)
             .filter(|dir| dir.path == path && dir.has_marker)
             .count();
-        let local = local.unwrap_or_default().into_iter().find(|dir| dir.path == path);
-        if local.as_ref().is_some_and(|dir| dir.has_marker) {
+        let new_server_dir =
+            new_server_dirs.unwrap_or_default().into_iter().find(|dir| dir.path == path);
+        if new_server_dir.as_ref().is_some_and(|dir| dir.has_marker) {
             continue;
         }
         // If only one of two servers is left, it has nobody to share with, so its type of file
         // system decides.
-        if sharing > usize::from(!theirs.is_remote) {
-            let place = local.and_then(|dir| dir.place).or(theirs.place).unwrap_or(path);
-            return Some(Consistency::Lacks(Inconsistency::Storage(place.display().to_string())));
+        if marker_count > usize::from(!writer_dir.is_remote) {
+            let mount_point = new_server_dir
+                .and_then(|dir| dir.mount_path)
+                .or(writer_dir.mount_path)
+                .unwrap_or(path);
+            return Some(Consistency::Lacks(Inconsistency::Storage(
+                mount_point.display().to_string(),
+            )));
         }
-        is_certain &= sharing > 0 && seen.len() >= enough;
+        is_certain &= marker_count > 0 && other_responses.len() >= required_responses;
     }
     is_certain.then_some(Consistency::Equal)
 }
@@ -246,36 +256,41 @@ pub(super) async fn paths_with_data(
     server: NodeId,
 ) -> Option<Vec<PersistPathStatus>> {
     let query = StorageQuery { paths: CheckedPaths::All, ..StorageQuery::new(group) };
-    let mut found = query.send(node, server, MarkerStep::Look).await?;
-    found.retain(|dir| dir.has_data);
-    Some(found)
+    let mut statuses = query.send(node, server, MarkerStep::Look).await?;
+    statuses.retain(|dir| dir.has_data);
+    Some(statuses)
 }
 
-/// Checks whether a `new` server sees all data of the `only` server in service. Returns `None` if
-/// the responses are inconclusive.
+/// Checks whether a `new_server` server sees all data of the `only_server` server in service.
+/// Returns `None` if the responses are inconclusive.
 pub(super) async fn compare_with_only_server(
     node: &NodeHandle,
     group: &GroupName,
-    new: NodeId,
-    only: NodeId,
+    new_server: NodeId,
+    only_server: NodeId,
 ) -> Option<Consistency> {
     let query = StorageQuery { paths: CheckedPaths::All, ..StorageQuery::new(group) };
-    let local = async |path: &Path| {
-        let all = query.send(node, new, MarkerStep::Look).await?;
-        Some(all.into_iter().find(|dir| dir.path == path))
+    let dir_on_new_server = async |path: &Path| {
+        let dirs = query.send(node, new_server, MarkerStep::Look).await?;
+        Some(dirs.into_iter().find(|dir| dir.path == path))
     };
-    for theirs in paths_with_data(node, group, only).await? {
-        let mut seen = local(&theirs.path).await?;
+    for existing_dir in paths_with_data(node, group, only_server).await? {
+        let mut new_server_dir = dir_on_new_server(&existing_dir.path).await?;
         // Either server may export its directory, in which case the other one has mounted it.
-        if theirs.is_mounted || seen.as_ref().is_some_and(|dir| dir.is_mounted) {
-            query.send(node, only, MarkerStep::Put(theirs.path.clone())).await?;
-            let marked = local(&theirs.path).await;
-            query.send(node, only, MarkerStep::Remove(theirs.path.clone())).await;
-            seen = marked?;
+        if existing_dir.is_mounted || new_server_dir.as_ref().is_some_and(|dir| dir.is_mounted) {
+            query.send(node, only_server, MarkerStep::Put(existing_dir.path.clone())).await?;
+            let dir_after_marking = dir_on_new_server(&existing_dir.path).await;
+            query.send(node, only_server, MarkerStep::Remove(existing_dir.path.clone())).await;
+            new_server_dir = dir_after_marking?;
         }
-        if !seen.as_ref().is_some_and(|dir| dir.has_marker) {
-            let place = seen.and_then(|dir| dir.place).or(theirs.place).unwrap_or(theirs.path);
-            return Some(Consistency::Lacks(Inconsistency::Files(place.display().to_string())));
+        if !new_server_dir.as_ref().is_some_and(|dir| dir.has_marker) {
+            let mount_point = new_server_dir
+                .and_then(|dir| dir.mount_path)
+                .or(existing_dir.mount_path)
+                .unwrap_or(existing_dir.path);
+            return Some(Consistency::Lacks(Inconsistency::Files(
+                mount_point.display().to_string(),
+            )));
         }
     }
     Some(Consistency::Equal)
@@ -294,7 +309,7 @@ impl SharingResults {
         }));
         let paths = list_paths(&Vec::from_iter(separate.iter().map(|(path, ..)| (*path).clone())));
         let (_, servers, place) = separate.first()?;
-        let whose = match servers.as_slice() {
+        let problem = match servers.as_slice() {
             some @ [_, ..] if separate.iter().all(|(_, it, _)| it == servers) => {
                 format!("{paths} is not shared with {}", some.join(", "))
             }
@@ -310,7 +325,7 @@ impl SharingResults {
             ),
         };
         Some(format!(
-            "{whose}, so users will miss files that were written on another server. {mount}, keep the files in an object store, or use \
+            "{problem}, so users will miss files that were written on another server. {mount}, keep the files in an object store, or use \
              one server (a process then needs --second-port). If separate files are intended: baton group set {group} --separate-files"
         ))
     }

@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use crate::driver::NodeHandle;
 use crate::monitor::query::NodeQuery;
-use crate::site_visitor::visitor;
+use crate::site_visitor::front_page_client;
 use baton_api::view::SiteView;
 use baton_balancer::site_frontend::{self, FrontendLookup, SiteFrontend};
 
@@ -24,11 +24,11 @@ const MISSING_FILES_MAX: usize = 5;
 /// baton, or knows no address for the site.
 pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
     let query = NodeQuery::Site(group.clone()).encode();
-    let watchers = node.inspect(move |state, _| {
+    let balancer_nodes = node.inspect(move |state, _| {
         let group =
             state.cluster().groups().get(&group).filter(|group| group.maintenance().is_none());
-        let all = group.into_iter().flat_map(|it| &it.watchers);
-        let reachable = all.filter(|watcher| {
+        let watcher_ids = group.into_iter().flat_map(|it| &it.watchers);
+        let reachable = watcher_ids.filter(|watcher| {
             **watcher == state.id() || state.connected().any(|other| other == **watcher)
         });
         // Behind an external balancer, the local nginx of every server has the same site, so one is
@@ -41,15 +41,16 @@ pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> 
             reachable.map(|watcher| (*watcher, state.cluster().node_name(*watcher), is_inner)),
         )
     });
-    let responses =
-        watchers.await.unwrap_or_default().into_iter().map(async |(id, balancer, is_inner)| {
+    let responses = balancer_nodes.await.unwrap_or_default().into_iter().map(
+        async |(id, balancer, is_inner)| {
             let response = node.query_node(id, query.clone(), QUERY_TIMEOUT).await?;
             Some(SiteView {
                 balancer,
                 is_inner,
                 ..serde_json::from_slice::<Option<SiteView>>(&response).ok()??
             })
-        });
+        },
+    );
     join_all(responses).await.into_iter().flatten().collect()
 }
 
@@ -69,13 +70,17 @@ pub(super) async fn respond(
     }
 }
 
+/// Requests the front page and its files. `intended` has the responses that the release declares as
+/// expected.
 async fn visit(frontend: SiteFrontend, intended: &IntendedResponses) -> SiteView {
-    let ((url, visitor), started) = (visitor(&frontend), Instant::now());
-    let mut stops = visitor.visit(&[frontend.path]).await;
-    stops.retain(|stop| stop.kind == ResourceKind::Page || !stop.is_intended(intended));
-    let is_intended = stops.first().is_some_and(|page| page.is_intended(intended));
-    let (page, files) = stops.split_first().map_or((None, &[][..]), |(it, rest)| (Some(it), rest));
-    let missing = files.iter().filter(|it| !it.answer.works()).take(MISSING_FILES_MAX);
+    let ((url, visitor), started) = (front_page_client(&frontend), Instant::now());
+    let mut resources = visitor.visit(&[frontend.path]).await;
+    resources
+        .retain(|resource| resource.kind == ResourceKind::Page || !resource.is_intended(intended));
+    let is_intended = resources.first().is_some_and(|page| page.is_intended(intended));
+    let (page, files) =
+        resources.split_first().map_or((None, &[][..]), |(it, rest)| (Some(it), rest));
+    let missing_files = files.iter().filter(|it| !it.response.works()).take(MISSING_FILES_MAX);
     SiteView {
         balancer: String::new(),
         is_inner: false,
@@ -85,20 +90,20 @@ async fn visit(frontend: SiteFrontend, intended: &IntendedResponses) -> SiteView
             .find(|file| {
                 file.kind != ResourceKind::Image
                     && matches!(
-                        file.answer,
+                        file.response,
                         VisitResponse::Status(404 | 500..) | VisitResponse::Page
                     )
             })
             .map(ToString::to_string),
-        status: page.and_then(|stop| {
-            if let VisitResponse::Status(status) = stop.answer { Some(status) } else { None }
+        status: page.and_then(|resource| {
+            if let VisitResponse::Status(status) = resource.response { Some(status) } else { None }
         }),
         problem: page
-            .filter(|it| it.answer.is_broken() && !is_intended)
-            .map(|it| format!("{url} {}", it.answer)),
+            .filter(|it| it.response.is_broken() && !is_intended)
+            .map(|it| format!("{url} {}", it.response)),
         address: Some(url),
         milliseconds: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
         files: files.len(),
-        missing: missing.map(ToString::to_string).collect(),
+        missing: missing_files.map(ToString::to_string).collect(),
     }
 }

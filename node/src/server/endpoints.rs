@@ -44,11 +44,11 @@ impl<S: Clone + Send + Sync + 'static> RecordingRouter<S> {
         self.endpoints
     }
 
-    /// `unknown` is the error message for requests that match no endpoint.
-    pub(crate) fn into_router(self, state: S, unknown: &'static str) -> Router {
+    /// `no_match_message` is the error message for requests that match no endpoint.
+    pub(crate) fn into_router(self, state: S, no_match_message: &'static str) -> Router {
         self.router
-            .fallback(async move || ApiError::unknown(unknown))
-            .method_not_allowed_fallback(async move || ApiError::refused(unknown))
+            .fallback(async move || ApiError::unknown(no_match_message))
+            .method_not_allowed_fallback(async move || ApiError::refused(no_match_message))
             .with_state(state)
     }
 }

@@ -33,7 +33,7 @@ use web_auth::WebAuth;
 #[derive(Clone, FromRef)]
 pub(crate) struct ApiState {
     pub(crate) monitor: Monitor,
-    pub(crate) access: WebAuth,
+    pub(crate) web_auth: WebAuth,
     pub(crate) reloader: Reloader,
 }
 
@@ -85,8 +85,8 @@ pub fn endpoints() -> Vec<ApiEndpoint> {
 /// Sets the umask so that the socket is created with its final mode: others could connect before a
 /// later `chmod`. Files that other threads create meanwhile are private too, which is harmless.
 fn bind_for_owner(socket: &Path) -> std::io::Result<UnixListener> {
-    let before = rustix::process::umask(Mode::RWXG | Mode::RWXO | Mode::XUSR);
+    let old_umask = rustix::process::umask(Mode::RWXG | Mode::RWXO | Mode::XUSR);
     let listener = UnixListener::bind(socket);
-    rustix::process::umask(before);
+    rustix::process::umask(old_umask);
     listener
 }

@@ -30,44 +30,44 @@ impl OpenApiPart for HeaderMap {}
 impl<T> OpenApiPart for Path<T> {}
 
 impl<T: JsonSchema> OpenApiPart for Query<T> {
-    fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
+    fn describe(operation: &mut Value, schemas: &mut SchemaGenerator) {
         let schema = T::json_schema(schemas);
         for (name, schema) in
             schema.get("properties").and_then(Value::as_object).into_iter().flatten()
         {
-            add_parameter(call, json!({"name": name, "in": "query", "schema": schema}));
+            add_parameter(operation, json!({"name": name, "in": "query", "schema": schema}));
         }
     }
 }
 
 impl<T: JsonSchema> OpenApiPart for Body<T> {
-    fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
-        call["requestBody"] = json!({"required": true, "content": content::<T>(schemas)});
+    fn describe(operation: &mut Value, schemas: &mut SchemaGenerator) {
+        operation["requestBody"] = json!({"required": true, "content": content::<T>(schemas)});
     }
 }
 
 impl<T: JsonSchema> OpenApiPart for Json<T> {
-    fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
-        call["responses"]["200"] =
+    fn describe(operation: &mut Value, schemas: &mut SchemaGenerator) {
+        operation["responses"]["200"] =
             json!({"description": "Success", "content": content::<T>(schemas)});
     }
 }
 
 impl<T: OpenApiPart> OpenApiPart for Result<T, ApiError> {
-    fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
-        T::describe(call, schemas);
+    fn describe(operation: &mut Value, schemas: &mut SchemaGenerator) {
+        T::describe(operation, schemas);
         let content = content::<ApiError>(schemas);
-        call["responses"]["default"] = json!({"description": "Error", "content": content});
+        operation["responses"]["default"] = json!({"description": "Error", "content": content});
     }
 }
 
 impl OpenApiPart for EventStream {
-    fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
+    fn describe(operation: &mut Value, schemas: &mut SchemaGenerator) {
         add_parameter(
-            call,
+            operation,
             json!({"name": "Last-Event-ID", "in": "header", "schema": {"type": "integer"}}),
         );
-        call["responses"]["200"] = json!({
+        operation["responses"]["200"] = json!({
             "description": "Server-sent events, each with this data. An event named `gap` says that older ones are forgotten.",
             "content": {"text/event-stream": {"schema": schemas.subschema_for::<NumberedEvent>()}},
         });
@@ -78,10 +78,10 @@ fn content<T: JsonSchema>(schemas: &mut SchemaGenerator) -> Value {
     json!({"application/json": {"schema": schemas.subschema_for::<T>()}})
 }
 
-fn add_parameter(call: &mut Value, parameter: Value) {
-    match &mut call["parameters"] {
+fn add_parameter(operation: &mut Value, parameter: Value) {
+    match &mut operation["parameters"] {
         Value::Array(parameters) => parameters.push(parameter),
-        none => *none = json!([parameter]),
+        empty_value => *empty_value = json!([parameter]),
     }
 }
 
@@ -117,16 +117,16 @@ impl ApiRouter {
         let mut settings = SchemaSettings::draft2020_12();
         settings.definitions_path = "/components/schemas".into();
         let (mut schemas, mut paths) = (settings.into_generator(), json!({}));
-        for (call, (summary, describe)) in
+        for (endpoint, (summary, describe)) in
             self.endpoints.into_endpoints().into_iter().zip(self.descriptions)
         {
-            let method = call.method.as_str().to_ascii_lowercase();
+            let method = endpoint.method.as_str().to_ascii_lowercase();
             let segments =
-                call.path.split(|c: char| !c.is_ascii_alphabetic()).filter(|it| it.len() > 1);
+                endpoint.path.split(|c: char| !c.is_ascii_alphabetic()).filter(|it| it.len() > 1);
             let id = segments.fold(method.clone(), |id, word| format!("{id}_{word}"));
             let mut description = json!({"operationId": id, "summary": summary});
             for name in
-                call.path.split('/').filter_map(|it| it.strip_prefix('{')?.strip_suffix('}'))
+                endpoint.path.split('/').filter_map(|it| it.strip_prefix('{')?.strip_suffix('}'))
             {
                 let schema = json!({"type": "string"});
                 let parameter =
@@ -134,7 +134,7 @@ impl ApiRouter {
                 add_parameter(&mut description, parameter);
             }
             describe(&mut description, &mut schemas);
-            paths[call.path][method] = description;
+            paths[endpoint.path][method] = description;
         }
         let description = "JSON over HTTP on the unix socket of a node, /var/lib/baton/baton.sock. Within /v1, calls and fields are \
                            only added.";

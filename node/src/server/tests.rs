@@ -48,7 +48,7 @@ impl Founder {
             node,
             key,
             operator: Some(Signer::issue(&root(), root(), name, Rights::all(), None)),
-            recovery: None,
+            recovery_key: None,
             mesh: MeshId(root().public()),
             certificate: trust::founder_certificate(&root(), [3; 32], node),
             boot: BootId(1),
@@ -57,21 +57,22 @@ impl Founder {
             name: "web1".parse().unwrap(),
             zone: None,
             addresses: vec!["10.0.0.1:7400".parse().unwrap()],
-            voters: KnownVoters::default(),
-            bootstrap: Vec::new(),
+            token_voters: KnownVoters::default(),
+            bootstrap_addresses: Vec::new(),
             groups: [(web(), Ports::default())].into(),
-            watches,
+            watched_groups: watches,
             gates: Default::default(),
-            hooks: Default::default(),
-            persist: Default::default(),
+            groups_with_hooks: Default::default(),
+            persist_paths: Default::default(),
             fixed_ports: Default::default(),
             seed: 4,
             log_tail: LOG_TAIL_ENTRIES,
-            pace: AnnounceTiming::default(),
+            announce_timing: AnnounceTiming::default(),
             bandwidth: Bandwidth::default(),
         };
         let (now, shop) = (Instant::ZERO, "shop".parse().unwrap());
-        let mut founder = Self { node: Node::found(config, now, UnixTime(0), shop).unwrap(), now };
+        let mut founder =
+            Self { node: Node::found_mesh(config, now, UnixTime(0), shop).unwrap(), now };
         founder.advance(5);
         assert!(founder.node.cluster().groups().contains_key(&web()));
         founder
@@ -107,8 +108,8 @@ fn node_without_the_release_knows_its_health_check_path() {
         expires: None,
         origin: None,
         build: None,
-        except: Vec::new(),
-        known: Vec::new(),
+        excluded_paths: Vec::new(),
+        known_releases: Vec::new(),
     };
     let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();
     let name = "web1".parse().unwrap();
@@ -121,7 +122,7 @@ fn node_without_the_release_knows_its_health_check_path() {
         group,
         release,
         direction: RolloutDirection::Forward,
-        after: None,
+        expected_last_rollout: None,
         person,
         skips_guard: false,
         allow_downtime: false,
@@ -154,7 +155,7 @@ fn plan_warns_of_an_unwatched_balancer_or_a_missing_agent_check() {
 
     let mut founder = Founder::new(vec![web()]);
     let (state, agent) = ("UP".to_owned(), AgentCheckState::Missing);
-    let server = BackendServer { state, agent, ..BackendServer::up() };
+    let server = BackendServer { state, agent_check: agent, ..BackendServer::up() };
     let status = BalancerStatus::Seen([("web1".parse().unwrap(), server)].into());
     for _ in 0..5 {
         founder.handle(Input::Balancer(web(), status.clone()));

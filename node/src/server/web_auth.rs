@@ -30,21 +30,23 @@ const SIGN_IN_MARKER_FILE: &str = "web-sign-in";
 
 /// Returns whether the page requires a sign-in by default. A node's first start decides that, so an
 /// upgrade changes nothing.
-pub(crate) fn is_new_installation(data_dir: &Path) -> bool {
-    let (mark, is_first_start) =
+pub(crate) fn requires_sign_in_by_default(data_dir: &Path) -> bool {
+    let (marker_file, is_first_start) =
         (data_dir.join(SIGN_IN_MARKER_FILE), !data_dir.join(STATE_FILE).exists());
-    if is_first_start && let Err(error) = replace_private(&mark, "") {
+    if is_first_start && let Err(error) = replace_private(&marker_file, "") {
         tracing::warn!(%error, "from the next start on, the web page needs no sign-in unless node.toml has web_sign_in = true");
     }
-    is_first_start || mark.exists()
+    is_first_start || marker_file.exists()
 }
 
 /// A session, as the browser stores it.
 #[derive(Debug, Serialize)]
 pub(crate) struct WebSession {
     token: String,
-    person: String,
-    seconds: u64,
+    #[serde(rename = "person")]
+    user: String,
+    #[serde(rename = "seconds")]
+    lifetime_seconds: u64,
 }
 
 /// Secrets that identify admins, oldest first. Only hashes are stored, and they are compared in
@@ -64,14 +66,16 @@ impl SecretStore {
 
     fn user(&self, secret: &str, now: Instant) -> Option<String> {
         let hash = blake3::hash(secret.as_bytes());
-        let found =
-            self.0.iter().find(|(known, _, expires_at)| *known == hash && now < *expires_at);
-        found.map(|(_, user, _)| user.clone())
+        let entry = self
+            .0
+            .iter()
+            .find(|(stored_hash, _, expires_at)| *stored_hash == hash && now < *expires_at);
+        entry.map(|(_, user, _)| user.clone())
     }
 
     fn revoke(&mut self, secret: &str) {
         let hash = blake3::hash(secret.as_bytes());
-        self.0.retain(|(known, ..)| *known != hash);
+        self.0.retain(|(stored_hash, ..)| *stored_hash != hash);
     }
 }
 
@@ -91,20 +95,21 @@ impl WebAuth {
     /// Binds the port of the web page. An error is logged, and returned to anyone who requests a
     /// link.
     pub(crate) async fn bind(&self, address: SocketAddr) -> Option<TcpListener> {
-        let bound = TcpListener::bind(address).await.map_err(|error| {
+        let bind_result = TcpListener::bind(address).await.map_err(|error| {
             format!("the web page cannot use {address}: {error}. Set web_listen in /etc/baton/node.toml, and run: baton config reload")
         });
-        let bound = bound.inspect_err(|reason| tracing::warn!("{reason}"));
-        self.lock().address = Some(bound.as_ref().map(|_| address).map_err(String::clone));
-        bound.ok()
+        let bind_result = bind_result.inspect_err(|reason| tracing::warn!("{reason}"));
+        self.lock().address = Some(bind_result.as_ref().map(|_| address).map_err(String::clone));
+        bind_result.ok()
     }
 
     pub(crate) fn create_link(&self, user: String) -> Result<SignInLink, ApiError> {
         let mut state = self.lock();
-        let off = || {
+        let page_off_error = || {
             Err("the web page is off on this server: set web_listen in /etc/baton/node.toml, and run: baton config reload".to_owned())
         };
-        let address = state.address.clone().unwrap_or_else(off).map_err(ApiError::refused)?;
+        let address =
+            state.address.clone().unwrap_or_else(page_off_error).map_err(ApiError::refused)?;
         let code = state.links.issue(user, clock::now().after(LINK_TTL))?;
         Ok(SignInLink { address, code, seconds: LINK_TTL.as_secs() })
     }
@@ -118,7 +123,7 @@ impl WebAuth {
             .ok_or_else(|| forbidden("this link was used already, or has expired"))?;
         state.links.revoke(code);
         let token = state.sessions.issue(user.clone(), now.after(SESSION_TTL))?;
-        Ok(WebSession { token, person: user, seconds: SESSION_TTL.as_secs() })
+        Ok(WebSession { token, user, lifetime_seconds: SESSION_TTL.as_secs() })
     }
 
     pub(crate) fn sign_out(&self, token: &str) {

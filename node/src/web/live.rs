@@ -32,23 +32,23 @@ fn update_interval(overview: &Overview) -> Duration {
 /// The latest overview, shared by all browsers. Nothing is computed while no browser is connected.
 pub(super) struct OverviewCache {
     backend: Arc<dyn WebBackend>,
-    last: Mutex<Option<(Instant, Arc<Overview>)>>,
+    cached: Mutex<Option<(Instant, Arc<Overview>)>>,
 }
 
 impl OverviewCache {
     pub(super) fn new(backend: Arc<dyn WebBackend>) -> Self {
-        Self { backend, last: Mutex::default() }
+        Self { backend, cached: Mutex::default() }
     }
 
     pub(super) async fn get(&self) -> Result<Arc<Overview>, ApiError> {
-        let mut last = self.last.lock().await;
+        let mut cached = self.cached.lock().await;
         if let Some((_, overview)) =
-            last.as_ref().filter(|(at, it)| at.elapsed() < update_interval(it))
+            cached.as_ref().filter(|(at, it)| at.elapsed() < update_interval(it))
         {
             return Ok(Arc::clone(overview));
         }
         let overview = Arc::new(self.backend.overview().await?);
-        *last = Some((Instant::now(), Arc::clone(&overview)));
+        *cached = Some((Instant::now(), Arc::clone(&overview)));
         Ok(overview)
     }
 }
@@ -77,11 +77,11 @@ struct Viewer {
 }
 
 impl Viewer {
-    async fn next(&mut self) -> Option<PageUpdate> {
+    async fn next_update(&mut self) -> Option<PageUpdate> {
         sleep(self.interval).await;
         let overview = self.cache.get().await.ok()?;
         self.interval = update_interval(&overview);
-        let before = std::mem::take(&mut self.section_hashes);
+        let old_hashes = std::mem::take(&mut self.section_hashes);
         let mut update = PageUpdate {
             title: self.page.title(&overview),
             order: Vec::new(),
@@ -90,7 +90,7 @@ impl Viewer {
         for section in self.page.sections(&overview) {
             let (id, html) = (section.id.clone(), section.html().into_string());
             let hash = blake3::hash(html.as_bytes());
-            if before.get(&id) != Some(&hash) {
+            if old_hashes.get(&id) != Some(&hash) {
                 update.changed.insert(id.clone(), html);
             }
             self.section_hashes.insert(id.clone(), hash);
@@ -113,7 +113,7 @@ pub(super) async fn stream(
         interval: Duration::ZERO,
     };
     let updates = futures::stream::unfold(viewer, async |mut viewer| {
-        Some((Event::default().json_data(viewer.next().await?), viewer))
+        Some((Event::default().json_data(viewer.next_update().await?), viewer))
     });
     let updates = updates.take_while(move |_| std::future::ready(ui.authorize(&headers).is_ok()));
     // Without this header, an nginx in front of the page would buffer the events.

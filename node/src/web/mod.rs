@@ -92,13 +92,16 @@ impl WebUi {
 
     /// Serves the page. `extra_routes` has additional routes for the same port.
     pub async fn serve(self, listener: TcpListener, extra_routes: Router) {
-        let file = |kind: &'static str, text: &'static str| {
-            get(async move || ([(CONTENT_TYPE, kind)], text))
+        let static_file = |content_type: &'static str, text: &'static str| {
+            get(async move || ([(CONTENT_TYPE, content_type)], text))
         };
         let router = Router::new()
-            .route("/page.css", file("text/css; charset=utf-8", include_str!("page.css")))
-            .route("/page.js", file("text/javascript; charset=utf-8", include_str!("page.js")))
-            .route("/icon.svg", file("image/svg+xml", include_str!("icon.svg")))
+            .route("/page.css", static_file("text/css; charset=utf-8", include_str!("page.css")))
+            .route(
+                "/page.js",
+                static_file("text/javascript; charset=utf-8", include_str!("page.js")),
+            )
+            .route("/icon.svg", static_file("image/svg+xml", include_str!("icon.svg")))
             .route("/live", get(live::stream))
             .route("/session", post(sign_in).delete(sign_out))
             .route("/actions/{group}", post(act))

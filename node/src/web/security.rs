@@ -24,7 +24,7 @@ const SECURITY_HEADERS: [(HeaderName, &str); 4] = [
 /// Rejects requests for unknown host names. Otherwise another site could point its own name at this
 /// address, and read the page (DNS rebinding).
 pub(super) async fn check(
-    State(names): State<Arc<[String]>>,
+    State(allowed_names): State<Arc<[String]>>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -35,7 +35,7 @@ pub(super) async fn check(
         .unwrap_or_default();
     let mut response = match host == "localhost"
         || host.parse::<IpAddr>().is_ok()
-        || names.contains(&host)
+        || allowed_names.contains(&host)
     {
         true => next.run(request).await,
         false => {

@@ -102,7 +102,7 @@ async fn control_frames_arrive_while_bulk_transfer_is_stalled() {
     for ticket in 0..32 {
         let frame = BulkFrame {
             release: ReleaseId([3; 32]),
-            manifest: false,
+            is_manifest_piece: false,
             index: 5,
             bytes: bytes.clone().into(),
         };
@@ -250,7 +250,7 @@ async fn receive_queues_are_limited_by_bytes() {
     for ticket in 0..4 {
         let frame = BulkFrame {
             release: ReleaseId([3; 32]),
-            manifest: false,
+            is_manifest_piece: false,
             index: 0,
             bytes: vec![0; 16 << 20].into(),
         };

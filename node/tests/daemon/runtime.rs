@@ -221,7 +221,7 @@ async fn start_and_stop_are_idempotent() {
         other => panic!("{other:?}"),
     }
     let first = fixture.handle.stop(SIGTERM, 5 * SECOND).await.unwrap().unwrap();
-    assert_eq!((first.ended, first.asked), (ProcessExit::Signal(SIGTERM), true));
+    assert_eq!((first.exit, first.was_stop_requested), (ProcessExit::Signal(SIGTERM), true));
     assert_eq!(fixture.handle.stop(SIGTERM, 5 * SECOND).await.unwrap().unwrap(), first);
     assert_ne!(fixture.start(other).await, pid);
 }
@@ -235,7 +235,7 @@ async fn a_service_that_ignores_sigterm_is_killed_with_all_its_forks() {
         let fork = fixture.process_from_pid_file("fork").await;
         let started_at = Instant::now();
         let exited = fixture.handle.stop(SIGTERM, SECOND / 2).await.unwrap().unwrap();
-        assert_eq!((exited.pid, exited.ended), (pid, ProcessExit::Signal(9)));
+        assert_eq!((exited.pid, exited.exit), (pid, ProcessExit::Signal(9)));
         assert!(started_at.elapsed() >= SECOND / 2, "killed before its time");
         assert!(!is_alive(&fork), "a fork in a session of its own was left");
     }
@@ -249,7 +249,7 @@ async fn forks_of_a_crashed_service_are_killed() {
         fixture.start(start).await;
         let fork = fixture.process_from_pid_file("fork").await;
         fs::write(fixture.tree().join("go"), "").unwrap();
-        assert_eq!(fixture.wait_for_exit().await.ended, ProcessExit::Code(3));
+        assert_eq!(fixture.wait_for_exit().await.exit, ProcessExit::Code(3));
         assert!(!is_alive(&fork));
     }
 }
@@ -262,7 +262,10 @@ async fn exit_is_reported_with_the_last_output_lines() {
     let start = fixture.service("seq 1 100; echo 'no such table: users' >&2; exit 4\n");
     let pid = fixture.start(start).await;
     let Some(ShimUpdate::Exited(exited)) = events.recv().await else { panic!("no exit was told") };
-    assert_eq!((exited.pid, exited.ended, exited.asked), (pid, ProcessExit::Code(4), false));
+    assert_eq!(
+        (exited.pid, exited.exit, exited.was_stop_requested),
+        (pid, ProcessExit::Code(4), false)
+    );
     assert_eq!(exited.last_lines.len(), LAST_LINES);
     assert_eq!(exited.last_lines.last().unwrap(), "no such table: users");
     assert!(fixture.handle.tail(5).await.unwrap().contains(&"no such table: users".to_owned()));
@@ -274,7 +277,7 @@ async fn missing_binary_is_named_in_the_output() {
     let start = StartParams { command: vec!["./server".into()], ..fixture.service("") };
     fixture.start(start).await;
     let exited = fixture.wait_for_exit().await;
-    assert_eq!(exited.ended, ProcessExit::Code(127));
+    assert_eq!(exited.exit, ProcessExit::Code(127));
     let output = exited.last_lines.join("\n");
     assert!(output.contains("./server") && output.contains("No such file"), "{output}");
 }
@@ -326,7 +329,7 @@ async fn service_survives_a_killed_shim_and_the_next_shim_adopts_it() {
         assert_eq!(ticks, expected, "output was lost");
 
         let exited = fixture.handle.stop(SIGTERM, 5 * SECOND).await.unwrap().unwrap();
-        assert_eq!((exited.pid, exited.ended), (pid, ProcessExit::Unknown));
+        assert_eq!((exited.pid, exited.exit), (pid, ProcessExit::Unknown));
     }
 }
 
@@ -341,7 +344,10 @@ async fn exit_while_the_shim_was_down_is_reported() {
     fs::write(fixture.tree().join("go"), "").unwrap();
     eventually("it ends", || !is_alive(&child)).await;
     let exited = fixture.wait_for_exit().await;
-    assert_eq!((exited.pid, exited.ended, exited.asked), (pid, ProcessExit::Unknown, false));
+    assert_eq!(
+        (exited.pid, exited.exit, exited.was_stop_requested),
+        (pid, ProcessExit::Unknown, false)
+    );
 }
 
 #[tokio::test]
@@ -356,7 +362,7 @@ async fn forks_are_killed_after_a_service_exits_without_its_shim() {
         kill(&child);
         eventually("it ends", || !is_alive(&child)).await;
         assert!(is_alive(&fork));
-        assert_eq!(fixture.wait_for_exit().await.ended, ProcessExit::Unknown);
+        assert_eq!(fixture.wait_for_exit().await.exit, ProcessExit::Unknown);
         eventually("the fork ends", || !is_alive(&fork)).await;
     }
 }
@@ -407,7 +413,7 @@ async fn shim_exits_after_sigterm_only_once_its_service_has_exited() {
     send(&service, Signal::TERM);
     eventually("the shim ends", || !is_alive(&shim)).await;
     assert_eq!(
-        fixture.wait_for_exit().await.ended,
+        fixture.wait_for_exit().await.exit,
         ProcessExit::Signal(SIGTERM),
         "the next shim knows how it ended"
     );

@@ -17,8 +17,8 @@ impl Backoff {
 
     /// Returns the delay that follows the next failure.
     pub fn delay(&self) -> Duration {
-        let doubled = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
-        self.initial.saturating_mul(doubled).min(self.max)
+        let factor = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
+        self.initial.saturating_mul(factor).min(self.max)
     }
 
     /// Counts a failure, and returns the delay before the next attempt.

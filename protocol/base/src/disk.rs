@@ -18,23 +18,23 @@ pub enum DiskKey {
     Snapshot,
     /// Entry of the consensus log.
     Entry(LogIndex),
-    /// Identity of the voter that this disk belongs to, if any.
+    /// Identity of the voter (the node's Raft instance) that this disk belongs to, if any.
     Voter,
     /// Cluster state of a node that is not a voter, with its log index.
     ClusterState,
     /// Journal of the agent for one group: what it has done and its next planned step.
     Journal(GroupName),
-    /// Incarnation of the node, incremented at each start.
+    /// Incarnation of the node: the number of the daemon's current run, incremented at each start.
     Incarnation,
     /// Peers that the node has met, so that it finds the mesh again without its bootstrap
     /// addresses.
     AddressBook,
-    /// Permit for maintenance under which the node's services are, or may be, withdrawn from their
-    /// balancers.
+    /// Permit (the leader's permission) for the maintenance during which the node's services are,
+    /// or may be, withdrawn from their balancers.
     Maintenance,
     /// Operator commands to remove servers that are not in the log yet.
     Removals,
-    /// Last takeover of the mesh by one server.
+    /// Last takeover: one server started a new log after the majority of the voters was lost.
     Takeover,
 }
 

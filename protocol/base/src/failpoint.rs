@@ -3,6 +3,10 @@
 //!
 //! Failpoints exist only with the feature `failpoints`, which `baton-broken` enables for its own
 //! build of the daemon. In the shipped binary, [`reach`] compiles to nothing.
+//!
+//! Most points lie on the path of a permit, the leader's permission to disrupt a service. The log
+//! is the mesh's replicated log, and the journal is the node's own record on disk. A slot is one of
+//! the two places in which a server can run an instance of a service.
 
 /// Point in the code, named after the last completed step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +43,7 @@ pub enum Failpoint {
     Prepared,
     /// The journal names the other slot; the balancer was not told yet.
     Shifted,
-    /// A seed has read all files; their manifest does not exist yet.
+    /// The node that publishes a release has read all its files; their manifest does not exist yet.
     AllRead,
     /// Half of a release's chunks have arrived.
     HalfFetched,
@@ -49,7 +53,7 @@ pub enum Failpoint {
     Renamed,
     /// The container engine has read the layers of an image, but not its manifest.
     HalfLoaded,
-    /// The last chunk that only the origin had has reached another node.
+    /// The last chunk that only the publishing node had has reached another node.
     SeededOnce,
     /// The log records that a task begins; nothing was started yet.
     TaskRecorded,
@@ -107,17 +111,17 @@ impl Failpoint {
 #[cfg(feature = "failpoints")]
 static ARMED: std::sync::OnceLock<(Failpoint, fn())> = std::sync::OnceLock::new();
 
-/// Makes this process call `action` whenever it reaches `at`. Only the first call has an effect.
+/// Makes this process call `action` whenever it reaches `point`. Only the first call has an effect.
 #[cfg(feature = "failpoints")]
-pub fn arm(at: Failpoint, action: fn()) {
-    let _ = ARMED.set((at, action));
+pub fn arm(point: Failpoint, action: fn()) {
+    let _ = ARMED.set((point, action));
 }
 
 /// Runs the armed action if `point` is the armed failpoint.
 #[cfg(feature = "failpoints")]
 pub fn reach(point: Failpoint) {
-    if let Some((at, action)) = ARMED.get()
-        && *at == point
+    if let Some((armed_point, action)) = ARMED.get()
+        && *armed_point == point
     {
         action();
     }

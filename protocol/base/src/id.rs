@@ -349,8 +349,7 @@ impl FromStr for RolloutId {
 #[serde(transparent)]
 pub struct MaintenanceId(pub LogIndex);
 
-/// Permit, identified by the log index of its grant and its position among the grants of that
-/// entry.
+/// Permit (the leader's permission to disrupt a server), identified by the log index of the entry that granted it and its position among the permits of that entry.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -380,7 +379,7 @@ impl FromStr for PermitId {
 }
 
 /// Name of the manual approval gate. An admin passes it, and no server measures it.
-const APPROVAL: &str = "approval";
+const APPROVAL_GATE: &str = "approval";
 
 impl GateName {
     /// Returns whether the name is `none`, which users write to remove all gates.
@@ -390,7 +389,7 @@ impl GateName {
 
     /// Returns whether this is the manual approval gate.
     pub fn is_approval(&self) -> bool {
-        self.as_str() == APPROVAL
+        self.as_str() == APPROVAL_GATE
     }
 }
 

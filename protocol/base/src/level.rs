@@ -41,6 +41,7 @@ impl Level {
 
     /// Returns the level whose frames begin with this byte.
     pub(crate) fn from_version(version: u8) -> Option<Self> {
+        // The lowest level is 2, but its frames begin with 1. So no frame begins with 0 or 2.
         match version {
             0 | 2 => None,
             1 => Some(Self::LOWEST),
@@ -61,8 +62,9 @@ impl Level {
 
     /// Describes the features that a mesh gains by going from this level to `higher`.
     pub fn features_up_to(self, higher: Self) -> Vec<&'static str> {
-        let new = FEATURES.iter().filter(|(level, _)| self < *level && *level <= higher);
-        new.map(|(_, feature)| *feature).collect()
+        let gained_features =
+            FEATURES.iter().filter(|(level, _)| self < *level && *level <= higher);
+        gained_features.map(|(_, feature)| *feature).collect()
     }
 }
 

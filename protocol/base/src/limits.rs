@@ -74,7 +74,7 @@ pub const REASON_BYTES_MAX: usize = 2_000;
 /// Maximum number of tasks in one release.
 pub const TASKS_MAX: usize = 16;
 
-/// Maximum number of watched balancers for one group.
+/// Maximum number of watchers (nodes that observe a balancer) for one group.
 pub const WATCHERS_MAX: usize = 16;
 
 /// Maximum number of domains of one group.
@@ -90,7 +90,8 @@ pub const BALANCER_STATE_BYTES_MAX: usize = 64;
 /// Maximum timeout for one measurement of a gate.
 pub const GATE_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
-/// Maximum age of the health reports on which a permit is granted or begun.
+/// Maximum age of the health reports on which a permit (the permission to disrupt a server) is
+/// granted or begun.
 pub const HEALTH_REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum number of workers in one release. Each has a unit, whose state is read at every probe.

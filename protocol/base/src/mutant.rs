@@ -2,6 +2,13 @@
 //!
 //! Mutants exist only with the feature `mutants`, which `baton-netsim` and `baton-broken` enable.
 //! In the shipped binary, [`active`] is `false` at compile time and its branches are removed.
+//!
+//! Terms in the descriptions:
+//! - A permit is the leader's permission to disrupt a server, and its holder is that server.
+//! - The cap limits how many servers of a group may be unavailable at once.
+//! - A slot is one of the two places in which a server can run an instance of a service.
+//! - A visit is baton's own test requests to a site.
+//! - An absent server has been unreachable for so long that its group no longer counts it.
 
 /// Deliberate bug that a run of the simulator can enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -252,19 +259,19 @@ pub fn set(mutant: Option<Mutant>) {
 }
 
 #[cfg(feature = "mutants")]
-static EVERYWHERE: std::sync::OnceLock<Mutant> = std::sync::OnceLock::new();
+static ACTIVE_IN_ALL_THREADS: std::sync::OnceLock<Mutant> = std::sync::OnceLock::new();
 
 /// Makes `mutant` the only bug of all threads for the lifetime of this process.
 #[cfg(feature = "mutants")]
-pub fn set_everywhere(mutant: Mutant) {
-    let _ = EVERYWHERE.set(mutant);
+pub fn set_for_all_threads(mutant: Mutant) {
+    let _ = ACTIVE_IN_ALL_THREADS.set(mutant);
 }
 
 /// Returns whether `mutant` is enabled in this thread.
 #[cfg(feature = "mutants")]
 #[inline]
 pub fn active(mutant: Mutant) -> bool {
-    ACTIVE.get() == Some(mutant) || EVERYWHERE.get() == Some(&mutant)
+    ACTIVE.get() == Some(mutant) || ACTIVE_IN_ALL_THREADS.get() == Some(&mutant)
 }
 
 /// Returns `false`, as this build is not for the simulator.
@@ -277,7 +284,7 @@ pub const fn active(_mutant: Mutant) -> bool {
 /// Returns whether any mutant is enabled in this thread.
 #[cfg(feature = "mutants")]
 pub fn is_any_active() -> bool {
-    ACTIVE.get().is_some() || EVERYWHERE.get().is_some()
+    ACTIVE.get().is_some() || ACTIVE_IN_ALL_THREADS.get().is_some()
 }
 
 /// Returns `false`, as this build is not for the simulator.

@@ -73,8 +73,8 @@ impl TryFrom<String> for SafePath {
         if text.contains('\0') {
             return Err(PathError::Nul(text));
         }
-        let long = |component: &str| component.len() > PATH_COMPONENT_BYTES_MAX;
-        if text.len() > PATH_BYTES_MAX || text.split('/').any(long) {
+        let is_too_long = |component: &str| component.len() > PATH_COMPONENT_BYTES_MAX;
+        if text.len() > PATH_BYTES_MAX || text.split('/').any(is_too_long) {
             return Err(PathError::TooLong(text.len(), text.chars().take(60).collect()));
         }
         if text.split('/').any(|component| matches!(component, "" | "." | "..")) {

@@ -8,14 +8,16 @@ const WORD_BYTES_MAX: usize = 64;
 ///
 /// A word is close if few edits lead to it: at most one for each three letters, and one for a short
 /// word. Two swapped letters are a single edit (Damerau-Levenshtein distance).
-pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+pub fn nearest<'a>(word: &str, known_words: &[&'a str]) -> Option<&'a str> {
     if word.len() > WORD_BYTES_MAX {
         return None;
     }
-    let best =
-        known.iter().map(|known| (strsim::damerau_levenshtein(word, known), *known)).min()?;
-    let near = (word.chars().count() / 3).max(1);
-    (best.0 <= near).then_some(best.1)
+    let closest_match = known_words
+        .iter()
+        .map(|candidate| (strsim::damerau_levenshtein(word, candidate), *candidate))
+        .min()?;
+    let distance_max = (word.chars().count() / 3).max(1);
+    (closest_match.0 <= distance_max).then_some(closest_match.1)
 }
 
 /// Shortens `text` to at most `bytes_max` bytes. A longer text keeps its start, which says what
@@ -27,8 +29,8 @@ pub fn shorten(text: &str, bytes_max: usize) -> String {
     let gap = if text.contains('\n') { " …\n" } else { " … " };
     let first_line = text.lines().next().unwrap_or_default();
     let head_end = boundary_before(first_line, bytes_max / 4);
-    let room = bytes_max.saturating_sub(head_end + gap.len());
-    let tail_start = boundary_before(text, text.len() - room + 3); // no character has more than 4 bytes
+    let tail_bytes_max = bytes_max.saturating_sub(head_end + gap.len());
+    let tail_start = boundary_before(text, text.len() - tail_bytes_max + 3); // no character has more than 4 bytes
     let (head, tail) = (text.get(..head_end), text.get(tail_start..));
     let (head, tail) = (head.unwrap_or_default(), tail.unwrap_or_default());
     let whole_lines = tail.split_once('\n').map(|(_, lines)| lines).filter(|it| !it.is_empty());

@@ -50,7 +50,7 @@ fn swarm(chunks: u32, have: Bitmap, origin: bool) -> Swarm {
         let node = NodeId([peer; 32]);
         swarm.handle(Instant::ZERO, Input::PeerUp { node, zone: zone.clone() });
     }
-    let want = WantedObject { object: OBJECT, chunks, have, origin, priority: 0 };
+    let want = WantedObject { object: OBJECT, chunks, have, is_origin: origin, priority: 0 };
     swarm.handle(Instant::ZERO, Input::Want(want));
     swarm
 }
@@ -62,7 +62,12 @@ fn deliver(swarm: &mut Swarm, now: Instant, peer: u8, message: SwarmMessage) {
 fn deliver_interest(swarm: &mut Swarm, have: &Bitmap) {
     for peer in 1..=PEERS {
         let have = have.clone();
-        let message = SwarmMessage::Interest { object: OBJECT, have, origin: false, answer: false };
+        let message = SwarmMessage::Interest {
+            object: OBJECT,
+            have,
+            is_origin: false,
+            wants_response: false,
+        };
         deliver(swarm, Instant::ZERO, peer, message);
     }
 }

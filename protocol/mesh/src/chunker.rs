@@ -61,8 +61,9 @@ impl ChunkParams {
     /// # Errors
     /// `fastcdc` cannot use the sizes.
     pub fn new(min: u32, avg: u32, max: u32) -> Result<Self, ChunkParamsError> {
-        let even = [min, avg, max].iter().all(|size| size % 2 == 0);
-        let usable = even
+        let all_even = [min, avg, max].iter().all(|size| size % 2 == 0);
+        // The ranges are those that `fastcdc` accepts.
+        let usable = all_even
             && (64..=1024 * 1024).contains(&min)
             && (256..=AVERAGE_BYTES_MAX).contains(&avg)
             && (1024..=CHUNK_BYTES_MAX as u32).contains(&max)
@@ -78,10 +79,10 @@ impl ChunkParams {
     /// Parameters for a tree of `bytes` without an earlier release.
     pub fn for_size(bytes: u64) -> Self {
         let mut avg = AVERAGE_BYTES_MIN;
-        let mut fits = SMALL_TREE_BYTES_MAX;
-        while bytes > fits && avg < AVERAGE_BYTES_MAX {
+        let mut tree_bytes_max = SMALL_TREE_BYTES_MAX;
+        while bytes > tree_bytes_max && avg < AVERAGE_BYTES_MAX {
             avg *= 2;
-            fits = fits.saturating_mul(2);
+            tree_bytes_max = tree_bytes_max.saturating_mul(2);
         }
         Self::from_average(avg)
     }
@@ -89,9 +90,10 @@ impl ChunkParams {
     /// Parameters for a tree of `bytes` whose last release was chunked with `previous`. They change
     /// only if the tree's size has changed a lot.
     pub fn for_next_release(previous: Self, bytes: u64) -> Self {
-        let fitting = Self::for_size(bytes);
-        let (small, large) = (fitting.0.avg.min(previous.0.avg), fitting.0.avg.max(previous.0.avg));
-        if large / small > RECHUNK_FACTOR { fitting } else { previous }
+        let ideal_params = Self::for_size(bytes);
+        let (smaller_avg, larger_avg) =
+            (ideal_params.0.avg.min(previous.0.avg), ideal_params.0.avg.max(previous.0.avg));
+        if larger_avg / smaller_avg > RECHUNK_FACTOR { ideal_params } else { previous }
     }
 
     /// Returns the minimum chunk size in bytes. The last chunk of a file may be smaller.
@@ -113,17 +115,17 @@ impl ChunkParams {
     /// [`max`](Self::max) bytes or the rest of the file. Returns 0 only for an empty buffer.
     pub fn next_len(self, buffer: &[u8]) -> usize {
         // In published comparisons of chunkers, normalization level 2 found the most duplicates.
-        let cutter =
+        let chunker =
             FastCDC::with_level(buffer, self.min(), self.avg(), self.max(), Normalization::Level2);
-        cutter.cut(0, buffer.len()).1
+        chunker.cut(0, buffer.len()).1
     }
 
     /// Iterates over the chunks of a file that is completely in memory.
     pub fn cut(self, bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
         let mut rest = bytes;
         core::iter::from_fn(move || {
-            let (chunk, after) = rest.split_at_checked(self.next_len(rest))?;
-            rest = after;
+            let (chunk, after_chunk) = rest.split_at_checked(self.next_len(rest))?;
+            rest = after_chunk;
             (!chunk.is_empty()).then_some(chunk)
         })
     }

@@ -59,7 +59,7 @@ pub struct BuildRequest<'a> {
     /// Hash of the source files.
     pub sources: ChunkHash,
     /// Whether to build even if an earlier build could be reused.
-    pub is_clean: bool,
+    pub forces_rebuild: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,19 +76,20 @@ pub enum BuildDecision<'a> {
     VersionTaken(&'a EarlierBuild),
 }
 
-/// Returns which build of the version `first` the `version` is: 1 for `v1` and 2 for `v1-build2`.
-/// `None` if it is no build of `first`.
-pub fn build_number(version: &str, first: &str) -> Option<u32> {
-    match version.strip_prefix(first)? {
+/// Returns the build number of `version` relative to a base version: 1 for `v1` and 2 for
+/// `v1-build2`. `None` if it is not a build of that base version.
+pub fn build_number(version: &str, base_version: &str) -> Option<u32> {
+    match version.strip_prefix(base_version)? {
         "" => Some(1),
         rest => rest.strip_prefix(BUILD_SUFFIX)?.parse().ok(),
     }
 }
 
 impl BuildRequest<'_> {
-    /// Decides whether to reuse one of `all`, the releases that the mesh and this server have.
-    pub fn choose<'a>(&self, all: &'a [EarlierBuild]) -> BuildDecision<'a> {
-        let same_service = all.iter().filter(|it| it.service == *self.service);
+    /// Decides whether to reuse one of the earlier builds: the releases that the mesh and this
+    /// server have.
+    pub fn choose<'a>(&self, earlier_builds: &'a [EarlierBuild]) -> BuildDecision<'a> {
+        let same_service = earlier_builds.iter().filter(|it| it.service == *self.service);
         let Some(version) = self.version else {
             // Only the newest release can be reused, because a group that has moved on would reject
             // an older one.
@@ -97,27 +98,32 @@ impl BuildRequest<'_> {
                 .filter(|build| build.sources.is_some() && self.can_reuse(build))
                 .map_or(BuildDecision::Build, BuildDecision::Reuse);
         };
-        let numbered = same_service.filter_map(|build| {
+        let numbered_builds = same_service.filter_map(|build| {
             Some((build_number(build.version.as_str(), version.as_str())?, build))
         });
-        let builds = numbered.collect_map();
-        if let Some(same) = builds.values().rev().find(|it| self.can_reuse(it)) {
-            return BuildDecision::Reuse(same);
+        let builds_by_number = numbered_builds.collect_map();
+        if let Some(reusable_build) = builds_by_number.values().rev().find(|it| self.can_reuse(it))
+        {
+            return BuildDecision::Reuse(reusable_build);
         }
-        let Some((number, last)) = builds.last_key_value() else { return BuildDecision::Build };
+        let Some((number, last_build)) = builds_by_number.last_key_value() else {
+            return BuildDecision::Build;
+        };
         let has_same_sources = |build: &&EarlierBuild| {
             build.sources == Some(self.sources) || self.has_same_commit(build)
         };
         match format!("{version}{BUILD_SUFFIX}{}", number.saturating_add(1)).parse() {
-            Ok(next) if builds.values().any(has_same_sources) => BuildDecision::Rebuild(next, last),
-            _ => builds
-                .get(&1)
-                .map_or(BuildDecision::Build, |first| BuildDecision::VersionTaken(first)),
+            Ok(next_version) if builds_by_number.values().any(has_same_sources) => {
+                BuildDecision::Rebuild(next_version, last_build)
+            }
+            _ => builds_by_number.get(&1).map_or(BuildDecision::Build, |first_build| {
+                BuildDecision::VersionTaken(first_build)
+            }),
         }
     }
 
     fn can_reuse(&self, earlier: &EarlierBuild) -> bool {
-        !self.is_clean
+        !self.forces_rebuild
             && !earlier.is_revoked
             && earlier.other_values.is_empty()
             && earlier
@@ -126,8 +132,8 @@ impl BuildRequest<'_> {
     }
 
     fn has_same_commit(&self, earlier: &EarlierBuild) -> bool {
-        let both = self.origin.zip(earlier.origin.as_ref());
-        both.is_some_and(|(ours, theirs)| {
+        let origins = self.origin.zip(earlier.origin.as_ref());
+        origins.is_some_and(|(ours, theirs)| {
             !ours.is_modified && !theirs.is_modified && ours.commit == theirs.commit
         })
     }
@@ -166,7 +172,7 @@ mod tests {
             version: version.as_ref(),
             origin: Some(&origin(commit)),
             sources: ChunkHash([1; 32]),
-            is_clean: false,
+            forces_rebuild: false,
         };
         match request.choose(all) {
             BuildDecision::Reuse(it) => format!("reuse {}", it.version),

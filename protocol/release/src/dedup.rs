@@ -11,7 +11,7 @@ use baton_mesh::chunk::ChunkRef;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChunkLocation {
     /// Index of the file in [`Manifest::entries`].
-    pub entry: usize,
+    pub entry_index: usize,
     /// Offset of the chunk in the file, in bytes.
     pub offset: u64,
 }
@@ -38,29 +38,33 @@ pub(super) fn distinct_indexes(entries: &[ManifestEntry]) -> Vec<usize> {
     let prefix = |hash: &ChunkHash| hash.0.first_chunk().map(|bytes| u64::from_ne_bytes(*bytes));
     let chunks = entries.iter().flat_map(|entry| entry.kind.chunks()).enumerate();
     let mut sorted = Vec::from_iter(
-        chunks.map(|(at, chunk)| (prefix(&chunk.hash).unwrap_or(0), &chunk.hash, at)),
+        chunks.map(|(position, chunk)| (prefix(&chunk.hash).unwrap_or(0), &chunk.hash, position)),
     );
     sorted.sort_unstable();
-    let mut repeated = BTreeMap::new();
-    for equal in sorted.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
-        if let [(.., first), later @ ..] = equal {
-            repeated.extend(later.iter().map(|(.., at)| (*at, *first)));
+    let mut first_position_of_repeat = BTreeMap::new();
+    for same_hash_run in sorted.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
+        if let [(.., first_position), repeats @ ..] = same_hash_run {
+            first_position_of_repeat
+                .extend(repeats.iter().map(|(.., position)| (*position, *first_position)));
         }
     }
-    let (mut indexes, mut distinct) = (Vec::with_capacity(sorted.len()), 0);
-    for at in 0..sorted.len() {
-        let earlier = repeated.get(&at).and_then(|first| indexes.get(*first)).copied();
-        indexes.push(earlier.unwrap_or(distinct));
-        distinct += usize::from(earlier.is_none());
+    let (mut indexes, mut distinct_count) = (Vec::with_capacity(sorted.len()), 0);
+    for position in 0..sorted.len() {
+        let earlier_index = first_position_of_repeat
+            .get(&position)
+            .and_then(|first_position| indexes.get(*first_position))
+            .copied();
+        indexes.push(earlier_index.unwrap_or(distinct_count));
+        distinct_count += usize::from(earlier_index.is_none());
     }
     indexes
 }
 
 /// Iterates over all chunks of a release and their positions.
 pub(super) fn locations(manifest: &Manifest) -> impl Iterator<Item = (ChunkLocation, ChunkRef)> {
-    manifest.entries().iter().enumerate().flat_map(|(entry, item)| {
+    manifest.entries().iter().enumerate().flat_map(|(entry_index, item)| {
         offsets(item.kind.chunks())
-            .map(move |(offset, chunk)| (ChunkLocation { entry, offset }, chunk))
+            .map(move |(offset, chunk)| (ChunkLocation { entry_index, offset }, chunk))
     })
 }
 
@@ -112,14 +116,14 @@ mod tests {
             for ((index, chunk), places) in (0..).zip(new_manifest.unique_chunks()).zip(new_manifest.chunk_locations()) {
                 let len = chunk.len as usize;
                 let bytes = match shared.get(&index) {
-                    Some(location) => on_disk[location.entry][location.offset as usize..][..len].to_vec(),
+                    Some(location) => on_disk[location.entry_index][location.offset as usize..][..len].to_vec(),
                     None => bytes_of(b'a' + len as u8 - 1),
                 };
                 prop_assert!(chunk.matches(&bytes));
                 let is_known = old.iter().any(|text| text.contains(char::from(bytes[0])));
                 prop_assert_eq!(shared.contains_key(&index), is_known);
                 for location in places {
-                    tree[location.entry][location.offset as usize..][..len].copy_from_slice(&bytes);
+                    tree[location.entry_index][location.offset as usize..][..len].copy_from_slice(&bytes);
                 }
             }
             prop_assert_eq!(tree, expected);

@@ -18,22 +18,22 @@ use baton_spec::service::{DrainSpec, ProcessSpec, Readiness, ServiceSpec};
 pub struct HeaderV1(ServiceName, Version, Sequence, Option<UnixTime>, Vec<ChunkRef>, u64, u64);
 
 impl From<HeaderV1> for Header {
-    fn from(first: HeaderV1) -> Self {
-        let HeaderV1(service, version, sequence, expires, manifest, size_bytes, files) = first;
+    fn from(header_v1: HeaderV1) -> Self {
+        let HeaderV1(service, version, sequence, expires, manifest, size_bytes, files) = header_v1;
         let (ready_path, has_assets, tasks, origin, jobs) = Default::default();
         Self {
             service,
             version,
             sequence,
             expires,
-            manifest,
+            manifest_pieces: manifest,
             size_bytes,
-            files,
+            file_count: files,
             ready_path,
             is_grpc: false,
-            has_once: false,
-            closed: Vec::new(),
-            intended: Default::default(),
+            has_once_worker: false,
+            blocked_paths: Vec::new(),
+            intended_responses: Default::default(),
             build: None,
             has_assets,
             tasks,
@@ -66,15 +66,15 @@ impl From<ManifestV1> for UnverifiedManifest {
                 assets,
                 workers,
                 container,
-                is_files: false,
+                is_files_only: false,
                 writable: Vec::new(),
                 has_workers_beside_files: false,
                 has_runtime: false,
-                once: Vec::new(),
+                once_workers: Vec::new(),
                 site: Default::default(),
                 jobs: Vec::new(),
             }
         });
-        Self { params, service, entries, needs_case: false }
+        Self { params, service, entries, has_case_clash: false }
     }
 }

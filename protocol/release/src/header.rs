@@ -33,10 +33,12 @@ pub struct Header {
     /// Time after which the release cannot be rolled out, except in a rollback.
     pub expires: Option<UnixTime>,
     /// Chunks that form the encoded manifest when they are concatenated.
-    pub manifest: Vec<ChunkRef>,
+    #[serde(rename = "manifest")]
+    pub manifest_pieces: Vec<ChunkRef>,
     /// Total size of all files.
     pub size_bytes: u64,
-    pub files: u64,
+    #[serde(rename = "files")]
+    pub file_count: u64,
     /// Path of the service's readiness probe, if that is a plain HTTP probe. Nodes without the
     /// release also need it, to configure a balancer.
     pub ready_path: Option<String>,
@@ -57,15 +59,15 @@ pub struct Header {
     pub build: Option<BuildRecord>,
     /// URL paths to which the release's site denies access. They stay blocked after a rollback,
     /// even on a server that has never had the release.
-    #[serde(with = "Field::<6>")]
-    pub closed: Vec<String>,
+    #[serde(rename = "closed", with = "Field::<6>")]
+    pub blocked_paths: Vec<String>,
     /// Responses that the service gives on purpose, and that do not count as failures. The leader
     /// needs them.
-    #[serde(with = "Field::<6>")]
-    pub intended: IntendedResponses,
+    #[serde(rename = "intended", with = "Field::<6>")]
+    pub intended_responses: IntendedResponses,
     /// Whether a worker runs on only one server of the group, which the leader chooses.
-    #[serde(with = "Field::<6>")]
-    pub has_once: bool,
+    #[serde(rename = "has_once", with = "Field::<6>")]
+    pub has_once_worker: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -113,13 +115,13 @@ impl Header {
 
     /// Returns the size of the encoded manifest, in bytes.
     pub fn manifest_len(&self) -> u64 {
-        self.manifest.iter().map(|piece| u64::from(piece.len)).sum()
+        self.manifest_pieces.iter().map(|piece| u64::from(piece.len)).sum()
     }
 
     /// Checks the limits of the header, including that the manifest is small enough to fetch.
     pub fn check(&self) -> Result<(), HeaderError> {
-        if !(1..=MANIFEST_PIECES_MAX).contains(&self.manifest.len()) {
-            return Err(HeaderError::Pieces(self.manifest.len()));
+        if !(1..=MANIFEST_PIECES_MAX).contains(&self.manifest_pieces.len()) {
+            return Err(HeaderError::Pieces(self.manifest_pieces.len()));
         }
         if self.tasks.len() > TASKS_MAX {
             return Err(HeaderError::Tasks(self.tasks.len()));
@@ -127,23 +129,29 @@ impl Header {
         if self.jobs.len() > JOBS_MAX || self.jobs.iter().any(|job| job.schedule.is_too_long()) {
             return Err(HeaderError::Jobs);
         }
-        let names = || self.build.iter().flat_map(|build| build.variables.keys());
-        if names().count() > VARIABLES_MAX || names().any(|it| it.len() > VARIABLE_NAME_BYTES_MAX) {
+        let variable_names = || self.build.iter().flat_map(|build| build.variables.keys());
+        if variable_names().count() > VARIABLES_MAX
+            || variable_names().any(|it| it.len() > VARIABLE_NAME_BYTES_MAX)
+        {
             return Err(HeaderError::Build);
         }
         let runtimes = || self.build.iter().flat_map(|build| &build.runtimes);
-        let is_word = |(name, version): (&String, &String)| {
+        let is_valid_runtime = |(name, version): (&String, &String)| {
             runtime::is_package_name(name) && runtime::is_package_name(version)
         };
-        if runtimes().count() > runtime::KEYS.len() || !runtimes().all(is_word) {
+        if runtimes().count() > runtime::KEYS.len() || !runtimes().all(is_valid_runtime) {
             return Err(HeaderError::Build);
         }
-        if !self.intended.is_bounded() {
+        if !self.intended_responses.is_within_limits() {
             return Err(HeaderError::Intended);
         }
-        site::check_closed(&self.closed)?;
-        let allowed = 1..=MANIFEST_PIECE_BYTES_MAX;
-        match self.manifest.iter().find(|piece| !allowed.contains(&(piece.len as usize))) {
+        site::check_closed(&self.blocked_paths)?;
+        let allowed_sizes = 1..=MANIFEST_PIECE_BYTES_MAX;
+        match self
+            .manifest_pieces
+            .iter()
+            .find(|piece| !allowed_sizes.contains(&(piece.len as usize)))
+        {
             Some(piece) => Err(HeaderError::PieceLen(piece.len)),
             None if self.manifest_len() > MANIFEST_BYTES_MAX as u64 => {
                 Err(HeaderError::ManifestLen(self.manifest_len()))

@@ -23,7 +23,7 @@ pub(super) fn check(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
     for ManifestEntry { path, kind } in entries {
         let EntryKind::Symlink { target } = kind else { continue };
         let (path, target) = (path.clone(), target.clone());
-        return match follow(entries, path.parent(), &target) {
+        return match resolve_link(entries, path.parent(), &target) {
             Ok(()) => continue,
             Err(LinkError::InvalidTarget) => Err(ManifestError::LinkTarget { path, target }),
             Err(LinkError::Outside) => Err(ManifestError::LinkOutside { path, target }),
@@ -33,29 +33,34 @@ pub(super) fn check(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
     Ok(())
 }
 
-fn follow(entries: &[ManifestEntry], from: Option<&str>, target: &str) -> Result<(), LinkError> {
-    let mut at: Vec<&str> = from.into_iter().flat_map(|dir| dir.split('/')).collect();
-    let mut remaining: Vec<&str> = reversed_components(target)?;
-    let mut followed = 1;
+fn resolve_link(
+    entries: &[ManifestEntry],
+    link_directory: Option<&str>,
+    target: &str,
+) -> Result<(), LinkError> {
+    let mut resolved_components: Vec<&str> =
+        link_directory.into_iter().flat_map(|dir| dir.split('/')).collect();
+    let mut remaining_components: Vec<&str> = reversed_components(target)?;
+    let mut links_followed = 1;
     for _ in 0..STEPS_MAX {
-        let Some(step) = remaining.pop() else { return Ok(()) };
-        match step {
+        let Some(component) = remaining_components.pop() else { return Ok(()) };
+        match component {
             "" | "." => continue,
             ".." => {
-                at.pop().ok_or(LinkError::Outside)?;
+                resolved_components.pop().ok_or(LinkError::Outside)?;
                 continue;
             }
-            name => at.push(name),
+            name => resolved_components.push(name),
         }
         // A path without an entry is not a link, so a `..` after it leads to its plain parent.
-        let here = find(entries, &at.join("/")).map(|entry| &entry.kind);
-        if let Some(EntryKind::Symlink { target }) = here {
-            followed += 1;
-            if followed > SYMLINKS_MAX {
+        let entry_kind = find(entries, &resolved_components.join("/")).map(|entry| &entry.kind);
+        if let Some(EntryKind::Symlink { target }) = entry_kind {
+            links_followed += 1;
+            if links_followed > SYMLINKS_MAX {
                 return Err(LinkError::Loop);
             }
-            at.pop();
-            remaining.extend(reversed_components(target)?);
+            resolved_components.pop();
+            remaining_components.extend(reversed_components(target)?);
         }
     }
     Err(LinkError::Loop)

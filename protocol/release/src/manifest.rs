@@ -90,7 +90,7 @@ pub enum ManifestError {
     #[error("\"{0}\" occurs twice, or is out of order")]
     Order(SafePath),
     /// Two paths are the same on a case-insensitive file system, and the manifest does not set
-    /// `needs_case`.
+    /// `has_case_clash`.
     #[error("\"{0}\" and \"{1}\" differ only in upper and lower case")]
     CaseClash(SafePath, SafePath),
     /// The parent of an entry is not a directory of the release.
@@ -144,8 +144,8 @@ pub struct Manifest {
     entries: Vec<ManifestEntry>,
     /// Whether two paths differ only in case. Daemons below level 4 reject such paths, so this
     /// field raises the level that the release needs.
-    #[serde(with = "Field::<4>")]
-    needs_case: bool,
+    #[serde(rename = "needs_case", with = "Field::<4>")]
+    has_case_clash: bool,
     #[serde(skip)]
     unique_chunks: Vec<ChunkRef>,
 }
@@ -156,8 +156,8 @@ pub struct UnverifiedManifest {
     pub(crate) params: ChunkParams,
     pub(crate) service: Option<ServiceSpec>,
     pub(crate) entries: Vec<ManifestEntry<String>>,
-    #[serde(with = "Field::<4>")]
-    pub(crate) needs_case: bool,
+    #[serde(rename = "needs_case", with = "Field::<4>")]
+    pub(crate) has_case_clash: bool,
 }
 
 impl UnverifiedManifest {
@@ -175,7 +175,8 @@ impl UnverifiedManifest {
         });
         let entries = parsed.collect::<Result<_, PathError>>()?;
         let manifest = Manifest::validate(self.params, self.service, entries)?;
-        if !self.needs_case && manifest.needs_case {
+        // Paths that differ only in case are valid only if the encoded manifest declares them.
+        if !self.has_case_clash && manifest.has_case_clash {
             check_case(&manifest.entries)?;
         }
         Ok(manifest)
@@ -196,13 +197,13 @@ impl Manifest {
     /// Decodes and validates the manifest in `frame`, which must match the hashes and sizes in
     /// `header`.
     pub fn decode_for_header(header: &Header, frame: &[u8]) -> Result<Self, ManifestError> {
-        if !matches_pieces(frame, &header.manifest) {
+        if !matches_pieces(frame, &header.manifest_pieces) {
             return Err(ManifestError::HashMismatch);
         }
         let manifest = UnverifiedManifest::decode(frame)?.verify()?;
         let (files, bytes) = (manifest.file_count(), manifest.size_bytes());
-        if (files, bytes) != (header.files, header.size_bytes) {
-            let (header_files, header_bytes) = (header.files, header.size_bytes);
+        if (files, bytes) != (header.file_count, header.size_bytes) {
+            let (header_files, header_bytes) = (header.file_count, header.size_bytes);
             return Err(ManifestError::SizeMismatch { header_files, header_bytes, files, bytes });
         }
         Ok(manifest)
@@ -214,7 +215,7 @@ impl Manifest {
         entries: Vec<ManifestEntry>,
     ) -> Result<Self, ManifestError> {
         check_order(&entries)?;
-        let needs_case = check_case(&entries).is_err();
+        let has_case_clash = check_case(&entries).is_err();
         check_parents(&entries)?;
         check_modes(&entries)?;
         check_sizes(&entries)?;
@@ -225,7 +226,7 @@ impl Manifest {
         if unique_chunks.len() > CHUNKS_MAX as usize {
             return Err(ManifestError::TooManyChunks(unique_chunks.len()));
         }
-        Ok(Self { params, service, entries, needs_case, unique_chunks })
+        Ok(Self { params, service, entries, has_case_clash, unique_chunks })
     }
 
     pub fn params(&self) -> ChunkParams {
@@ -280,28 +281,28 @@ impl Manifest {
     /// Cuts the encoded manifest into the pieces in which it is transferred, and returns the range
     /// of each. Boundaries depend on the content, so that a small change affects few pieces.
     pub fn pieces(frame: &[u8]) -> Vec<(ChunkRef, Range<usize>)> {
-        let placed = ChunkParams::SMALL.cut(frame).scan(0, |end, piece| {
+        let pieces_with_ranges = ChunkParams::SMALL.cut(frame).scan(0, |end, piece| {
             let start = *end;
             *end += piece.len();
             Some((ChunkRef::from_bytes(piece), start..*end))
         });
-        placed.collect()
+        pieces_with_ranges.collect()
     }
 
     /// Returns all positions of each chunk in [`unique_chunks`](Self::unique_chunks), in the same
     /// order.
     pub fn chunk_locations(&self) -> Vec<Vec<ChunkLocation>> {
-        let mut all = vec![Vec::new(); self.unique_chunks.len()];
+        let mut locations_by_chunk = vec![Vec::new(); self.unique_chunks.len()];
         for ((location, _), index) in
             dedup::locations(self).zip(dedup::distinct_indexes(&self.entries))
         {
-            if let Some(places) = all.get_mut(index) {
+            if let Some(locations) = locations_by_chunk.get_mut(index) {
                 // Nearly all chunks have one location, and a `Vec` would reserve room for four.
-                places.reserve_exact(usize::from(places.is_empty()));
-                places.push(location);
+                locations.reserve_exact(usize::from(locations.is_empty()));
+                locations.push(location);
             }
         }
-        all
+        locations_by_chunk
     }
 
     /// Encodes the manifest for transfer. Returns its frame, and the pieces that the header lists.
@@ -326,8 +327,8 @@ fn file_size(kind: &EntryKind) -> u64 {
 }
 
 pub(super) fn find<'a>(entries: &'a [ManifestEntry], path: &str) -> Option<&'a ManifestEntry> {
-    let at = entries.binary_search_by(|entry| entry.path.as_str().cmp(path)).ok()?;
-    entries.get(at)
+    let index = entries.binary_search_by(|entry| entry.path.as_str().cmp(path)).ok()?;
+    entries.get(index)
 }
 
 /// Returns whether `frame` consists of these pieces.
@@ -345,7 +346,7 @@ pub fn matches_pieces(frame: &[u8], pieces: &[ChunkRef]) -> bool {
 /// entry are directories, so neither path passes through a link.
 fn check_site(rules: &SiteRules, entries: &[ManifestEntry]) -> Result<(), SpecError> {
     let fallback = rules.fallback_path();
-    for (key, path) in rules.fixed_paths() {
+    for (key, path) in rules.root_and_fallback() {
         let is_fallback = fallback.as_ref() == Some(&path);
         match entries.iter().find(|entry| entry.path.as_str() == path).map(|entry| &entry.kind) {
             Some(EntryKind::File { .. }) if is_fallback => {}
@@ -358,22 +359,22 @@ fn check_site(rules: &SiteRules, entries: &[ManifestEntry]) -> Result<(), SpecEr
 
 fn check_order(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
     let mut pairs = entries.iter().zip(entries.iter().skip(1));
-    match pairs.find(|(before, after)| before.path >= after.path) {
-        Some((_, after)) => Err(ManifestError::Order(after.path.clone())),
+    match pairs.find(|(previous, next)| previous.path >= next.path) {
+        Some((_, next)) => Err(ManifestError::Order(next.path.clone())),
         None => Ok(()),
     }
 }
 
 fn check_case(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
-    let mut seen = BTreeMap::new();
+    let mut paths_by_lowercase = BTreeMap::new();
     for ManifestEntry { path, .. } in entries {
         // Of two paths that clash, at least one has a capital. Most paths have none.
         let lowercase = path.as_str().to_lowercase();
         if lowercase == path.as_str() {
             continue;
         }
-        let twin = find(entries, &lowercase).map(|entry| &entry.path);
-        if let Some(other) = seen.insert(lowercase, path).or(twin) {
+        let lowercase_entry_path = find(entries, &lowercase).map(|entry| &entry.path);
+        if let Some(other) = paths_by_lowercase.insert(lowercase, path).or(lowercase_entry_path) {
             return Err(ManifestError::CaseClash(other.min(path).clone(), other.max(path).clone()));
         }
     }
@@ -408,9 +409,11 @@ fn check_modes(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
 fn check_sizes(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
     let mut total = 0u64;
     for ManifestEntry { path, kind } in entries {
-        let allowed = 1..=CHUNK_BYTES_MAX;
-        if let Some(bad) = kind.chunks().iter().find(|c| !allowed.contains(&(c.len as usize))) {
-            return Err(ManifestError::ChunkLen { path: path.clone(), len: bad.len });
+        let allowed_sizes = 1..=CHUNK_BYTES_MAX;
+        if let Some(invalid_chunk) =
+            kind.chunks().iter().find(|c| !allowed_sizes.contains(&(c.len as usize)))
+        {
+            return Err(ManifestError::ChunkLen { path: path.clone(), len: invalid_chunk.len });
         }
         let size = file_size(kind);
         let chunks = kind.chunks().iter().map(|chunk| u64::from(chunk.len)).sum();

@@ -1,5 +1,5 @@
-//! A *portion* is a run of chunks of a large file. The seed sends it while it is still reading the
-//! rest of the release, so that the transfer starts early.
+//! A *portion* is a run of chunks of a large file. The seed (the node that creates the release)
+//! sends it while it is still reading the rest of the release, so that the transfer starts early.
 //!
 //! A portion refers to no path and no release. Its bytes become part of a release only if a signed
 //! manifest lists the same hashes.
@@ -20,7 +20,8 @@ pub const QUOTA_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 pub const CHUNKS_MAX: usize = 512;
 
 /// Minimum number of chunks in a portion. Isolated changes in a known file can wait for the
-/// release, and the first chunks of a segment only appear to be new.
+/// release. Also, where chunking starts in the middle of a file, the first chunks only appear to be
+/// new.
 const CHUNKS_MIN: usize = 12;
 
 /// Portions use at most the free disk space divided by this number.
@@ -49,23 +50,26 @@ pub struct Portion {
 impl Portion {
     /// Returns how much the portion counts against [`QUOTA_BYTES`].
     pub fn cost(&self) -> u64 {
-        self.chunks.iter().map(|it| u64::from(it.len.max(CHUNK_COST_BYTES_MIN))).sum()
+        self.chunks.iter().map(|chunk| u64::from(chunk.len.max(CHUNK_COST_BYTES_MIN))).sum()
     }
 
-    /// Returns whether a disk with `free` bytes has room for the portion, in addition to `held`
-    /// bytes of other portions.
-    pub fn fits(&self, held: u64, free: u64) -> bool {
-        held + self.cost() <= free / FREE_SPACE_DIVISOR
+    /// Returns whether a disk with `free_bytes` bytes has room for the portion, in addition to
+    /// `held_bytes` bytes of other portions.
+    pub fn fits(&self, held_bytes: u64, free_bytes: u64) -> bool {
+        held_bytes + self.cost() <= free_bytes / FREE_SPACE_DIVISOR
     }
 }
 
-/// Returns the runs of new chunks that are long enough for a portion. `cuts` are consecutive chunks
-/// with their offsets. Adds them all to `known`.
+/// Returns the runs of new chunks that are long enough for a portion. `chunks` are consecutive
+/// chunks with their offsets. Adds them all to `known_hashes`.
 pub fn new_chunk_runs<'a>(
-    known: &mut BTreeSet<ChunkHash>,
-    cuts: &'a [(u64, ChunkRef)],
+    known_hashes: &mut BTreeSet<ChunkHash>,
+    chunks: &'a [(u64, ChunkRef)],
 ) -> Vec<&'a [(u64, ChunkRef)]> {
-    cuts.split(|(_, chunk)| !known.insert(chunk.hash)).filter(|it| it.len() >= CHUNKS_MIN).collect()
+    chunks
+        .split(|(_, chunk)| !known_hashes.insert(chunk.hash))
+        .filter(|it| it.len() >= CHUNKS_MIN)
+        .collect()
 }
 
 /// Encoded [`Portion`], with the signature of a publisher: see [`crate::trust::portion`].

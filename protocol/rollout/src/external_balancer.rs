@@ -1,5 +1,6 @@
 //! Settings for a group behind an *external balancer*, such as a cloud load balancer. Each server
-//! runs its own nginx in front of its two slots.
+//! runs its own nginx in front of its two slots (the places for the old and the new instance of the
+//! service).
 
 use core::fmt;
 use core::net::IpAddr;
@@ -73,12 +74,13 @@ impl FromStr for IpNetwork {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let single =
+        let single_address =
             text.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|it| it.to_canonical().into());
-        match single.or_else(|| text.parse::<IpNet>().ok()) {
-            Some(all)
-                if all.prefix_len() == 0
-                    || all.max_prefix_len() == all.prefix_len() && all.addr().is_unspecified() =>
+        match single_address.or_else(|| text.parse::<IpNet>().ok()) {
+            Some(network)
+                if network.prefix_len() == 0
+                    || network.max_prefix_len() == network.prefix_len()
+                        && network.addr().is_unspecified() =>
             {
                 Err(format!(
                     "with {text}, any client could claim another address. Name the network from which the balancer connects"

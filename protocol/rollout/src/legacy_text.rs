@@ -2,6 +2,9 @@
 //!
 //! The strings here can never change, and no other module may parse baton's own messages. Represent
 //! any new state as a type.
+//!
+//! A step is the text in which a server reports what its service is doing. A visit is baton's own
+//! test request to the site. A level is a version of the mesh's formats and rules.
 
 use crate::agent::report::describe_left_open;
 use crate::cluster::rollout::HoldReason;
@@ -20,7 +23,7 @@ pub(crate) const INCOMPLETE: &str = "rollback incomplete";
 /// Step of a service whose process is not ready yet, and still has time for that.
 pub(crate) const STARTING: &str = "starting";
 
-/// Like `STARTING`, but under a permit.
+/// Like `STARTING`, but while the server holds a permit to be out of service.
 pub(crate) const PROBING: &str = "probing";
 
 /// Step of a service whose pages fail, and which still has time to recover.
@@ -59,7 +62,7 @@ pub(crate) fn parse_hold_reason(reason: &str) -> HoldReason {
     ];
     kinds
         .into_iter()
-        .find(|(words, _)| reason.starts_with(words))
+        .find(|(prefix, _)| reason.starts_with(prefix))
         .map_or(HoldReason::Other, |(_, hold)| hold)
 }
 
@@ -80,8 +83,8 @@ pub struct ParsedStep<'a> {
 pub fn parse_step(text: &str) -> ParsedStep<'_> {
     let cause =
         text.split_once(" (").filter(|(name, _)| [STARTING, PROBING, FAILING_VISIT].contains(name));
-    let left_open = text.rsplit_once("; ").and_then(|(_, words)| {
-        words.split(' ').next()?.parse().ok().filter(|count| words == describe_left_open(*count))
+    let left_open = text.rsplit_once("; ").and_then(|(_, suffix)| {
+        suffix.split(' ').next()?.parse().ok().filter(|count| suffix == describe_left_open(*count))
     });
     ParsedStep {
         is_starting: text.starts_with(STARTING) || text.starts_with(SWITCHING),

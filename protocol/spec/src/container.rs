@@ -75,16 +75,18 @@ impl ContainerSpec {
                 argument == *option || (option.ends_with('=') && argument.starts_with(option))
             })
         };
-        let refused = self.arguments.iter().find(|argument| !is_harmless(argument));
-        refused.map_or(Ok(()), |argument| Err(ContainerError::Argument(argument.clone())))
+        let forbidden_argument = self.arguments.iter().find(|argument| !is_harmless(argument));
+        forbidden_argument
+            .map_or(Ok(()), |argument| Err(ContainerError::Argument(argument.clone())))
     }
 }
 
 /// Rejects a variable that does not fit into one `NAME=value` line. For any other line, engines
 /// pass on their own variables.
 pub fn check_variable(name: &str, value: &str) -> Result<(), ContainerError> {
-    let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    let fits = !name.is_empty() && name.chars().all(letter) && !value.contains(['\n', '\r', '\0']);
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
+    let fits =
+        !name.is_empty() && name.chars().all(is_name_char) && !value.contains(['\n', '\r', '\0']);
     fits.then_some(()).ok_or_else(|| ContainerError::Variable(name.to_owned()))
 }
 

@@ -26,8 +26,8 @@ fn try_parse(text: &str) -> Option<Duration> {
     }
     // Reject ambiguous input: `5M` may mean months, and `1,500s` a second and a half.
     let has_months = text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M");
-    let has_comma = text.split(',').skip(1).any(|after| !after.starts_with(' '));
-    (!has_months && !has_comma && !text.contains(':')).then_some(())?;
+    let has_comma_in_number = text.split(',').skip(1).any(|after| !after.starts_with(' '));
+    (!has_months && !has_comma_in_number && !text.contains(':')).then_some(())?;
     let span = SpanParser::new().parse_span(text.to_ascii_lowercase()).ok()?;
     let duration =
         Duration::try_from(span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?).ok()?;

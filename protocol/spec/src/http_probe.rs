@@ -70,15 +70,15 @@ impl HttpProbeOptions {
                 return Err(HttpProbeError::Header(name.clone()));
             }
         }
-        let wrong = self.statuses.iter().find(|status| !STATUS_CODES.contains(status));
-        wrong.map_or(Ok(()), |status| Err(HttpProbeError::Status(*status)))
+        let invalid_status = self.statuses.iter().find(|status| !STATUS_CODES.contains(status));
+        invalid_status.map_or(Ok(()), |status| Err(HttpProbeError::Status(*status)))
     }
 
     /// Returns whether a response with this status proves that the service is ready.
     pub fn accepts(&self, status: u16) -> bool {
         match self.statuses.as_slice() {
             [] => (200..300).contains(&status),
-            named => named.contains(&status),
+            statuses => statuses.contains(&status),
         }
     }
 }
@@ -94,7 +94,7 @@ mod tests {
         let keys = "host = '${site}'\nheaders = { X-Forwarded-Proto = 'https' }\nstatus = 401";
         let spec = parse(&format!("{PROBE}{keys}")).unwrap().spec.unwrap();
         let filled = |site: &str| fill(&spec, &[("site".to_owned(), site.to_owned())].into());
-        let options = filled("shop.example").unwrap().ready.question;
+        let options = filled("shop.example").unwrap().ready.http_options;
         assert_eq!(options.headers["host"], "shop.example");
         assert_eq!(options.headers["x-forwarded-proto"], "https");
         assert!(options.has_tls && options.accepts(401) && !options.accepts(200));

@@ -35,7 +35,7 @@ impl FromStr for IntendedResponse {
         };
         let (mut method, mut path, mut status) = (None, None, None);
         for word in text.split_whitespace() {
-            let is_first = match (word.parse::<u16>(), word.to_ascii_uppercase()) {
+            let is_valid_and_not_repeated = match (word.parse::<u16>(), word.to_ascii_uppercase()) {
                 (Ok(number @ 400..600), _) => status.replace(number).is_none(),
                 (_, name) if METHODS.contains(&name.as_str()) => method.replace(name).is_none(),
                 _ => {
@@ -44,7 +44,7 @@ impl FromStr for IntendedResponse {
                         && path.replace(word.to_owned()).is_none()
                 }
             };
-            if !is_first || word.len() > PAGE_BYTES_MAX {
+            if !is_valid_and_not_repeated || word.len() > PAGE_BYTES_MAX {
                 return Err(error());
             }
         }
@@ -53,9 +53,9 @@ impl FromStr for IntendedResponse {
 }
 
 impl IntendedResponse {
-    fn matches_path(&self, folded: &str) -> bool {
+    fn matches_path(&self, normalized_path: &str) -> bool {
         let Some(expected) = &self.path else { return true };
-        let mut segments = folded.split('/').skip(1);
+        let mut segments = normalized_path.split('/').skip(1);
         expected.trim_matches('/').split('/').all(|pattern| {
             segments.next().is_some_and(|segment| match pattern.strip_suffix('*') {
                 Some(prefix) => segment.starts_with(prefix),
@@ -92,7 +92,7 @@ impl IntendedResponses {
     }
 
     /// Whether the entries are within their bounds.
-    pub fn is_bounded(&self) -> bool {
+    pub fn is_within_limits(&self) -> bool {
         let mut texts = self.0.iter().flat_map(|entry| entry.method.iter().chain(&entry.path));
         self.0.len() <= INTENDED_MAX && texts.all(|text| text.len() <= PAGE_BYTES_MAX)
     }

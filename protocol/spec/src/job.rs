@@ -11,7 +11,8 @@ use baton_base::id::JobName;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
     /// Name, schedule and timeout.
-    pub title: JobSummary,
+    #[serde(rename = "title")]
+    pub summary: JobSummary,
     /// Executable and its arguments. A relative path refers to a file of the release.
     pub command: Vec<String>,
 }

@@ -15,7 +15,7 @@ pub struct UnknownKey {
     /// Dotted name of the section; empty at the top level of the file.
     pub section: String,
     /// All known keys of the section.
-    pub known: Vec<&'static str>,
+    pub known_keys: Vec<&'static str>,
 }
 
 impl UnknownKey {
@@ -29,22 +29,26 @@ impl UnknownKey {
             "" => "The file".to_owned(),
             section => format!("[{section}]"),
         };
-        format!(" {section} may have {}", self.known.join(", "))
+        format!(" {section} may have {}", self.known_keys.join(", "))
     }
 }
 
-/// Rejects the first key of `table` that is not in `known`. `section` is the dotted name of the
-/// table, empty at the top level of the file.
-pub fn check(table: &toml::Table, section: &str, known: &[&'static str]) -> Result<(), UnknownKey> {
-    let dotted =
+/// Rejects the first key of `table` that is not in `known_keys`. `section` is the dotted name of
+/// the table, empty at the top level of the file.
+pub fn check(
+    table: &toml::Table,
+    section: &str,
+    known_keys: &[&'static str],
+) -> Result<(), UnknownKey> {
+    let with_section =
         |key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
-    match table.keys().find(|key| !known.contains(&key.as_str())) {
+    match table.keys().find(|key| !known_keys.contains(&key.as_str())) {
         None => Ok(()),
         Some(key) => Err(UnknownKey {
-            key: dotted(key),
-            nearest: nearest(key, known).map(dotted),
+            key: with_section(key),
+            nearest: nearest(key, known_keys).map(with_section),
             section: section.to_owned(),
-            known: known.to_vec(),
+            known_keys: known_keys.to_vec(),
         }),
     }
 }

@@ -10,17 +10,21 @@ pub const ID_PLACEHOLDER: &str = ":id";
 /// Removes the query from a path, and replaces ids by [`ID_PLACEHOLDER`]. The result has no
 /// characters that are special to a terminal, a shell or a chat.
 pub fn normalize_path(path: &str) -> String {
-    let fold = |segment: &str| {
-        let is_extension =
-            |end: &str| end.len() <= 5 && end.starts_with(char::is_alphabetic) && is_name(end);
-        let dot = segment
+    let normalize_segment = |segment: &str| {
+        let is_extension = |suffix: &str| {
+            suffix.len() <= 5 && suffix.starts_with(char::is_alphabetic) && is_name(suffix)
+        };
+        let dot_index = segment
             .rsplit_once('.')
-            .filter(|(_, end)| is_extension(end))
+            .filter(|(_, suffix)| is_extension(suffix))
             .map(|(stem, _)| stem.len());
-        let (stem, extension) = segment.split_at(dot.unwrap_or(segment.len()));
+        let (stem, extension) = segment.split_at(dot_index.unwrap_or(segment.len()));
         format!("{}{extension}", if is_name(stem) { stem } else { ID_PLACEHOLDER })
     };
-    Vec::from_iter(path.split(['?', '#']).next().unwrap_or_default().split('/').map(fold)).join("/")
+    Vec::from_iter(
+        path.split(['?', '#']).next().unwrap_or_default().split('/').map(normalize_segment),
+    )
+    .join("/")
 }
 
 /// Whether a programmer is likely to have chosen this word, as with `v2` or `add-to-cart`, and not

@@ -92,20 +92,20 @@ pub(crate) fn parse_packages(
     key: &'static str,
     names: Vec<String>,
 ) -> Result<BTreeSet<String>, SpecError> {
-    let checked = |(at, name): (usize, String)| match name.trim().to_ascii_lowercase() {
-        _ if at >= PACKAGES_MAX => Err(SpecError::InvalidValue {
+    let check_name = |(position, name): (usize, String)| match name.trim().to_ascii_lowercase() {
+        _ if position >= PACKAGES_MAX => Err(SpecError::InvalidValue {
             key,
             value: name,
             wanted: "among the first 100: name fewer packages",
         }),
-        clean if is_package_name(&clean) => Ok(clean),
+        normalized_name if is_package_name(&normalized_name) => Ok(normalized_name),
         _ => Err(SpecError::InvalidValue {
             key,
             value: name,
             wanted: "the name of one package, such as libpq5",
         }),
     };
-    names.into_iter().enumerate().map(checked).collect()
+    names.into_iter().enumerate().map(check_name).collect()
 }
 
 pub fn is_package_name(text: &str) -> bool {
@@ -153,13 +153,13 @@ impl RuntimeSpec {
             (RuntimeTool::Maven, RuntimeTool::Java),
             (RuntimeTool::Gradle, RuntimeTool::Java),
         ];
-        match requirements.iter().find(|(tool, base)| {
-            runtime.tools.contains_key(tool) && !runtime.tools.contains_key(base)
+        match requirements.iter().find(|(tool, required_tool)| {
+            runtime.tools.contains_key(tool) && !runtime.tools.contains_key(required_tool)
         }) {
-            Some((tool, base)) => Err(SpecError::Runtime(format!(
+            Some((tool, required_tool)) => Err(SpecError::Runtime(format!(
                 "{} needs a version of {}, too",
                 tool.name(),
-                base.name()
+                required_tool.name()
             ))),
             None => Ok(runtime),
         }

@@ -41,20 +41,20 @@ impl FromStr for Schedule {
         if schedule.is_too_long() {
             return Err(ScheduleError(format!("it has more than {SCHEDULE_BYTES_MAX} bytes")));
         }
-        let refused = |cause: String| ScheduleError(format!("\"{schedule}\" {cause}"));
+        let schedule_error = |cause: String| ScheduleError(format!("\"{schedule}\" {cause}"));
         if fields.len() != 5 && !schedule.0.starts_with('@') {
-            return Err(refused(format!("has {} fields", fields.len())));
+            return Err(schedule_error(format!("has {} fields", fields.len())));
         }
         if let Err(error) = schedule.cron() {
-            return Err(refused(format!(
+            return Err(schedule_error(format!(
                 "is refused: {}",
                 error.to_string().trim_end_matches('.')
             )));
         }
-        let first = schedule.after(UnixTime(0), &TimeZone::default()).next();
-        match first {
+        let first_due_time = schedule.times_after(UnixTime(0), &TimeZone::default()).next();
+        match first_due_time {
             Some(_) => Ok(schedule),
-            None => Err(refused("names a day that never comes".to_owned())),
+            None => Err(schedule_error("names a day that never comes".to_owned())),
         }
     }
 }
@@ -71,10 +71,12 @@ impl Schedule {
     /// When daylight saving time changes, a job with a fixed hour and minute is still due once: at
     /// the end of a skipped hour, and in the first pass of a repeated hour. A job with `*` or `/`
     /// in these fields follows elapsed time.
-    pub fn after(&self, start: UnixTime, zone: &TimeZone) -> impl Iterator<Item = UnixTime> {
+    pub fn times_after(&self, start: UnixTime, zone: &TimeZone) -> impl Iterator<Item = UnixTime> {
         let cron = self.cron().ok();
-        let next = move |last: &LocalTime| cron.as_ref()?.find_next_occurrence(last, false).ok();
-        let times = core::iter::successors(zone.zoned(start).map(LocalTime), next).skip(1);
+        let next_occurrence =
+            move |last: &LocalTime| cron.as_ref()?.find_next_occurrence(last, false).ok();
+        let times =
+            core::iter::successors(zone.zoned(start).map(LocalTime), next_occurrence).skip(1);
         times.map(|time| UnixTime(time.0.timestamp().as_second().unsigned_abs()))
     }
 
@@ -121,12 +123,16 @@ impl CronDateTime for LocalTime {
                 .map(|part| i8::try_from(part).unwrap_or(i8::MAX));
         let time = DateTime::new(year, month, day, hour, minute, second, 0);
         let time = self.0.time_zone().to_ambiguous_zoned(time.map_err(|_| CronError::InvalidDate)?);
-        let valid = |zoned: Result<Zoned, _>| zoned.map(Self).map_err(|_| CronError::InvalidTime);
+        let to_local_time =
+            |zoned: Result<Zoned, _>| zoned.map(Self).map_err(|_| CronError::InvalidTime);
         Ok(match time.offset() {
-            AmbiguousOffset::Unambiguous { .. } => Resolution::Single(valid(time.unambiguous())?),
-            AmbiguousOffset::Fold { .. } => {
-                Resolution::Ambiguous(valid(time.clone().earlier())?, valid(time.later())?)
+            AmbiguousOffset::Unambiguous { .. } => {
+                Resolution::Single(to_local_time(time.unambiguous())?)
             }
+            AmbiguousOffset::Fold { .. } => Resolution::Ambiguous(
+                to_local_time(time.clone().earlier())?,
+                to_local_time(time.later())?,
+            ),
             AmbiguousOffset::Gap { .. } => Resolution::Gap,
         })
     }
@@ -152,7 +158,13 @@ mod tests {
         let shown = |time: UnixTime| {
             Timestamp::from_second(time.0.cast_signed()).unwrap().strftime("%d %H:%M").to_string()
         };
-        schedule.parse::<Schedule>().unwrap().after(start, &berlin).take(count).map(shown).collect()
+        schedule
+            .parse::<Schedule>()
+            .unwrap()
+            .times_after(start, &berlin)
+            .take(count)
+            .map(shown)
+            .collect()
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The service definition of a release: how its service is started, probed and drained. It comes
 //! from `baton.toml` at the root of the released tree.
+//!
+//! A visit is baton's own test requests to the pages of a new instance.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -43,8 +45,8 @@ pub struct ServiceSpec {
     /// Settings for all these processes, if the release is an image.
     pub container: Option<ContainerSpec>,
     /// Whether the release has no process of its own: a web server or PHP-FPM reads its files.
-    #[serde(with = "Field::<3>")]
-    pub is_files: bool,
+    #[serde(rename = "is_files", with = "Field::<3>")]
+    pub is_files_only: bool,
     /// Commands that run at set times, each time on one server of the group.
     #[serde(with = "Field::<4>")]
     pub jobs: Vec<JobSpec>,
@@ -61,8 +63,8 @@ pub struct ServiceSpec {
     #[serde(with = "Field::<5>")]
     pub has_runtime: bool,
     /// Workers that run on only one server of the group.
-    #[serde(with = "Field::<6>")]
-    pub once: Vec<WorkerName>,
+    #[serde(rename = "once", with = "Field::<6>")]
+    pub once_workers: Vec<WorkerName>,
     /// Rules for the web server, if the release has no process.
     #[serde(with = "Field::<6>")]
     pub site: SiteRules,
@@ -72,7 +74,7 @@ impl ServiceSpec {
     /// Whether the release needs a process but has neither a command nor an image, so that only a
     /// custom systemd unit can start it.
     pub fn needs_custom_unit(&self) -> bool {
-        self.run.command.is_empty() && self.container.is_none() && !self.is_files
+        self.run.command.is_empty() && self.container.is_none() && !self.is_files_only
     }
 
     /// Returns the settings of the main process and of each worker.
@@ -81,11 +83,11 @@ impl ServiceSpec {
     }
 
     pub fn task_summaries(&self) -> Vec<TaskSummary> {
-        self.tasks.iter().map(|task| task.title.clone()).collect()
+        self.tasks.iter().map(|task| task.summary.clone()).collect()
     }
 
     pub fn job_summaries(&self) -> Vec<JobSummary> {
-        self.jobs.iter().map(|job| job.title.clone()).collect()
+        self.jobs.iter().map(|job| job.summary.clone()).collect()
     }
 }
 
@@ -128,8 +130,8 @@ pub struct Readiness {
     /// Time limit from the start of the service to the first successful probe.
     pub deadline: Duration,
     /// Options of an HTTP probe.
-    #[serde(with = "Field::<3>")]
-    pub question: HttpProbeOptions,
+    #[serde(rename = "question", with = "Field::<3>")]
+    pub http_options: HttpProbeOptions,
     /// Paths that must work, in addition to the front page that each visit requests. An empty list
     /// turns the visit off.
     #[serde(with = "Field::<5>")]
@@ -148,7 +150,7 @@ impl Readiness {
             interval,
             timeout,
             deadline,
-            question: HttpProbeOptions::default(),
+            http_options: HttpProbeOptions::default(),
             pages: None,
             intended: IntendedResponses::default(),
         }
@@ -157,7 +159,7 @@ impl Readiness {
     /// Returns the pages that a visit requests; `None` if there is no visit. `has_site` says
     /// whether a balancer reaches the service by HTTP.
     pub fn pages_to_visit(&self, front_page: &str, has_site: bool) -> Option<Vec<String>> {
-        let is_on = match (&self.pages, &self.probe) {
+        let is_visit_enabled = match (&self.pages, &self.probe) {
             (Some(pages), _) => !pages.is_empty(),
             (None, ReadinessProbe::Http(_)) => true,
             (None, ReadinessProbe::Grpc(_)) => false,
@@ -168,16 +170,16 @@ impl Readiness {
         };
         // If the probe requests a login page, that may be the site's only page that loads its
         // styles.
-        let login = || Vec::from_iter(self.probe.path().filter(|path| path.contains("login")));
-        let further =
-            self.pages.clone().unwrap_or_else(login).into_iter().filter(|it| it != front_page);
-        is_on.then(|| [front_page.to_owned()].into_iter().chain(further).collect())
+        let login_page = || Vec::from_iter(self.probe.path().filter(|path| path.contains("login")));
+        let other_pages =
+            self.pages.clone().unwrap_or_else(login_page).into_iter().filter(|it| it != front_page);
+        is_visit_enabled.then(|| [front_page.to_owned()].into_iter().chain(other_pages).collect())
     }
 
     /// Returns the probe's path if a balancer can use it for a plain request, without further
     /// options.
     pub fn path(&self) -> Option<String> {
-        self.probe.path().filter(|_| self.question == HttpProbeOptions::default())
+        self.probe.path().filter(|_| self.http_options == HttpProbeOptions::default())
     }
 }
 

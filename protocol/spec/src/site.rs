@@ -80,8 +80,8 @@ pub enum SiteRuleFault {
 /// Strips the optional prefixes and suffixes that users write, as in `./dist/` and `/vendor`.
 fn normalize(text: &str) -> String {
     let text = text.trim().trim_end_matches('/');
-    let inside = text.strip_prefix("./").unwrap_or(text).trim_start_matches('/');
-    if inside == "." { String::new() } else { inside.to_owned() }
+    let relative_path = text.strip_prefix("./").unwrap_or(text).trim_start_matches('/');
+    if relative_path == "." { String::new() } else { relative_path.to_owned() }
 }
 
 fn check_path(path: &str) -> Result<(), SiteRuleFault> {
@@ -95,7 +95,7 @@ fn check_path(path: &str) -> Result<(), SiteRuleFault> {
     }
 }
 
-fn check_plain(path: &str) -> Result<(), SiteRuleFault> {
+fn check_plain_path(path: &str) -> Result<(), SiteRuleFault> {
     check_path(path)?;
     let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+@".contains(c));
     if is_plain { Ok(()) } else { Err(SiteRuleFault::Characters) }
@@ -105,12 +105,12 @@ fn check_plain(path: &str) -> Result<(), SiteRuleFault> {
 pub fn check_closed(entries: &[String]) -> Result<(), SiteRuleError> {
     for (position, entry) in entries.iter().enumerate() {
         let path = entry.strip_prefix(ANY_DIRECTORY).unwrap_or(entry);
-        let is_odd = path.contains("**")
+        let is_unsupported_pattern = path.contains("**")
             || path.matches('*').count() > WILDCARDS_MAX
             || path.starts_with('!');
         let fault = if position >= CLOSED_MAX {
             Some(SiteRuleFault::TooMany)
-        } else if is_odd {
+        } else if is_unsupported_pattern {
             Some(SiteRuleFault::Pattern)
         } else {
             check_path(path).err()
@@ -125,20 +125,20 @@ pub fn check_closed(entries: &[String]) -> Result<(), SiteRuleError> {
 /// Returns whether a name matches a pattern in which `*` stands for any text. Case is ignored.
 pub fn matches_glob(pattern: &str, name: &str) -> bool {
     let (pattern, name) = (pattern.to_ascii_lowercase(), name.to_ascii_lowercase());
-    let Some((first, others)) = pattern.split_once('*') else { return pattern == name };
-    let (middle, last) = others.rsplit_once('*').unwrap_or(("", others));
-    let between = name.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    let Some((prefix, after_first_star)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, suffix) = after_first_star.rsplit_once('*').unwrap_or(("", after_first_star));
+    let between = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
     between.is_some_and(|between| between.contains(middle))
 }
 
 /// Returns whether an entry of `closed` matches a path of the release or one of its parents.
 pub fn blocks(entry: &str, path: &str) -> bool {
     let names = Vec::from_iter(path.split('/'));
-    let (patterns, starts) = match entry.strip_prefix(ANY_DIRECTORY) {
+    let (patterns, start_positions) = match entry.strip_prefix(ANY_DIRECTORY) {
         Some(rest) => (Vec::from_iter(rest.split('/')), names.len()),
         None => (Vec::from_iter(entry.split('/')), 1),
     };
-    let mut windows = names.windows(patterns.len()).take(starts);
+    let mut windows = names.windows(patterns.len()).take(start_positions);
     windows
         .any(|names| patterns.iter().zip(names).all(|(pattern, name)| matches_glob(pattern, name)))
 }
@@ -162,21 +162,21 @@ impl SiteRules {
 
     /// Returns the root and the fallback, each with its key. Only the release may provide their
     /// content.
-    pub fn fixed_paths(&self) -> impl Iterator<Item = (&'static str, String)> {
+    pub fn root_and_fallback(&self) -> impl Iterator<Item = (&'static str, String)> {
         let root = self.root.clone().filter(|root| !root.is_empty());
-        let all = [("root", root), ("fallback", self.fallback_path())];
-        all.into_iter().filter_map(|(key, path)| Some((key, path?)))
+        let paths_by_key = [("root", root), ("fallback", self.fallback_path())];
+        paths_by_key.into_iter().filter_map(|(key, path)| Some((key, path?)))
     }
 
     /// Validates the rules. Neither the root nor the fallback may be inside one of the `writable`
     /// paths.
     pub(super) fn check(&self, writable: &[SafePath]) -> Result<(), SiteRuleError> {
         check_closed(&self.closed)?;
-        for (key, path) in self.fixed_paths() {
-            let refused = |fault| SiteRuleError { key, path: path.clone(), fault };
-            check_plain(&path).map_err(refused)?;
+        for (key, path) in self.root_and_fallback() {
+            let rule_error = |fault| SiteRuleError { key, path: path.clone(), fault };
+            check_plain_path(&path).map_err(rule_error)?;
             if writable.iter().any(|parent| Path::new(&path).starts_with(parent)) {
-                return Err(refused(SiteRuleFault::Writable));
+                return Err(rule_error(SiteRuleFault::Writable));
             }
             if let Some(entry) = self.closed.iter().find(|entry| blocks(entry, &path)) {
                 return Err(SiteRuleError {

@@ -13,7 +13,8 @@ use baton_base::id::TaskName;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     /// Name of the task, and when it runs.
-    pub title: TaskSummary,
+    #[serde(rename = "title")]
+    pub summary: TaskSummary,
     /// Executable and its arguments. A relative path refers to a file of the release.
     pub command: Vec<String>,
     /// Time that the task may take. After that it is killed.

@@ -16,10 +16,10 @@ pub enum TemplateError {
     Malformed(String),
 }
 
-/// Replaces each `${name}` in `text` by the result of `value` for that name.
+/// Replaces each `${name}` in `text` by the result of `lookup` for that name.
 pub(super) fn fill(
     text: &str,
-    value: impl Fn(&str) -> Option<String>,
+    lookup: impl Fn(&str) -> Option<String>,
 ) -> Result<String, TemplateError> {
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
@@ -32,7 +32,7 @@ pub(super) fn fill(
         }
         let (name, after) =
             split_name(after).ok_or_else(|| TemplateError::Malformed(text.into()))?;
-        filled.push_str(&value(name).ok_or_else(|| TemplateError::Missing(name.into()))?);
+        filled.push_str(&lookup(name).ok_or_else(|| TemplateError::Missing(name.into()))?);
         rest = after;
     }
     filled.push_str(rest);

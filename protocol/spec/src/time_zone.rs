@@ -27,13 +27,15 @@ impl Default for TimeZone {
 impl TimeZone {
     /// Returns whether the rule can be applied, and both texts are short.
     pub fn is_valid(&self) -> bool {
-        self.name.len().max(self.rule.len()) <= NAME_BYTES_MAX && self.local(UnixTime(0)).is_some()
+        self.name.len().max(self.rule.len()) <= NAME_BYTES_MAX
+            && self.local_time(UnixTime(0)).is_some()
     }
 
     /// Formats a time as the clocks of this zone show it: `2030-12-24 03:30 CET`.
     pub fn describe(&self, time: UnixTime) -> String {
-        let shown = self.zoned(time).map(|zoned| zoned.strftime("%Y-%m-%d %H:%M %Z").to_string());
-        shown.unwrap_or_else(|| format!("{} s after 1970", time.0))
+        let formatted_time =
+            self.zoned(time).map(|zoned| zoned.strftime("%Y-%m-%d %H:%M %Z").to_string());
+        formatted_time.unwrap_or_else(|| format!("{} s after 1970", time.0))
     }
 
     pub(crate) fn zoned(&self, time: UnixTime) -> Option<Zoned> {
@@ -42,7 +44,7 @@ impl TimeZone {
     }
 
     /// Returns the date and the time that the clocks of this zone show.
-    pub fn local(&self, now: UnixTime) -> Option<DateTime> {
+    pub fn local_time(&self, now: UnixTime) -> Option<DateTime> {
         self.zoned(now).map(|it| it.datetime())
     }
 }

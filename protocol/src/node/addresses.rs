@@ -19,12 +19,13 @@ use baton_base::time::Instant;
 use baton_mesh::membership::{self, NodeAddress};
 use baton_rollout::cluster::roster::{ADDRESSES_MAX, Member};
 
-/// Interval between two searches for the daemon with the later incarnation.
+/// Interval between two searches for the daemon with the later incarnation (the counter of a node's
+/// starts).
 const TWIN_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Number of searches in a row that must find no twin. A single search may coincide with a restart
 /// of the twin.
-const MISSES_MIN: u32 = 2;
+const EMPTY_SEARCHES_MIN: u32 = 2;
 
 /// Addresses that the roster does not have yet, and the state of the search for a twin.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ pub(super) struct AddressState {
     /// Addresses that members have announced for themselves.
     announced: BTreeMap<NodeId, Vec<NodeAddress>>,
     next_search_at: Option<Instant>,
-    misses: u32,
+    empty_searches: u32,
 }
 
 impl Node {
@@ -73,6 +74,7 @@ impl Node {
         }
         self.membership
             .handle(now, membership::Input::Moved { node, addresses: addresses.clone() });
+        // Forward only what the member has announced itself, and only if it is new.
         if from == node
             && self.address_state.announced.insert(node, addresses.clone()).as_ref()
                 != Some(&addresses)
@@ -99,20 +101,22 @@ impl Node {
         }
         if self.address_state.next_search_at.is_none_or(|at| now >= at) {
             self.address_state.next_search_at = Some(now.after(TWIN_SEARCH_INTERVAL));
-            let others = member.addresses.iter().filter(|it| !self.config.addresses.contains(it));
-            self.outputs.push_back(Output::SearchTwin(others.cloned().collect()));
+            let twin_addresses =
+                member.addresses.iter().filter(|it| !self.config.addresses.contains(it));
+            self.outputs.push_back(Output::SearchTwin(twin_addresses.cloned().collect()));
         }
     }
 
     /// Replaces the twin if it is gone: the daemon restarts with an incarnation above the twin's.
     pub(super) fn handle_twin_search_result(&mut self, is_found: bool) {
-        self.address_state.misses =
-            if is_found { 0 } else { self.address_state.misses.saturating_add(1) };
-        let later = self.cluster().members().get(&self.config.node).map(|it| it.incarnation);
-        if let Some(later) = later.filter(|it| *it > self.incarnation)
-            && self.address_state.misses == MISSES_MIN
+        self.address_state.empty_searches =
+            if is_found { 0 } else { self.address_state.empty_searches.saturating_add(1) };
+        let logged_incarnation =
+            self.cluster().members().get(&self.config.node).map(|it| it.incarnation);
+        if let Some(logged_incarnation) = logged_incarnation.filter(|it| *it > self.incarnation)
+            && self.address_state.empty_searches == EMPTY_SEARCHES_MIN
         {
-            let write = (DiskKey::Incarnation, Some(codec::encode(&later).into()));
+            let write = (DiskKey::Incarnation, Some(codec::encode(&logged_incarnation).into()));
             self.persist(BatchOwner::Restart, vec![write]);
         }
     }

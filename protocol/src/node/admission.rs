@@ -27,10 +27,12 @@ pub(super) struct JoinAttempt {
 
 impl JoinAttempt {
     /// Returns the node to contact next, round-robin.
-    fn next(&self, connected: impl Iterator<Item = NodeId>) -> Option<NodeId> {
-        let all: Vec<_> = connected.collect();
-        let after = all.iter().find(|node| self.last_contacted.is_none_or(|asked| **node > asked));
-        after.or(all.first()).copied()
+    fn next_contact(&self, connected: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        let connected_nodes: Vec<_> = connected.collect();
+        let successor = connected_nodes
+            .iter()
+            .find(|node| self.last_contacted.is_none_or(|last_node| **node > last_node));
+        successor.or(connected_nodes.first()).copied()
     }
 
     fn is_backing_off(&self, now: Instant) -> bool {
@@ -45,16 +47,16 @@ impl Node {
 
     /// Asks one of the connected nodes to admit this node.
     pub(super) fn request_admission(&mut self, now: Instant) {
-        if let Some(node) = self.application.next(self.sessions.members()) {
+        if let Some(node) = self.join_attempt.next_contact(self.sessions.members()) {
             self.request_admission_from(now, node);
         }
     }
 
     pub(super) fn request_admission_from(&mut self, now: Instant, node: NodeId) {
-        if !self.is_incarnation_durable || self.application.is_backing_off(now) {
+        if !self.is_incarnation_durable || self.join_attempt.is_backing_off(now) {
             return;
         }
-        self.application.last_contacted = Some(node);
+        self.join_attempt.last_contacted = Some(node);
         let candidate = self.candidate(self.incarnation);
         self.send(node, &Message::Apply(candidate));
     }
@@ -66,19 +68,24 @@ impl Node {
         candidate: JoinCandidate,
     ) {
         // Only members can let others in. The candidate asks another node.
-        let can_ask = self.is_member() && !self.requests.has_candidate(from);
-        if candidate.certificate.node != from || !can_ask {
+        let can_forward = self.is_member() && !self.requests.has_candidate(from);
+        if candidate.certificate.node != from || !can_forward {
             return;
         }
         if self.cluster().members().contains_key(&from) {
             return self.send(from, &Message::Verdict(Ok(())));
         }
-        if self.levels.is_below(from, self.cluster().level()) {
+        if self.peer_levels.is_below(from, self.cluster().level()) {
             return self.send(from, &Message::Verdict(Err(self.upgrade_required_message())));
         }
         // If there is no leader, the candidate asks again.
-        let after = self.cluster().applied();
-        self.requests.add(now, Requester::Candidate(from), after, ClusterCommand::Admit(candidate));
+        let applied_index = self.cluster().applied();
+        self.requests.add(
+            now,
+            Requester::Candidate(from),
+            applied_index,
+            ClusterCommand::Admit(candidate),
+        );
     }
 
     pub(super) fn handle_admission_result(&mut self, now: Instant, verdict: Result<(), String>) {
@@ -87,7 +94,7 @@ impl Node {
         if let Err(reason) = verdict
             && !self.is_member()
         {
-            self.application.retry_at = now.after(REJECTION_RETRY_DELAY);
+            self.join_attempt.retry_at = now.after(REJECTION_RETRY_DELAY);
             self.outputs.push_back(Output::Diagnostic(NodeDiagnostic::NotAdmitted { reason }));
         }
     }
@@ -107,10 +114,10 @@ mod tests {
         let mut application = JoinAttempt::default();
         let mut asked = Vec::new();
         for _ in 0..4 {
-            application.last_contacted = application.next(connected.into_iter());
+            application.last_contacted = application.next_contact(connected.into_iter());
             asked.extend(application.last_contacted);
         }
         assert_eq!(asked, [node(1), node(4), node(9), node(1)]);
-        assert_eq!(application.next(core::iter::empty()), None);
+        assert_eq!(application.next_contact(core::iter::empty()), None);
     }
 }

@@ -18,16 +18,16 @@ impl Node {
     pub(super) fn handle_connection_event(&mut self, now: Instant, event: ConnectionEvent) {
         match event {
             ConnectionEvent::Connected { node, level, .. } => {
-                if let Err(denied) = self.sessions.open(node) {
-                    return self.hang_up(node, denied.to_string());
+                if let Err(error) = self.sessions.open(node) {
+                    return self.hang_up(node, error.to_string());
                 }
-                self.levels.open(node, level);
+                self.peer_levels.open(node, level);
                 self.membership.handle(now, membership::Input::Connection(event));
                 self.send(node, &Message::Proof(self.config.certificate.clone()));
             }
             ConnectionEvent::Disconnected { node } => {
                 self.sessions.close(node);
-                self.levels.close(node);
+                self.peer_levels.close(node);
                 self.membership.handle(now, membership::Input::Connection(event));
                 self.replica.handle(now, replica::Input::Down(node));
                 self.send_to_voter(now, consensus::Input::PeerLost(node));
@@ -55,13 +55,14 @@ impl Node {
         if self.removals.contains(from) {
             return self.hang_up(from, SessionError::Removed.to_string());
         }
-        let vouched = self.config.voters.vouch_for(from, cluster.applied());
-        match self.sessions.prove(self.config.mesh, cluster, vouched, from, certificate) {
-            Err(denied) => {
-                if denied == SessionError::Removed {
+        let is_listed_in_token = self.config.token_voters.vouch_for(from, cluster.applied());
+        match self.sessions.prove(self.config.mesh, cluster, is_listed_in_token, from, certificate)
+        {
+            Err(error) => {
+                if error == SessionError::Removed {
                     self.send_takeover(from); // a lost voter that is back must stop voting
                 }
-                self.hang_up(from, denied.to_string());
+                self.hang_up(from, error.to_string());
             }
             Ok(SessionTrust::Member) => self.admit(now, from),
             // The peer may apply for membership, or be in a newer roster than this node has. Until
@@ -72,7 +73,7 @@ impl Node {
     }
 
     fn admit(&mut self, now: Instant, node: NodeId) {
-        if self.levels.is_below(node, self.cluster().level()) {
+        if self.peer_levels.is_below(node, self.cluster().level()) {
             return self.reject_outdated(now, node);
         }
         self.outputs.push_back(Output::Admit(node));
@@ -93,10 +94,11 @@ impl Node {
         }
         let roster = Arc::clone(self.replica.roster());
         let nodes = roster.len();
-        let changed = self.sessions.apply_roster(self.config.node, cluster, &self.config.voters);
+        let trust_changes =
+            self.sessions.apply_roster(self.config.node, cluster, &self.config.token_voters);
         self.membership.handle(now, membership::Input::Roster(roster));
         self.swarm.handle(now, swarm::Input::MeshSize { nodes });
-        for (node, trust) in changed {
+        for (node, trust) in trust_changes {
             match trust {
                 SessionTrust::Member => self.admit(now, node),
                 _ => self.hang_up(node, "it is no member of the mesh".to_owned()),

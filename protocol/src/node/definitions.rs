@@ -1,5 +1,6 @@
 //! Computes the group definitions that this node should run with, and when a slot can move to a new
-//! port.
+//! port. A slot is one of the two places, each with its own port, in which a server can run an
+//! instance of a service.
 
 use std::collections::BTreeMap;
 
@@ -15,45 +16,48 @@ impl Node {
     pub(super) fn moving_slots(&self, name: &GroupName) -> [bool; 2] {
         let definition =
             self.cluster().groups().get(name).and_then(|group| group.settings.definition.as_ref());
-        let fixed = self.config.fixed_ports.get(name).copied().unwrap_or_default();
+        let fixed_ports = self.config.fixed_ports.get(name).copied().unwrap_or_default();
         definition
             .zip(self.config.groups.get(name))
-            .map(|(definition, current)| definition.layout.moving_slots(*current, fixed))
+            .map(|(definition, current_ports)| {
+                definition.layout.moving_slots(*current_ports, fixed_ports)
+            })
             .unwrap_or_default()
     }
 
     /// Returns the definitions for the next start of the daemon; `None` if the current ones must
-    /// stay. A slot that is still in use keeps its port. `has_table` returns whether `node.toml`
-    /// has a table for a group.
+    /// stay. A slot that is still in use keeps its port. `has_node_toml_section` returns whether
+    /// `node.toml` has a section for a group.
     pub fn definitions(
         &self,
         now: Instant,
-        has_table: impl Fn(&GroupName) -> bool,
+        has_node_toml_section: impl Fn(&GroupName) -> bool,
     ) -> Option<BTreeMap<GroupName, LocalDefinition>> {
         // An old state of the log may lack a group whose service runs.
-        let mut all = self
+        let mut definitions = self
             .cluster()
-            .definitions_for(self.id(), has_table)
+            .definitions_for(self.id(), has_node_toml_section)
             .filter(|_| self.agent.has_current_log())?;
-        for (name, definition) in &mut all {
+        for (name, definition) in &mut definitions {
             for slot in Slot::BOTH {
                 if slot.pick(self.moving_slots(name)) && !self.agent.is_vacant(now, name, slot) {
                     definition.layout.keep_port(slot, *self.config.groups.get(name)?);
                 }
             }
         }
-        Some(all)
+        Some(definitions)
     }
 
     /// Whether `command` is a `Begin` that must wait until the log has this node's new ports. The
     /// leader compares the balancers with the ports in the log.
-    pub(super) fn awaits_announcement(&self, command: &ClusterCommand) -> bool {
+    pub(super) fn awaits_port_announcement(&self, command: &ClusterCommand) -> bool {
         let ClusterCommand::Begin { permit, .. } = command else { return false };
         let is_unannounced = || {
             let name = &self.cluster().permits().get(permit)?.step()?.group;
             let group = self.cluster().groups().get(name)?;
-            let differs = group.members.get(&self.id())?.ports != *self.config.groups.get(name)?;
-            Some(differs && !group.settings.edits.former_ports.is_empty())
+            let ports_differ =
+                group.members.get(&self.id())?.ports != *self.config.groups.get(name)?;
+            Some(ports_differ && !group.settings.edits.former_ports.is_empty())
         };
         is_unannounced().unwrap_or(false)
     }

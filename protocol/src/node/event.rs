@@ -2,6 +2,15 @@
 //!
 //! The *driver* is the daemon or the simulator. It carries out each output, and reports the result
 //! as an input.
+//!
+//! Other terms:
+//! - The runtime is the part of the driver that runs services, and the store the part that keeps
+//!   releases on disk.
+//! - A permit is the leader's permission to disrupt a server or to run a task, and its holder is
+//!   that server.
+//! - A gate is a check that a release must pass, and a visit is baton's own test requests to a
+//!   site.
+//! - A level is a version of the formats, and an incarnation is one run of a node's daemon.
 
 use crate::node::settings::ProcessSettings;
 use baton_base::disk::{WriteBatch, WriteToken};
@@ -219,7 +228,7 @@ pub enum Operation {
         /// External balancer that replaces the current one.
         external_balancer: Option<baton_rollout::external_balancer::ExternalBalancer>,
         /// Further paths in containers whose databases may be discarded; an empty set revokes all.
-        disposable: Option<std::collections::BTreeSet<String>>,
+        disposable_paths: Option<std::collections::BTreeSet<String>>,
         person: String,
     },
     /// Declare that the balancer on an unreachable node is switched off.
@@ -259,7 +268,7 @@ pub enum Operation {
         direction: RolloutDirection,
         /// Rollout that must still be the group's last one; the lowest id if the group must have
         /// had none.
-        after: Option<RolloutId>,
+        expected_last_rollout: Option<RolloutId>,
         /// Whether the error guard is off for this rollout.
         skips_guard: bool,
         /// Whether this rollout may restart the last server that serves.
@@ -286,7 +295,7 @@ pub enum Operation {
     /// Take this node out of a group. Its service keeps running, but does not count for the group.
     LeaveGroup { group: GroupName, person: String },
     /// Control the active rollout, for example pause or resume it.
-    Steer { group: GroupName, order: RolloutOperation, person: String },
+    Steer { group: GroupName, operation: RolloutOperation, person: String },
     /// Resolve a task that has failed or was interrupted, and continue its rollout.
     SettleTask {
         group: GroupName,
@@ -298,7 +307,7 @@ pub enum Operation {
     /// Close a permit whose holder cannot close it.
     Override {
         permit: PermitId,
-        /// Whether the admin declares that the holder is fenced.
+        /// Whether the admin declares that the holder is fenced: certain not to act any more.
         fenced: bool,
         /// Reason, for the audit log.
         reason: String,
@@ -351,7 +360,7 @@ pub enum Operation {
         /// Takeover that the root key has signed. It names this node.
         takeover: SignedTakeover,
         /// Whether to continue without the changes that only another server knows.
-        as_is: bool,
+        skip_catch_up: bool,
         person: String,
     },
     /// Submit a command that an operator outside the mesh has signed. See
@@ -369,8 +378,8 @@ pub enum Operation {
     Quarantine {
         group: GroupName,
         node: NodeName,
-        /// `true` excludes the node, `false` includes it.
-        on: bool,
+        /// Whether the node is excluded from the count.
+        is_quarantined: bool,
         person: String,
     },
 }

@@ -22,7 +22,7 @@ use baton_rollout::cluster::signed_command::{
 const DRAFT_NUMBER_MIN: u64 = 1 << 63;
 
 /// Maximum size of an external command, which holds little more than a few names.
-const STATEMENT_BYTES_MAX: usize = 1024;
+const EXTERNAL_COMMAND_BYTES_MAX: usize = 1024;
 
 /// Signature of an operator outside the mesh, with the verified credential.
 #[derive(Clone, Debug)]
@@ -45,21 +45,21 @@ impl Node {
         skips_guard: bool,
         person: String,
     ) -> Result<Vec<u8>, OperationError> {
-        let expected = self.group_generation(&group)?;
+        let expected_generation = self.group_generation(&group)?;
         // A CI system rolls back to an earlier release by running its old job again.
-        let known = self.cluster().groups().get(&group);
+        let group_state = self.cluster().groups().get(&group);
         let direction =
-            known.map_or(RolloutDirection::Forward, |group| group.direction_to(release));
-        let new = NewRollout {
+            group_state.map_or(RolloutDirection::Forward, |group| group.direction_to(release));
+        let new_rollout = NewRollout {
             group,
             release,
-            expected,
+            expected_generation,
             direction,
-            skips_guard,
+            skips_error_guard: skips_guard,
             allow_downtime: false,
             person,
         };
-        self.draft(random, ClusterCommand::CreateRollout(new))
+        self.draft(random, ClusterCommand::CreateRollout(new_rollout))
     }
 
     /// Like [`Self::draft_deployment`], for a command that controls the active rollout.
@@ -70,21 +70,21 @@ impl Node {
         &self,
         random: u64,
         group: GroupName,
-        order: RolloutOperation,
+        operation: RolloutOperation,
         person: String,
     ) -> Result<Vec<u8>, OperationError> {
-        self.draft(random, self.build_command(Operation::Steer { group, order, person })?)
+        self.draft(random, self.build_command(Operation::Steer { group, operation, person })?)
     }
 
     fn draft(&self, random: u64, command: ClusterCommand) -> Result<Vec<u8>, OperationError> {
-        let allowed =
+        let level_check =
             self.cluster().check_level(Level::for_frame(&codec::encode(&command)), &command);
-        allowed.map_err(|rejection| OperationError::Refused(rejection.to_string()))?;
+        level_check.map_err(|rejection| OperationError::Refused(rejection.to_string()))?;
         Ok(codec::encode(&CommandEnvelope {
             mesh: self.config.mesh,
             by: self.config.node,
-            request: random | DRAFT_NUMBER_MIN,
-            after: self.cluster().applied(),
+            request_number: random | DRAFT_NUMBER_MIN,
+            applied_index: self.cluster().applied(),
             command,
         }))
     }
@@ -93,18 +93,23 @@ impl Node {
     pub(super) fn submit_external_command(
         &mut self,
         now: Instant,
-        id: RequestId,
-        order: ExternallySignedCommand,
+        request_id: RequestId,
+        external_command: ExternallySignedCommand,
     ) {
-        let added = self.verify_external_command(&order).and_then(|(statement, credential)| {
-            let CommandEnvelope { request, after, command, .. } = statement;
-            let by = ExternalOperator { signature: order.by_operator, credential };
-            let asker = Requester::User(id);
-            let is_added = self.requests.add_external(now, asker, request, after, command, by);
-            is_added.then_some(()).ok_or(OperationError::Busy)
-        });
-        if let Err(failure) = added {
-            self.outputs.push_back(Output::Response(id, Err(failure)));
+        let result =
+            self.verify_external_command(&external_command).and_then(|(envelope, credential)| {
+                let CommandEnvelope {
+                    request_number: request, applied_index: after, command, ..
+                } = envelope;
+                let operator =
+                    ExternalOperator { signature: external_command.operator_signature, credential };
+                let requester = Requester::User(request_id);
+                let is_added =
+                    self.requests.add_external(now, requester, request, after, command, operator);
+                is_added.then_some(()).ok_or(OperationError::Busy)
+            });
+        if let Err(failure) = result {
+            self.outputs.push_back(Output::Response(request_id, Err(failure)));
         }
     }
 
@@ -112,29 +117,30 @@ impl Node {
     /// accepted: any other command would act in this server's name.
     pub(super) fn verify_external_command(
         &self,
-        order: &ExternallySignedCommand,
+        external_command: &ExternallySignedCommand,
     ) -> Result<(CommandEnvelope, Credential), OperationError> {
         let refused = |text: String| OperationError::Refused(text);
-        if order.statement.len() > STATEMENT_BYTES_MAX {
+        if external_command.envelope_bytes.len() > EXTERNAL_COMMAND_BYTES_MAX {
             return Err(refused("the order is too long".to_owned()));
         }
-        let (statement, credential) =
-            order.verify(self.config.mesh).map_err(|error| refused(error.to_string()))?;
-        let is_draft = statement.by == self.config.node
-            && statement.request >= DRAFT_NUMBER_MIN
-            && statement.after <= self.cluster().applied()
-            && matches!(statement.command, ClusterCommand::CreateRollout(_) | ClusterCommand::Steer { .. })
+        let (envelope, credential) = external_command
+            .verify(self.config.mesh)
+            .map_err(|error| refused(error.to_string()))?;
+        let is_draft = envelope.by == self.config.node
+            && envelope.request_number >= DRAFT_NUMBER_MIN
+            && envelope.applied_index <= self.cluster().applied()
+            && matches!(envelope.command, ClusterCommand::CreateRollout(_) | ClusterCommand::Steer { .. })
             // This node encodes the command again, and the operator's signature must still match.
-            && codec::encode(&statement) == order.statement;
+            && codec::encode(&envelope) == external_command.envelope_bytes;
         if !is_draft {
             return Err(refused("this server has not drafted the order".to_owned()));
         }
         // From outside the mesh, a key may only abort, roll back or promote its own rollouts.
         // Anything else must be submitted on a server.
-        if let RequiredRole::Owner(steering) = statement.command.required_role(statement.by) {
-            let checked = self.cluster().check_own_rollout(&credential, steering);
-            checked.map_err(|reason| refused(reason.to_string()))?;
+        if let RequiredRole::Owner(steering) = envelope.command.required_role(envelope.by) {
+            let ownership_check = self.cluster().check_own_rollout(&credential, steering);
+            ownership_check.map_err(|reason| refused(reason.to_string()))?;
         }
-        Ok((statement, credential))
+        Ok((envelope, credential))
     }
 }

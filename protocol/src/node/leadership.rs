@@ -1,4 +1,5 @@
-//! Tracks which node is the leader, and runs the coordinator while this node is.
+//! Tracks which node is the leader. While this node leads, it runs the coordinator, which decides
+//! about rollouts and grants permits (permissions to disrupt a server).
 
 use core::time::Duration;
 
@@ -52,7 +53,7 @@ impl Node {
             return;
         }
         self.leader = leader;
-        self.entries_from = None;
+        self.catch_up_source = None;
         self.leader_term = match self.role {
             VoterRole::Leader { term } => term,
             // A voter learns the term when the new leader polls it. A non-voter keeps the highest
@@ -129,8 +130,8 @@ impl Node {
     }
 
     pub(super) fn request_reports(&mut self, now: Instant, round: Round) {
-        let connected: Vec<_> = self.sessions.members().collect();
-        for node in connected {
+        let connected_members: Vec<_> = self.sessions.members().collect();
+        for node in connected_members {
             self.send(node, &Message::Ask(round));
         }
         self.agent.handle(now, agent::Input::ReportRequested(round));
@@ -159,7 +160,8 @@ impl Node {
         }
     }
 
-    /// As the leader, sends a node an update about the visits of a group.
+    /// As the leader, sends a node an update about the visits of a group (baton's own test requests
+    /// to new instances).
     pub(super) fn send_visit_update(
         &mut self,
         now: Instant,

@@ -67,10 +67,10 @@ impl PeerLevels {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LevelOutlook {
     /// Members whose daemons do not understand the level of the leader.
-    pub behind: Vec<NodeId>,
+    pub outdated_members: Vec<NodeId>,
     /// Members whose level is unknown, because they do not respond, or because two daemons respond
     /// for them.
-    pub unknown: Vec<NodeId>,
+    pub members_of_unknown_level: Vec<NodeId>,
     /// Time at which the level rises automatically. `None` until all members are upgraded.
     pub rises_at: Option<UnixTime>,
 }
@@ -85,20 +85,21 @@ impl Node {
     fn outlook(&self, now: Instant, level: Level) -> Option<LevelOutlook> {
         let (cluster, reports) = (self.cluster(), self.coordinator.as_ref()?.reports());
         let mut outlook = LevelOutlook::default();
-        let mut last = Some(self.config.upgraded_at);
+        let mut last_upgrade_at = Some(self.config.upgraded_at);
         for node in cluster.members().keys().copied().filter(|node| *node != self.config.node) {
             let is_responding = reports.fresh_report(now, cluster, node).is_some()
                 && !reports.is_duplicated(now, node);
-            match self.levels.peers.get(&node).filter(|_| self.sessions.is_member(node)) {
-                Some(peer) if peer.level < level => outlook.behind.push(node),
+            match self.peer_levels.peers.get(&node).filter(|_| self.sessions.is_member(node)) {
+                Some(peer) if peer.level < level => outlook.outdated_members.push(node),
                 Some(peer) if is_responding => {
-                    last = last.zip(peer.upgraded_at).map(|(a, b)| a.max(b))
+                    last_upgrade_at = last_upgrade_at.zip(peer.upgraded_at).map(|(a, b)| a.max(b))
                 }
-                _ => outlook.unknown.push(node),
+                _ => outlook.members_of_unknown_level.push(node),
             }
         }
-        if outlook.behind.is_empty() && outlook.unknown.is_empty() {
-            outlook.rises_at = last.map(|last| UnixTime(last.0.saturating_add(LEVEL_RISE_DELAY)));
+        if outlook.outdated_members.is_empty() && outlook.members_of_unknown_level.is_empty() {
+            outlook.rises_at = last_upgrade_at
+                .map(|upgraded_at| UnixTime(upgraded_at.0.saturating_add(LEVEL_RISE_DELAY)));
         }
         Some(outlook)
     }
@@ -109,7 +110,7 @@ impl Node {
         let is_kept_out = |node: &NodeId| {
             self.cluster().members().contains_key(node) && !self.sessions.is_member(*node)
         };
-        self.levels.rejected.keys().copied().filter(is_kept_out)
+        self.peer_levels.rejected.keys().copied().filter(is_kept_out)
     }
 
     /// Checks, as the leader, that every member can read a command.
@@ -121,13 +122,14 @@ impl Node {
     ) -> Result<(), String> {
         let (cluster, level) = (self.cluster(), Level::for_frame(&signed.bytes));
         cluster.check_level(level, command).map_err(|rejection| rejection.to_string())?;
-        if command.new_level().is_some_and(|new| new > level.max(cluster.level())) {
+        if command.new_level().is_some_and(|new_level| new_level > level.max(cluster.level())) {
             return Err("the leader does not understand that level".to_owned());
         }
         if level <= cluster.level() {
             return Ok(());
         }
-        let LevelOutlook { behind, unknown, .. } = self.outlook(now, level).unwrap_or_default();
+        let LevelOutlook { outdated_members: behind, members_of_unknown_level: unknown, .. } =
+            self.outlook(now, level).unwrap_or_default();
         if let Some(node) = behind.first().filter(|_| !mutant::active(Mutant::RiseWhileBehind)) {
             return Err(format!("{} needs the upgrade first", cluster.node_name(*node)));
         }
@@ -149,7 +151,7 @@ impl Node {
         if self.voter.as_ref().map(Voter::last_index) != Some(cluster.applied()) {
             return Err("the log is busy".to_owned());
         }
-        let entry = LogCommand { signed: signed.clone(), at: self.wall_clock, refusal: None };
+        let entry = LogCommand { signed: signed.clone(), at: self.wall_clock, rejection: None };
         let entry = CommittedEntry::Command(codec::encode(&entry));
         let applied = cluster.apply(cluster.applied().next(), &entry);
         applied.outcome.map(drop).map_err(|rejection| rejection.to_string())
@@ -157,9 +159,9 @@ impl Node {
 
     /// Raises the level, as the leader, once the last member was upgraded long enough ago.
     pub(super) fn raise_level_when_due(&mut self, now: Instant) {
-        self.levels.rejected.retain(|_, at| now.since(*at) < REJECTION_TTL);
-        let due = self.level_outlook(now).and_then(|outlook| outlook.rises_at);
-        if due.is_some_and(|at| at <= self.wall_clock) {
+        self.peer_levels.rejected.retain(|_, at| now.since(*at) < REJECTION_TTL);
+        let rises_at = self.level_outlook(now).and_then(|outlook| outlook.rises_at);
+        if rises_at.is_some_and(|at| at <= self.wall_clock) {
             self.propose(
                 now,
                 ClusterCommand::RaiseLevel(LevelRaise { level: self.config.level, person: None }),
@@ -171,7 +173,7 @@ impl Node {
     /// mesh's level.
     pub(super) fn send_upgrade_time(&mut self, leader: NodeId) {
         let level = self.cluster().level();
-        let peer = self.levels.peers.get_mut(&leader);
+        let peer = self.peer_levels.peers.get_mut(&leader);
         if let Some(peer) = peer.filter(|peer| peer.level > level && !peer.is_notified) {
             peer.is_notified = true;
             self.send(leader, &Message::Upgraded(self.config.upgraded_at));
@@ -182,15 +184,15 @@ impl Node {
     /// from them or sent to them.
     pub(super) fn reject_outdated_members(&mut self, now: Instant) {
         let level = self.cluster().level();
-        let is_old = |node: &NodeId| self.levels.is_below(*node, level);
-        for node in self.sessions.members().filter(is_old).collect::<Vec<_>>() {
+        let is_outdated = |node: &NodeId| self.peer_levels.is_below(*node, level);
+        for node in self.sessions.members().filter(is_outdated).collect::<Vec<_>>() {
             self.reject_outdated(now, node);
         }
     }
 
     pub(super) fn reject_outdated(&mut self, now: Instant, node: NodeId) {
         if self.cluster().members().contains_key(&node) {
-            self.levels.rejected.insert(node, now);
+            self.peer_levels.rejected.insert(node, now);
         }
         self.sessions.close(node);
         self.hang_up(node, self.upgrade_required_message());

@@ -16,20 +16,21 @@ impl Node {
     pub(super) fn reconcile_voter(&mut self, now: Instant) {
         let cluster = self.replica.cluster();
         let me = self.config.node;
-        let allotted = cluster.members().get(&me).and_then(|member| member.voter);
-        let seated = cluster.voters().all().find(|(_, node)| *node == me).map(|(id, _)| id);
-        let Some(id) = seated.or(allotted) else {
+        let allotted_id = cluster.members().get(&me).and_then(|member| member.voter);
+        let id_in_voter_set =
+            cluster.voters().all().find(|(_, node)| *node == me).map(|(id, _)| id);
+        let Some(id) = id_in_voter_set.or(allotted_id) else {
             // A voter's id is the log index at which it was allotted. A state older than that index
             // says nothing about the voter, so the voter must not be stopped.
             let is_known = |voter: &Voter| self.cluster().applied().0 >= voter.id().0;
             if self.voter.as_ref().is_some_and(is_known) {
-                self.farewell = self.voter.take().map(Voter::into_removed);
+                self.removed_voter = self.voter.take().map(Voter::into_removed);
                 self.retire_voter(now);
             }
             return;
         };
-        let current = self.voter.as_ref().map(Voter::id);
-        if current < Some(id) && self.may_become_voter(id) {
+        let current_id = self.voter.as_ref().map(Voter::id);
+        if current_id < Some(id) && self.may_become_voter(id) {
             self.become_voter(now, id);
         }
     }
@@ -39,25 +40,29 @@ impl Node {
     /// A voter that has already voted may have lost its log, with its disk or because the consensus
     /// library failed. It must not return under the same id with an empty log, because its vote
     /// could undo entries that it helped to commit. It is replaced, and then gets a new id. An
-    /// incarnation that the log has not confirmed may run on an old disk, so it does not become a
-    /// voter either.
+    /// incarnation (one run of the daemon) that the log has not confirmed may run on an old disk,
+    /// so it does not become a voter either.
     fn may_become_voter(&self, id: VoterId) -> bool {
         let cluster = self.replica.cluster();
         let voters = cluster.voters();
         let was_voter = voters.voters.contains_key(&id) || voters.outgoing.contains_key(&id);
         let member = cluster.members().get(&self.config.node);
-        let confirmed = member.is_some_and(|member| member.incarnation == self.incarnation);
-        confirmed && !was_voter && self.failed_voter != Some(id)
+        let is_incarnation_confirmed =
+            member.is_some_and(|member| member.incarnation == self.incarnation);
+        is_incarnation_confirmed && !was_voter && self.failed_voter != Some(id)
     }
 
     fn become_voter(&mut self, now: Instant, id: VoterId) {
         self.delete_log();
-        let settings = consensus::VoterConfig::with_tail(self.rng.next_u64(), self.config.log_tail);
-        if let Ok(voter) = Voter::join(settings, id, self.config.node, now) {
+        let voter_config = consensus::VoterConfig::with_snapshot_interval(
+            self.rng.next_u64(),
+            self.config.log_tail,
+        );
+        if let Ok(voter) = Voter::join(voter_config, id, self.config.node, now) {
             self.voter = Some(voter);
             self.sync_voter_ids(now);
-            let connected: Vec<_> = self.sessions.members().collect();
-            for node in connected {
+            let connected_members: Vec<_> = self.sessions.members().collect();
+            for node in connected_members {
                 self.send_to_voter(now, consensus::Input::PeerConnected(node));
             }
         }
@@ -78,17 +83,18 @@ impl Node {
 
     /// Returns the writes that delete everything that a voter has left on this disk.
     pub(super) fn log_deletion_writes(&mut self) -> Vec<Write> {
-        let entries = core::mem::take(&mut self.kept_entries).into_iter().map(DiskKey::Entry);
-        let gone =
+        let entries =
+            core::mem::take(&mut self.stored_entry_indexes).into_iter().map(DiskKey::Entry);
+        let keys_to_delete =
             [DiskKey::Voter, DiskKey::HardState, DiskKey::Snapshot].into_iter().chain(entries);
-        gone.map(|key| (key, None)).collect()
+        keys_to_delete.map(|key| (key, None)).collect()
     }
 
     pub(super) fn track_entries(&mut self, writes: &[Write]) {
         for (key, value) in writes {
             match (key, value) {
-                (DiskKey::Entry(index), Some(_)) => self.kept_entries.insert(*index),
-                (DiskKey::Entry(index), None) => self.kept_entries.remove(index),
+                (DiskKey::Entry(index), Some(_)) => self.stored_entry_indexes.insert(*index),
+                (DiskKey::Entry(index), None) => self.stored_entry_indexes.remove(index),
                 _ => false,
             };
         }
@@ -103,11 +109,12 @@ impl Node {
     /// Tells the voter which node each voter id belongs to, according to the log.
     pub(super) fn sync_voter_ids(&mut self, now: Instant) {
         let cluster = self.replica.cluster();
-        let allotted = cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
-        let mut known: std::collections::BTreeMap<_, _> = allotted.collect_map();
-        known.extend(cluster.voters().all());
+        let allotted_voters =
+            cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
+        let mut nodes_by_voter: std::collections::BTreeMap<_, _> = allotted_voters.collect_map();
+        nodes_by_voter.extend(cluster.voters().all());
         if let Some(voter) = &mut self.voter {
-            voter.handle(now, consensus::Input::VoterAddresses(known));
+            voter.handle(now, consensus::Input::VoterAddresses(nodes_by_voter));
         }
     }
 
@@ -140,20 +147,21 @@ impl Node {
         let cluster = self.cluster();
         // A voter's id is the log index at which it was allotted. An older state knows nothing
         // about the voter.
-        let known = cluster.applied().0 >= voter.0 && cluster.voters().node(voter).is_none();
-        let allotted = cluster.members().get(&from).is_none_or(|it| it.voter == Some(voter));
-        let dismissed = known && !allotted;
-        if dismissed {
+        let is_out_of_voter_set =
+            cluster.applied().0 >= voter.0 && cluster.voters().node(voter).is_none();
+        let may_be_allotted = cluster.members().get(&from).is_none_or(|it| it.voter == Some(voter));
+        let is_dismissed = is_out_of_voter_set && !may_be_allotted;
+        if is_dismissed {
             self.send(from, &Message::Dismissed(voter));
         }
-        dismissed
+        is_dismissed
     }
 
     /// Stops this node's voter if another voter says that it was replaced.
     pub(super) fn handle_dismissal(&mut self, now: Instant, from: NodeId, id: VoterId) {
         let Some(voter) = self.voter.as_ref().filter(|voter| voter.id() == id) else { return };
-        let is_fellow = voter.membership().all().any(|(_, node)| node == from);
-        if is_fellow && from != self.config.node {
+        let is_from_voter_set = voter.membership().all().any(|(_, node)| node == from);
+        if is_from_voter_set && from != self.config.node {
             self.retire_voter(now);
         }
     }

@@ -24,7 +24,7 @@ use baton_rollout::agent;
 impl Node {
     pub(super) fn send(&mut self, to: NodeId, message: &Message) {
         let frame = codec::encode(message);
-        if self.levels.is_below(to, Level::for_frame(&frame)) {
+        if self.peer_levels.is_below(to, Level::for_frame(&frame)) {
             return self.hang_up(to, "its baton is too old for what it must be told".to_owned());
         }
         self.outputs.push_back(Output::Send { to, frame });
@@ -65,8 +65,8 @@ impl Node {
                 self.gossip.handle(now, gossip::Input::Message { from, message });
             }
             Message::Swarm(message) => {
-                // Only requests are filtered: a witness gets no releases, but a user may create one
-                // there.
+                // Only requests are filtered: a witness (a node that only votes) gets no releases,
+                // but a user may create one there.
                 let is_request = matches!(message, SwarmMessage::Request { .. });
                 if is_request && !self.may_have_object(from, message.object()) {
                     return;
@@ -78,28 +78,30 @@ impl Node {
                 // dismiss it too.
                 let is_dismissed = self.dismiss_former_voter(from, message.from);
                 if let Some(response) =
-                    self.farewell.as_mut().and_then(|it| it.respond(from, &message))
+                    self.removed_voter.as_mut().and_then(|it| it.respond(from, &message))
                 {
                     self.send(from, &Message::Voter(response));
                 } else if !is_dismissed {
                     self.send_to_voter(now, consensus::Input::Message { from, message });
                 }
             }
-            Message::Portion(signed) => self.handle_portion_offer(now, from, &signed),
+            Message::Portion(signed_portion) => {
+                self.handle_portion_offer(now, from, &signed_portion)
+            }
             Message::Dismissed(voter) => self.handle_dismissal(now, from, voter),
             Message::Log(message) => self.handle_log_message(now, from, message),
-            Message::PullBatches(after) => {
-                self.send(from, &Message::Batches(self.relay.batches_after(after)))
+            Message::PullBatches(after_index) => {
+                self.send(from, &Message::Batches(self.relay.batches_after(after_index)))
             }
             Message::Batches(batches) => self.handle_batches(now, from, batches),
-            Message::Propose(signed) => self.handle_proposal(now, from, signed),
+            Message::Propose(signed_command) => self.handle_proposal(now, from, signed_command),
             Message::NotProposed(request, reason) => {
                 if self.leader == Some(from) {
                     self.handle_not_proposed(now, request, reason);
                 }
             }
             Message::Ask(round) => self.handle_report_request(now, from, round),
-            Message::Upgraded(at) => self.levels.record_upgrade(from, at),
+            Message::Upgraded(at) => self.peer_levels.record_upgrade(from, at),
             Message::Report(report) => self.handle_report(now, from, report),
             Message::Balancers(permit, group, update) => {
                 if self.leader == Some(from) {
@@ -147,19 +149,20 @@ impl Node {
         if member.role == MemberRole::Witness {
             return false;
         }
-        let Scope::Only(allowed) = &member.rights.groups else { return true };
-        allowed.iter().any(|group| {
-            let known = cluster.groups().get(group).and_then(|group| group.service.as_ref());
+        let Scope::Only(allowed_groups) = &member.rights.groups else { return true };
+        allowed_groups.iter().any(|group| {
+            let group_service =
+                cluster.groups().get(group).and_then(|group| group.service.as_ref());
             // Until its first rollout, a group is assumed to run the service of the same name.
-            service.is_some_and(|service| match known {
-                Some(known) => known == service,
+            service.is_some_and(|service| match group_service {
+                Some(group_service) => group_service == service,
                 None => group.as_str() == service.as_str(),
             })
         })
     }
 
     fn handle_log_message(&mut self, now: Instant, from: NodeId, message: replica::LogMessage) {
-        let is_requested = self.entries_from == Some(from) && message.has_only_signed_entries();
+        let is_requested = self.catch_up_source == Some(from) && message.has_only_signed_entries();
         if message.changes_state() && !self.accepts_log_from(from) && !is_requested {
             return;
         }

@@ -117,7 +117,7 @@ enum BatchOwner {
 pub struct Node {
     config: NodeConfig,
     sessions: Sessions,
-    levels: PeerLevels,
+    peer_levels: PeerLevels,
     membership: Membership,
     gossip: Gossip,
     swarm: Swarm,
@@ -126,10 +126,11 @@ pub struct Node {
     relay: Relay,
     agent: Agent,
     voter: Option<Voter>,
-    /// Voter that has failed, and must not be started again in this incarnation.
+    /// Voter that has failed, and must not be started again in this incarnation (this run of the
+    /// daemon).
     failed_voter: Option<VoterId>,
     /// Last voter of this node that the log has removed.
-    farewell: Option<consensus::RemovedVoter>,
+    removed_voter: Option<consensus::RemovedVoter>,
     coordinator: Option<Coordinator>,
     requests: PendingRequests,
     leader: Option<NodeId>,
@@ -143,16 +144,17 @@ pub struct Node {
     address_state: AddressState,
     settings: settings::LocalSettings,
     pending_updates: PendingUpdates,
-    application: JoinAttempt,
+    join_attempt: JoinAttempt,
     removals: Removals,
     /// Member from which this node accepts log entries before a takeover, although that member may
     /// not be a voter.
-    entries_from: Option<NodeId>,
+    catch_up_source: Option<NodeId>,
     /// Last takeover of the mesh by one server.
     takeover: Option<SignedTakeover>,
-    tokens: BTreeMap<WriteToken, BatchOwner>,
+    batch_owners: BTreeMap<WriteToken, BatchOwner>,
     last_token: WriteToken,
-    kept_entries: BTreeSet<LogIndex>,
+    /// Indexes of the log entries that the voter has on disk.
+    stored_entry_indexes: BTreeSet<LogIndex>,
     incarnation: Incarnation,
     /// Writes that are added to the first batch of any machine. They hold the incarnation.
     first_writes: Vec<Write>,
@@ -232,16 +234,16 @@ impl Node {
         writes.append(&mut self.first_writes);
         self.last_token = WriteToken(self.last_token.0 + 1);
         let token = self.last_token;
-        self.tokens.insert(token, owner);
+        self.batch_owners.insert(token, owner);
         self.outputs.push_back(Output::Persist(WriteBatch { token, writes }));
     }
 
     fn handle_persisted(&mut self, now: Instant, token: WriteToken) {
         if !self.is_incarnation_durable {
             self.is_incarnation_durable = true; // the first batch holds it, and batches are confirmed in order
-            self.registration.next_at = now;
+            self.registration.next_announce_at = now;
         }
-        match self.tokens.remove(&token) {
+        match self.batch_owners.remove(&token) {
             Some(BatchOwner::Agent(token)) => {
                 self.agent.handle(now, agent::Input::Persisted(token))
             }
@@ -283,11 +285,11 @@ impl Node {
             Input::Balancer(group, status) => {
                 self.agent.handle(now, agent::Input::BalancerStatus(group, status));
             }
-            Input::BalancerWarnings(group, remarks) => {
-                self.agent.handle(now, agent::Input::ConfigWarnings(group, remarks));
+            Input::BalancerWarnings(group, warnings) => {
+                self.agent.handle(now, agent::Input::ConfigWarnings(group, warnings));
             }
-            Input::WorkersLimited(group, order) => {
-                self.agent.handle(now, agent::Input::WorkersLimited(group, order))
+            Input::WorkersLimited(group, limits) => {
+                self.agent.handle(now, agent::Input::WorkersLimited(group, limits))
             }
             Input::Closure(group, closure) => {
                 self.agent.handle(now, agent::Input::Closure(group, closure))
@@ -301,8 +303,9 @@ impl Node {
                 self.agent.handle(now, agent::Input::Measured(measurement, result));
             }
             Input::Fetch(release) => {
-                if let Some(known) = self.replica.cluster().releases().get(&release) {
-                    self.agent.handle(now, agent::Input::Requested(known.signed.clone()));
+                if let Some(registered_release) = self.replica.cluster().releases().get(&release) {
+                    self.agent
+                        .handle(now, agent::Input::Requested(registered_release.signed.clone()));
                 }
             }
             Input::Addresses(addresses) => self.set_addresses(now, addresses),
@@ -314,23 +317,23 @@ impl Node {
 
     /// Sends a timeout to every machine whose timer has expired.
     fn wake(&mut self, now: Instant) {
-        let due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if due(self.membership.poll_timeout()) {
+        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
+        if is_due(self.membership.poll_timeout()) {
             self.membership.handle(now, membership::Input::Timeout);
         }
-        if due(self.gossip.poll_timeout()) {
+        if is_due(self.gossip.poll_timeout()) {
             self.gossip.handle(now, gossip::Input::Timeout);
         }
-        if due(self.swarm.poll_timeout()) {
+        if is_due(self.swarm.poll_timeout()) {
             self.swarm.handle(now, swarm::Input::Timeout);
         }
-        if due(self.replica.poll_timeout()) {
+        if is_due(self.replica.poll_timeout()) {
             self.replica.handle(now, replica::Input::Timeout);
         }
-        if due(self.agent.poll_timeout()) {
+        if is_due(self.agent.poll_timeout()) {
             self.agent.handle(now, agent::Input::Timeout);
         }
-        if let Some(voter) = self.voter.as_mut().filter(|voter| due(voter.poll_timeout())) {
+        if let Some(voter) = self.voter.as_mut().filter(|voter| is_due(voter.poll_timeout())) {
             voter.handle(now, consensus::Input::Timeout);
         }
         self.wake_portions(now);
@@ -363,7 +366,7 @@ impl Machine for Node {
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
-        let machines = [
+        let timeouts = [
             self.membership.poll_timeout(),
             self.gossip.poll_timeout(),
             self.swarm.poll_timeout(),
@@ -372,17 +375,17 @@ impl Machine for Node {
             self.voter.as_ref().and_then(Machine::poll_timeout),
             self.coordinator.as_ref().and_then(Coordinator::poll_timeout),
             self.requests.poll_timeout(),
-            Some(self.registration.next_at),
+            Some(self.registration.next_announce_at),
         ];
-        machines.into_iter().fold(None, earliest)
+        timeouts.into_iter().fold(None, earliest)
     }
 
     fn check(&self) {
-        let leads = matches!(self.role, VoterRole::Leader { .. });
-        assertion::invariant(leads == self.coordinator.is_some(), || {
+        let is_leader = matches!(self.role, VoterRole::Leader { .. });
+        assertion::invariant(is_leader == self.coordinator.is_some(), || {
             format!("a node has a coordinator or leads, and not both: {:?}", self.role)
         });
-        assertion::invariant(!leads || self.voter.is_some(), || {
+        assertion::invariant(!is_leader || self.voter.is_some(), || {
             "a node leads without a vote".to_owned()
         });
         self.membership.check();

@@ -37,43 +37,58 @@ impl Node {
         }
     }
 
-    pub(super) fn handle_operation(&mut self, now: Instant, id: RequestId, operation: Operation) {
+    pub(super) fn handle_operation(
+        &mut self,
+        now: Instant,
+        request_id: RequestId,
+        operation: Operation,
+    ) {
         let operation = match operation {
-            Operation::TakeOver { takeover, as_is, person } => {
-                return self.take_over(now, id, (takeover, as_is), person);
+            Operation::TakeOver { takeover, skip_catch_up: as_is, person } => {
+                return self.take_over(now, request_id, (takeover, as_is), person);
             }
-            Operation::External(order) => return self.submit_external_command(now, id, order),
+            Operation::External(external_command) => {
+                return self.submit_external_command(now, request_id, external_command);
+            }
             other => other,
         };
         let command = match self.build_command(operation) {
             Ok(command) => command,
-            Err(failure) => return self.outputs.push_back(Output::Response(id, Err(failure))),
+            Err(failure) => {
+                return self.outputs.push_back(Output::Response(request_id, Err(failure)));
+            }
         };
-        let needed = Level::for_frame(&codec::encode(&command));
-        if let Err(rejection) = self.cluster().check_level(needed, &command)
+        let needed_level = Level::for_frame(&codec::encode(&command));
+        // A command that raises the level is the only one that may exceed the mesh's level (its
+        // version of the formats).
+        if let Err(rejection) = self.cluster().check_level(needed_level, &command)
             && command.new_level().is_none()
             && !mutant::active(Mutant::NewFormTooEarly)
         {
             let failure = self.level_error(&rejection);
-            return self.outputs.push_back(Output::Response(id, Err(failure)));
+            return self.outputs.push_back(Output::Response(request_id, Err(failure)));
         }
+        // A server that is to be removed is cut off at once, without waiting for the log.
         if let ClusterCommand::Remove { node, .. } = command
             && self.check_rights(&command, None).is_ok()
             && let Err(failure) = self.cut_off(node, command.clone())
         {
-            return self.outputs.push_back(Output::Response(id, Err(failure)));
+            return self.outputs.push_back(Output::Response(request_id, Err(failure)));
         }
         if mutant::active(Mutant::AnswerBeforeCommit) {
-            self.outputs.push_back(Output::Response(id, Ok(OperationResponse::Done)));
+            self.outputs.push_back(Output::Response(request_id, Ok(OperationResponse::Done)));
         }
-        if self.requests.add(now, Requester::User(id), self.cluster().applied(), command).is_none()
+        if self
+            .requests
+            .add(now, Requester::User(request_id), self.cluster().applied(), command)
+            .is_none()
         {
-            self.outputs.push_back(Output::Response(id, Err(OperationError::Busy)));
+            self.outputs.push_back(Output::Response(request_id, Err(OperationError::Busy)));
         }
     }
 
     /// Returns how an operation relates to the active rollout, if both have the same goal.
-    pub fn repetition(&self, operation: Operation) -> Option<RepeatAction> {
+    pub fn repeat_action(&self, operation: Operation) -> Option<RepeatAction> {
         self.cluster().repeat_action(&self.build_command(operation).ok()?)
     }
 
@@ -93,11 +108,11 @@ impl Node {
                 balancers,
                 builder,
                 domains,
-                external_balancer: behind,
-                disposable,
+                external_balancer,
+                disposable_paths: disposable,
                 person,
             } => {
-                let ids = |names: &[NodeName]| {
+                let resolve_names = |names: &[NodeName]| {
                     names.iter().map(|it| self.resolve_name(it)).collect::<Result<_, _>>()
                 };
                 let builder = match builder {
@@ -107,26 +122,26 @@ impl Node {
                     Some(BuildLocation::Any) => Some(BuildLocation::Any),
                     None => None,
                 };
-                let (servers, balancers) = (ids(&servers)?, ids(&balancers)?);
-                let added = GroupDefinition {
+                let (servers, balancers) = (resolve_names(&servers)?, resolve_names(&balancers)?);
+                let additions = GroupDefinition {
                     layout,
                     servers,
                     balancers,
                     builder,
                     domains,
-                    behind,
-                    disposable,
+                    external_balancer,
+                    disposable_paths: disposable,
                     ..GroupDefinition::default()
                 };
                 ClusterCommand::Settings(SettingsCommand::Define(DefineGroup {
                     group,
-                    added,
+                    added: additions,
                     person,
                 }))
             }
             Operation::BalancerOff { node, person } => {
-                let removed = self.cluster().removed_lease_holder(node.as_str());
-                let node = removed.map_or_else(|| self.resolve_name(&node), Ok)?;
+                let removed_holder = self.cluster().removed_lease_holder(node.as_str());
+                let node = removed_holder.map_or_else(|| self.resolve_name(&node), Ok)?;
                 ClusterCommand::Balancers(BalancerCommand::Off { node, person })
             }
             Operation::ForgetBalancers { group, person } => {
@@ -138,17 +153,20 @@ impl Node {
             Operation::ChangeSettings(change) => {
                 ClusterCommand::Settings(SettingsCommand::Change(change))
             }
-            Operation::SetSnippets(order) => {
-                ClusterCommand::Settings(SettingsCommand::Lines(order))
+            Operation::SetSnippets(snippets_command) => {
+                ClusterCommand::Settings(SettingsCommand::Lines(snippets_command))
             }
             Operation::ReportConsistency(report) => {
                 ClusterCommand::Settings(SettingsCommand::Parity(report))
             }
             Operation::Register { header } => {
-                let (needed, current) = (Level::for_frame(&header.bytes), self.cluster().level());
-                if needed > current {
-                    return Err(self
-                        .level_error(&CommandRejection::NeedsLevel { needed, present: current }));
+                let (needed_level, mesh_level) =
+                    (Level::for_frame(&header.bytes), self.cluster().level());
+                if needed_level > mesh_level {
+                    return Err(self.level_error(&CommandRejection::NeedsLevel {
+                        needed: needed_level,
+                        current: mesh_level,
+                    }));
                 }
                 ClusterCommand::Register { header }
             }
@@ -156,16 +174,17 @@ impl Node {
                 group,
                 release,
                 direction,
-                after,
+                expected_last_rollout: after,
                 skips_guard,
                 allow_downtime,
                 person,
             } => {
                 // The log checks the generation, so it also rejects the command after a rollout
                 // that this node does not know yet.
-                let expected = self.group_generation(&group)?;
-                let last = self.cluster().groups().get(&group).and_then(Group::last_rollout);
-                if after.is_some_and(|after| after != last.unwrap_or_default())
+                let expected_generation = self.group_generation(&group)?;
+                let last_rollout =
+                    self.cluster().groups().get(&group).and_then(Group::last_rollout);
+                if after.is_some_and(|after| after != last_rollout.unwrap_or_default())
                     && !mutant::active(Mutant::OvertakenPushDeployed)
                 {
                     let text = format!("{group} has had another rollout meanwhile");
@@ -179,9 +198,9 @@ impl Node {
                 ClusterCommand::CreateRollout(NewRollout {
                     group,
                     release,
-                    expected,
+                    expected_generation,
                     direction,
-                    skips_guard,
+                    skips_error_guard: skips_guard,
                     allow_downtime,
                     person,
                 })
@@ -196,36 +215,43 @@ impl Node {
                 })
             }
             Operation::Restart { group, node, person } => {
-                let expected = self.group_generation(&group)?;
-                let only = node.map(|node| self.resolve_name(&node)).transpose()?;
-                ClusterCommand::Restart { group, expected, person, only }
+                let expected_generation = self.group_generation(&group)?;
+                let only_node = node.map(|node| self.resolve_name(&node)).transpose()?;
+                ClusterCommand::Restart { group, expected_generation, person, only_node }
             }
             Operation::RemoveGroup { group, person } => {
+                // Only checks that the group exists.
                 self.group_generation(&group)?;
                 ClusterCommand::RemoveGroup(GroupRemoval::Order { group, person })
             }
             Operation::LeaveGroup { group, person } => {
                 ClusterCommand::LeaveGroup { group, incarnation: self.incarnation, person }
             }
-            Operation::Steer { group, order, person } => {
-                let active = self.active_rollout(&group)?;
-                let (rollout, stage) = (active.id, active.stage);
-                ClusterCommand::Steer { group, rollout, stage, order, person }
+            Operation::Steer { group, operation: order, person } => {
+                let active_rollout = self.active_rollout(&group)?;
+                let (rollout, stage) = (active_rollout.id, active_rollout.stage);
+                ClusterCommand::Steer { group, rollout, stage, operation: order, person }
             }
             Operation::SettleTask { group, task, is_done, person } => {
-                let active = self.active_rollout(&group)?;
-                let ran = active.tasks.iter().find(|it| it.title.name == task);
-                let (rollout, permit) = (active.id, ran.and_then(|it| it.permit));
+                let active_rollout = self.active_rollout(&group)?;
+                let task_state = active_rollout.tasks.iter().find(|it| it.summary.name == task);
+                let (rollout, permit) = (active_rollout.id, task_state.and_then(|it| it.permit));
                 ClusterCommand::SettleTask { group, rollout, task, permit, is_done, person }
             }
             Operation::Override { permit, fenced, reason, person } => {
-                let known = self.cluster().permits().get(&permit);
-                let known = known.ok_or_else(|| {
+                let open_permit = self.cluster().permits().get(&permit);
+                let open_permit = open_permit.ok_or_else(|| {
                     OperationError::Refused(format!(
                         "there is no permit {permit}; `baton permit list` lists those that are open"
                     ))
                 })?;
-                ClusterCommand::Override { permit, phase: known.phase, fenced, reason, person }
+                ClusterCommand::Override {
+                    permit,
+                    phase: open_permit.phase,
+                    fenced,
+                    reason,
+                    person,
+                }
             }
             Operation::Maintain { node, work, person, reboots, kind } => {
                 let node = self.resolve_name_or_self(node)?;
@@ -242,8 +268,9 @@ impl Node {
             }),
             Operation::ReportWork { node, maintenance, state, person } => {
                 let node = self.resolve_name_or_self(node)?;
-                let current = self.cluster().maintenance_of(node).map(|current| current.id);
-                let maintenance = maintenance.or(current).ok_or_else(|| {
+                let current_maintenance =
+                    self.cluster().maintenance_of(node).map(|current| current.id);
+                let maintenance = maintenance.or(current_maintenance).ok_or_else(|| {
                     OperationError::Refused(format!(
                         "{} is not in maintenance",
                         self.cluster().node_name(node)
@@ -266,7 +293,9 @@ impl Node {
             Operation::TakeOver { takeover, person, .. } => {
                 ClusterCommand::TakeOver { takeover, person }
             }
-            Operation::External(order) => self.verify_external_command(&order)?.0.command,
+            Operation::External(external_command) => {
+                self.verify_external_command(&external_command)?.0.command
+            }
             Operation::Remove { node, person } => {
                 ClusterCommand::Remove { node: self.resolve_name(&node)?, person }
             }
@@ -275,15 +304,15 @@ impl Node {
                 person,
             }),
             Operation::Leave { person } => ClusterCommand::Depart(Departure::Leave { person }),
-            Operation::Quarantine { group, node, on, person } => {
+            Operation::Quarantine { group, node, is_quarantined: on, person } => {
                 ClusterCommand::Quarantine { group, node: self.resolve_name(&node)?, on, person }
             }
         })
     }
 
     pub(super) fn group_generation(&self, group: &GroupName) -> Result<Generation, OperationError> {
-        let known = self.cluster().groups().get(group).map(|group| group.generation);
-        known.ok_or_else(|| {
+        let generation = self.cluster().groups().get(group).map(|group| group.generation);
+        generation.ok_or_else(|| {
             OperationError::Refused(format!(
                 "there is no group {group}; to list the groups: baton group list"
             ))
@@ -291,22 +320,22 @@ impl Node {
     }
 
     fn active_rollout(&self, group: &GroupName) -> Result<&Rollout, OperationError> {
-        let active = self.cluster().groups().get(group).and_then(Group::active);
+        let active = self.cluster().groups().get(group).and_then(Group::active_rollout);
         active.ok_or_else(|| {
             OperationError::Refused(format!("there is no rollout under way on {group}"))
         })
     }
 
     fn resolve_name(&self, name: &NodeName) -> Result<NodeId, OperationError> {
-        let found = self.cluster().members().iter().find(|(_, member)| member.name == *name);
-        let found = found.map(|(node, _)| *node);
-        found.ok_or_else(|| {
-            let mut known =
+        let named_member = self.cluster().members().iter().find(|(_, member)| member.name == *name);
+        let node_id = named_member.map(|(node, _)| *node);
+        node_id.ok_or_else(|| {
+            let mut member_names =
                 Vec::from_iter(self.cluster().members().values().map(|it| it.name.as_str()));
-            known.sort_unstable();
+            member_names.sort_unstable();
             OperationError::Refused(format!(
                 "there is no node {name}. The mesh has {}",
-                baton_base::text::shorten(&known.join(", "), 300)
+                baton_base::text::shorten(&member_names.join(", "), 300)
             ))
         })
     }
@@ -333,13 +362,13 @@ impl Node {
                 self.outputs.push_back(Output::Response(id, response));
             }
         }
-        for (number, PendingRequest { command, after, external_operator: outsider, .. }) in
-            self.requests.due(now)
+        for (number, PendingRequest { command, applied_index: after, external_operator, .. }) in
+            self.requests.take_due(now)
         {
-            match self.check_rights(&command, outsider.as_ref()) {
+            match self.check_rights(&command, external_operator.as_ref()) {
                 Err(rejection) => self.reject_request(number, &rejection),
                 Ok(()) if self.must_wait(&command) => {}
-                Ok(()) => self.submit(now, number, after, command, outsider),
+                Ok(()) => self.submit(now, number, after, command, external_operator),
             }
         }
     }
@@ -349,13 +378,15 @@ impl Node {
     fn check_rights(
         &self,
         command: &ClusterCommand,
-        outsider: Option<&ExternalOperator>,
+        external_operator: Option<&ExternalOperator>,
     ) -> Result<(), CommandRejection> {
         if !self.is_member() {
             return Ok(());
         }
-        let local = self.config.operator.as_ref().map(Signer::credential);
-        let operator = outsider.map(|outsider| &outsider.credential).or(local);
+        let local_credential = self.config.operator.as_ref().map(Signer::credential);
+        let operator = external_operator
+            .map(|external_operator| &external_operator.credential)
+            .or(local_credential);
         self.cluster().check_author(self.wall_clock, self.config.node, operator, command)
     }
 
@@ -365,14 +396,15 @@ impl Node {
     }
 
     fn reject_request(&mut self, number: u64, rejection: &CommandRejection) {
-        let asker = self.requests.complete(number).map(|pending| pending.requester);
-        if let Some(Requester::User(id)) = asker {
+        let requester = self.requests.complete(number).map(|pending| pending.requester);
+        if let Some(Requester::User(id)) = requester {
             let failure = OperationError::Refused(rejection.to_string());
             self.outputs.push_back(Output::Response(id, Err(failure)));
         }
     }
 
-    /// Returns whether the command must wait until the log has this node's current incarnation.
+    /// Returns whether the command must wait until the log has this node's current incarnation (the
+    /// counter of its starts).
     fn must_wait(&self, command: &ClusterCommand) -> bool {
         let member = self.cluster().members().get(&self.config.node);
         let is_behind = member.is_some_and(|member| member.incarnation < self.incarnation);
@@ -382,8 +414,9 @@ impl Node {
     fn describe_no_quorum(&self) -> String {
         let voters = self.cluster().voters();
         let total = voters.voters.len();
-        let here = |node: &&NodeId| **node == self.config.node || self.sessions.is_member(**node);
-        let reached = voters.voters.values().filter(here).count();
+        let is_reachable =
+            |node: &&NodeId| **node == self.config.node || self.sessions.is_member(**node);
+        let reached = voters.voters.values().filter(is_reachable).count();
         let needed = total / 2 + 1;
         // A daemon that hangs keeps its connections for a while.
         match reached < needed {
@@ -408,12 +441,12 @@ pub(super) fn response_for(applied: &AppliedEntry) -> Result<OperationResponse, 
         CommandRejection::Frozen { .. } => OperationError::Frozen(rejection.to_string()),
         _ => OperationError::Refused(rejection.to_string()),
     })?;
-    let about = events.iter().find_map(|event| match event {
+    let specific_response = events.iter().find_map(|event| match event {
         ClusterEvent::RolloutChanged(rollout) => Some(OperationResponse::Rollout(*rollout)),
         ClusterEvent::MaintenanceChanged(maintenance, _) => {
             Some(OperationResponse::Maintenance(*maintenance))
         }
         _ => None,
     });
-    Ok(about.unwrap_or(OperationResponse::Done))
+    Ok(specific_response.unwrap_or(OperationResponse::Done))
 }

@@ -1,5 +1,6 @@
-//! Transfers [portions](baton_release::portion): runs of chunks that the seed sends while it is
-//! still reading a release. The seed offers them one at a time, and the swarm carries them.
+//! Transfers [portions](baton_release::portion): runs of chunks that the seed (the node that
+//! creates a release) sends while it is still reading that release. The seed offers them one at a
+//! time, and the swarm carries them.
 //!
 //! Portions only save time. A node that misses or rejects one gets its chunks with the release, so
 //! nothing here is retried or persisted.
@@ -24,7 +25,7 @@ const UNSENT_MAX: usize = 4;
 
 /// Number of recent portions per service that stay in the swarm, so that receivers can pass them
 /// on.
-const CARRIED_MAX: usize = 8;
+const IN_SWARM_MAX: usize = 8;
 
 /// Time after the last portion of a service at which all of them are deleted, if no release has
 /// come.
@@ -36,9 +37,9 @@ const LINGER_DURATION: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 struct ServicePortions {
     /// Portions of this node that are not offered yet.
-    waiting: VecDeque<(SignedPortion, Portion)>,
+    unoffered: VecDeque<(SignedPortion, Portion)>,
     /// Portions in the swarm, the oldest first.
-    carried: VecDeque<ObjectId>,
+    in_swarm: VecDeque<ObjectId>,
     /// Bytes counted against the quota.
     bytes: u64,
     expires_at: Instant,
@@ -51,24 +52,25 @@ pub(super) struct Portions(BTreeMap<ServiceName, ServicePortions>);
 impl Portions {
     /// Returns the service of a portion in the swarm.
     pub(super) fn service_of(&self, object: ObjectId) -> Option<&ServiceName> {
-        self.0.iter().find(|(_, it)| it.carried.contains(&object)).map(|(service, _)| service)
+        self.0.iter().find(|(_, it)| it.in_swarm.contains(&object)).map(|(service, _)| service)
     }
 
     /// Counts a portion against the quota; `None` if the quota would be exceeded.
-    fn admit(&mut self, now: Instant, portion: &Portion) -> Option<&mut ServicePortions> {
-        let taken: u64 = self.0.values().map(|it| it.bytes).sum();
-        if taken + portion.cost() > QUOTA_BYTES && !mutant::active(Mutant::QuotaIgnored) {
+    fn charge_quota(&mut self, now: Instant, portion: &Portion) -> Option<&mut ServicePortions> {
+        let used_bytes: u64 = self.0.values().map(|it| it.bytes).sum();
+        if used_bytes + portion.cost() > QUOTA_BYTES && !mutant::active(Mutant::QuotaIgnored) {
             return None;
         }
-        let new = ServicePortions {
-            waiting: VecDeque::new(),
-            carried: VecDeque::new(),
+        let empty_portions = ServicePortions {
+            unoffered: VecDeque::new(),
+            in_swarm: VecDeque::new(),
             bytes: 0,
             expires_at: now,
         };
-        let held = self.0.entry(portion.service.clone()).or_insert(new);
-        (held.bytes, held.expires_at) = (held.bytes + portion.cost(), now.after(PORTION_TTL));
-        Some(held)
+        let service_portions = self.0.entry(portion.service.clone()).or_insert(empty_portions);
+        (service_portions.bytes, service_portions.expires_at) =
+            (service_portions.bytes + portion.cost(), now.after(PORTION_TTL));
+        Some(service_portions)
     }
 }
 
@@ -81,13 +83,16 @@ impl Node {
         from: NodeId,
         signed: &SignedPortion,
     ) {
-        let known = self.cluster().credentials();
-        if let Some(portion) =
-            baton_release::trust::portion::verify(signed, self.config.mesh, known, self.wall_clock)
-            && portion.seed == from
+        let known_credentials = self.cluster().credentials();
+        if let Some(portion) = baton_release::trust::portion::verify(
+            signed,
+            self.config.mesh,
+            known_credentials,
+            self.wall_clock,
+        ) && portion.seed == from
             && self.config.bandwidth.download.is_none()
             && self.agent.awaits_successor(&portion.service, portion.base)
-            && self.portions.admit(now, &portion).is_some()
+            && self.portions.charge_quota(now, &portion).is_some()
         {
             self.send_portion_command(PortionCommand::Reserve(signed.id(), portion));
         }
@@ -96,14 +101,17 @@ impl Node {
     pub(super) fn handle_portion_event(&mut self, now: Instant, event: PortionEvent) {
         match event {
             PortionEvent::Cut(signed, portion) => {
-                let is_understood = self.cluster().level() >= Level::FIFTH;
-                if let Some(held) = self.portions.admit(now, &portion).filter(|_| is_understood) {
-                    held.waiting.push_back((signed, portion));
+                let level_supports_portions = self.cluster().level() >= Level::FIFTH;
+                if let Some(service_portions) =
+                    self.portions.charge_quota(now, &portion).filter(|_| level_supports_portions)
+                {
+                    service_portions.unoffered.push_back((signed, portion));
                 }
             }
             PortionEvent::ReadFinished(service) => match self.portions.0.get_mut(&service) {
-                Some(held) => {
-                    (held.waiting, held.expires_at) = (VecDeque::new(), now.after(LINGER_DURATION))
+                Some(service_portions) => {
+                    (service_portions.unoffered, service_portions.expires_at) =
+                        (VecDeque::new(), now.after(LINGER_DURATION))
                 }
                 None => self.send_portion_command(PortionCommand::Discard(service)),
             },
@@ -131,45 +139,46 @@ impl Node {
     }
 
     fn next_offer(&mut self) -> Option<(SignedPortion, Portion)> {
-        self.portions.0.values_mut().find_map(|held| {
-            let unsent = held.carried.iter().filter(|it| self.swarm.is_in_first_pass(**it));
-            if unsent.count() < UNSENT_MAX { held.waiting.pop_front() } else { None }
+        self.portions.0.values_mut().find_map(|service_portions| {
+            let unsent =
+                service_portions.in_swarm.iter().filter(|it| self.swarm.is_in_first_pass(**it));
+            if unsent.count() < UNSENT_MAX { service_portions.unoffered.pop_front() } else { None }
         })
     }
 
     fn add_portion_to_swarm(&mut self, now: Instant, id: ReleaseId, portion: Portion) {
         let object = ObjectId { release: id, part: ReleasePart::Content };
-        let Some(held) = self.portions.0.get_mut(&portion.service) else { return };
-        held.carried.push_back(object);
-        if held.carried.len() > CARRIED_MAX
-            && let Some(object) = held.carried.pop_front()
+        let Some(service_portions) = self.portions.0.get_mut(&portion.service) else { return };
+        service_portions.in_swarm.push_back(object);
+        if service_portions.in_swarm.len() > IN_SWARM_MAX
+            && let Some(object) = service_portions.in_swarm.pop_front()
         {
             self.swarm.handle(now, swarm::Input::Forget { object });
         }
-        let (origin, count) =
+        let (is_origin, chunk_count) =
             (portion.seed == self.config.node, u32::try_from(portion.chunks.len()).unwrap_or(0));
-        let have = if origin { Bitmap::full(count) } else { Bitmap::empty(count) };
+        let have = if is_origin { Bitmap::full(chunk_count) } else { Bitmap::empty(chunk_count) };
         let want =
-            WantedObject { object, chunks: portion.chunks.into(), have, origin, priority: 0 };
+            WantedObject { object, chunks: portion.chunks.into(), have, is_origin, priority: 0 };
         self.swarm.handle(now, swarm::Input::Want(want));
     }
 
     /// Forwards a command of the agent to the store. When a release is prepared, it consumes the
     /// portions of its service.
     pub(super) fn forward_store_command(&mut self, now: Instant, command: StoreCommand) {
-        let prepared = match &command {
+        let prepared_service = match &command {
             StoreCommand::Prepare { release } => {
                 self.agent.release_manager().service_name(*release).cloned()
             }
             _ => None,
         };
         self.outputs.push_back(Output::Store(command));
-        prepared.into_iter().for_each(|service| self.discard_portions(now, service));
+        prepared_service.into_iter().for_each(|service| self.discard_portions(now, service));
     }
 
     fn discard_portions(&mut self, now: Instant, service: ServiceName) {
-        let Some(held) = self.portions.0.remove(&service) else { return };
-        for object in held.carried {
+        let Some(service_portions) = self.portions.0.remove(&service) else { return };
+        for object in service_portions.in_swarm {
             self.swarm.handle(now, swarm::Input::Forget { object });
         }
         self.send_portion_command(PortionCommand::Discard(service));

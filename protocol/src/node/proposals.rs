@@ -1,5 +1,8 @@
 //! Gets commands into the log: a node signs a command and sends it to the leader, which checks and
 //! appends it.
+//!
+//! A permit is the leader's permission to disrupt a server. An incarnation is one run of a node's
+//! daemon.
 
 use crate::node::Node;
 use crate::node::external_commands::ExternalOperator;
@@ -33,22 +36,22 @@ impl Node {
         request: u64,
         after: LogIndex,
         command: ClusterCommand,
-        external: Option<ExternalOperator>,
+        external_operator: Option<ExternalOperator>,
     ) {
         let Some(leader) = self.leader.filter(|_| self.is_incarnation_durable) else { return };
-        let mut signed = self.sign(request, after, command.clone());
-        if let Some(ExternalOperator { signature, .. }) = external {
-            signed.by_operator = Some(signature);
+        let mut signed_command = self.sign(request, after, command.clone());
+        if let Some(ExternalOperator { signature, .. }) = external_operator {
+            signed_command.operator_signature = Some(signature);
         }
-        if self.levels.is_below(leader, Level::for_frame(&signed.bytes)) {
-            let blocker = format!("{} needs the upgrade first", self.cluster().node_name(leader));
-            return self.handle_not_proposed(now, request, blocker);
+        if self.peer_levels.is_below(leader, Level::for_frame(&signed_command.bytes)) {
+            let reason = format!("{} needs the upgrade first", self.cluster().node_name(leader));
+            return self.handle_not_proposed(now, request, reason);
         }
         if leader != self.config.node {
-            return self.send(leader, &Message::Propose(signed));
+            return self.send(leader, &Message::Propose(signed_command));
         }
-        if let Err(blocker) = self.propose_as_leader(now, leader, signed, &command) {
-            self.handle_not_proposed(now, request, blocker);
+        if let Err(reason) = self.propose_as_leader(now, leader, signed_command, &command) {
+            self.handle_not_proposed(now, request, reason);
         }
     }
 
@@ -64,73 +67,78 @@ impl Node {
 
     /// Handles a command that another member asks the leader to propose. Unauthorized commands are
     /// rejected here, so that they do not fill the log.
-    pub(super) fn handle_proposal(&mut self, now: Instant, from: NodeId, signed: SignedCommand) {
-        let (statement, operator) = match signed.verify() {
-            Ok((statement, operator)) if statement.by == from => (statement, operator),
+    pub(super) fn handle_proposal(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        signed_command: SignedCommand,
+    ) {
+        let (envelope, operator) = match signed_command.verify() {
+            Ok((envelope, operator)) if envelope.by == from => (envelope, operator),
             Ok(_) => return self.hang_up(from, "a command of another node".to_owned()),
             Err(error) => return self.hang_up(from, error.to_string()),
         };
-        let (request, command) = (statement.request, statement.command);
+        let (request, command) = (envelope.request_number, envelope.command);
         let cluster = self.replica.cluster();
         let result = match command.required_role(from) {
             RequiredRole::Voter => Err("only the leader decides that".to_owned()),
             _ if mutant::active(Mutant::AuthorsUnchecked) => {
-                self.propose_as_leader(now, from, signed, &command)
+                self.propose_as_leader(now, from, signed_command, &command)
             }
             _ => cluster
                 .check_author(self.wall_clock, from, operator.as_ref(), &command)
                 .map_err(|rejection| rejection.to_string())
-                .and_then(|()| self.propose_as_leader(now, from, signed, &command)),
+                .and_then(|()| self.propose_as_leader(now, from, signed_command, &command)),
         };
         if let Err(reason) = result {
             self.send(from, &Message::NotProposed(request, reason));
         }
     }
 
-    /// As the leader, checks a command of node `by` and appends it to the log. A missing health
+    /// As the leader, checks a command of node `author` and appends it to the log. A missing health
     /// report is no consent: a command is proposed only if the reports allow it.
     pub(super) fn propose_as_leader(
         &mut self,
         now: Instant,
-        by: NodeId,
-        signed: SignedCommand,
+        author: NodeId,
+        signed_command: SignedCommand,
         command: &ClusterCommand,
     ) -> Result<(), String> {
         if self.is_leader() {
-            self.check_readable_by_all(now, &signed, command)?;
+            self.check_readable_by_all(now, &signed_command, command)?;
         }
         let Some(coordinator) = &mut self.coordinator else {
             return Err("this node does not lead the log".to_owned());
         };
-        let leaving = match command {
+        let leaving_node = match command {
             ClusterCommand::Remove { node, .. } => Some(*node),
-            ClusterCommand::Depart(departure) => Some(departure.node(by)),
+            ClusterCommand::Depart(departure) => Some(departure.node(author)),
             _ => None,
         };
-        if let Some(node) = leaving
+        // A voter must be replaced before it leaves, unless it is the only one.
+        if let Some(node) = leaving_node
             && self.replica.cluster().is_voter(node)
             && self.replica.cluster().voters().voters.values().any(|voter| *voter != node)
         {
             coordinator.remove_voter(now, self.replica.cluster(), node)?;
             return Err("the other voters are taking over from it".to_owned());
         }
+        // A server that still reports cannot be declared off while it holds the lease to run a
+        // group's `once` workers.
         if let ClusterCommand::Balancers(baton_rollout::cluster::balancers::BalancerCommand::Off {
             node,
             ..
         }) = command
-            && self
-                .replica
-                .cluster()
-                .groups()
-                .values()
-                .any(|group| group.settings.seat.is_some_and(|seat| seat.node == *node))
+            && self.replica.cluster().groups().values().any(|group| {
+                group.settings.singleton_lease.is_some_and(|lease| lease.node == *node)
+            })
             && coordinator.reports().fresh_report(now, self.replica.cluster(), *node).is_some()
         {
             return Err("that server answers, and runs workers with once".to_owned());
         }
         if let ClusterCommand::Begin { permit, .. } = command
             && !mutant::active(Mutant::BeginWithoutEvidence)
-            && !coordinator.may_begin(now, self.replica.cluster(), by, *permit)
+            && !coordinator.may_begin(now, self.replica.cluster(), author, *permit)
         {
             return Err("the evidence does not allow it now".to_owned());
         }
@@ -139,17 +147,17 @@ impl Node {
             proof: CloseProof::Ready { .. } | CloseProof::Serves { .. } | CloseProof::Restored,
             ..
         } = command
-            && !coordinator.may_close(now, self.replica.cluster(), by, *permit)
+            && !coordinator.may_close(now, self.replica.cluster(), author, *permit)
         {
             return Err("its balancer is not seen to send to it yet".to_owned());
         }
         if let ClusterCommand::Enroll { group, .. } = command
-            && !coordinator.may_enroll(now, self.replica.cluster(), by, group)
+            && !coordinator.may_enroll(now, self.replica.cluster(), author, group)
         {
             return Err("its balancer cannot reach it".to_owned());
         }
         let rejection = coordinator.check_rollback(now, self.replica.cluster(), command)?;
-        self.append(now, signed, rejection);
+        self.append(now, signed_command, rejection);
         Ok(())
     }
 
@@ -157,11 +165,11 @@ impl Node {
     pub(super) fn append(
         &mut self,
         now: Instant,
-        signed: SignedCommand,
+        signed_command: SignedCommand,
         rejection: Option<String>,
     ) {
         let command =
-            codec::encode(&LogCommand { signed, at: self.wall_clock, refusal: rejection });
+            codec::encode(&LogCommand { signed: signed_command, at: self.wall_clock, rejection });
         if let Some(voter) = &mut self.voter {
             voter.handle(now, consensus::Input::Propose { handle: INTERNAL_REQUEST, command });
         }
@@ -169,11 +177,11 @@ impl Node {
 
     /// Handles the case that the leader has not proposed a user's request or a command of this
     /// node's agent.
-    pub(super) fn handle_not_proposed(&mut self, now: Instant, request: u64, blocker: String) {
+    pub(super) fn handle_not_proposed(&mut self, now: Instant, request: u64, reason: String) {
         if request == INTERNAL_REQUEST {
             self.agent.handle(now, agent::Input::ProposalRejected);
         } else {
-            self.requests.set_blocker(request, blocker);
+            self.requests.set_blocker(request, reason);
         }
     }
 }

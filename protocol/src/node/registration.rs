@@ -1,5 +1,5 @@
-//! Keeps the log's record of this node up to date: its incarnation, addresses, groups and
-//! balancers. The node repeats each announcement until the log has it.
+//! Keeps the log's record of this node up to date: its incarnation (the counter of its starts),
+//! addresses, groups and balancers. The node repeats each announcement until the log has it.
 
 use core::time::Duration;
 
@@ -25,24 +25,24 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Progress of this node's announcements about itself.
 #[derive(Debug, Default)]
 pub(super) struct Registration {
-    pub(super) next_at: Instant,
+    pub(super) next_announce_at: Instant,
     is_membership_logged: bool,
-    progress_at: Instant,
+    next_progress_report_at: Instant,
 }
 
 impl Registration {
     pub(super) fn new(now: Instant) -> Self {
-        Self { next_at: now, ..Self::default() }
+        Self { next_announce_at: now, ..Self::default() }
     }
 }
 
 impl Node {
     pub(super) fn update_registration(&mut self, now: Instant) {
         self.report_fetch_progress(now);
-        if now < self.registration.next_at {
+        if now < self.registration.next_announce_at {
             return;
         }
-        self.registration.next_at = now.after(ANNOUNCE_INTERVAL);
+        self.registration.next_announce_at = now.after(ANNOUNCE_INTERVAL);
         self.expire_leader(now);
         self.settle_removals(now);
         self.search_voter(now);
@@ -66,15 +66,18 @@ impl Node {
         if member.has_left {
             return;
         }
-        let zone = Some(self.config.zone.clone()).filter(|configured| {
-            *configured != member.zone && self.cluster().level() >= Level::FIFTH
+        let changed_zone = Some(self.config.zone.clone()).filter(|configured_zone| {
+            *configured_zone != member.zone && self.cluster().level() >= Level::FIFTH
         });
-        if member.addresses != self.config.addresses || zone.is_some() {
+        if member.addresses != self.config.addresses || changed_zone.is_some() {
             let (addresses, incarnation) = (self.config.addresses.clone(), self.incarnation);
-            self.propose(now, ClusterCommand::Describe { addresses, incarnation, zone });
+            self.propose(
+                now,
+                ClusterCommand::Describe { addresses, incarnation, zone: changed_zone },
+            );
         }
         self.join_groups(now);
-        self.report_unconfigured(now);
+        self.report_unconfigured_groups(now);
         self.watch_balancers(now);
         self.share_keys(now);
         self.report_boot(now);
@@ -84,8 +87,8 @@ impl Node {
     fn report_boot(&mut self, now: Instant) {
         let node = self.config.node;
         let Some(reboot) = self.cluster().maintenance_of(node) else { return };
-        let has_rebooted = reboot.ends_boot.is_some_and(|ended| {
-            ended != self.config.boot || mutant::active(Mutant::RebootAssumed)
+        let has_rebooted = reboot.ends_boot.is_some_and(|boot_to_end| {
+            boot_to_end != self.config.boot || mutant::active(Mutant::RebootAssumed)
         });
         if has_rebooted && reboot.state == WorkState::Open {
             let (maintenance, person) = (reboot.id, reboot.person.clone());
@@ -96,13 +99,15 @@ impl Node {
 
     fn join_groups(&mut self, now: Instant) {
         let (me, groups) = (self.config.node, self.cluster().groups());
-        let known = |name: &GroupName| {
+        let logged_ports = |name: &GroupName| {
             groups.get(name).and_then(|it| it.members.get(&me)).map(|it| it.ports)
         };
-        let differs = |(name, ports): &(&GroupName, &Ports)| known(name) != Some(**ports);
-        let missing = self.config.groups.iter().filter(differs);
-        let missing: Vec<_> = missing.map(|(name, ports)| (name.clone(), *ports)).collect();
-        for (group, ports) in missing {
+        let ports_differ =
+            |(name, ports): &(&GroupName, &Ports)| logged_ports(name) != Some(**ports);
+        let groups_to_join = self.config.groups.iter().filter(ports_differ);
+        let groups_to_join: Vec<_> =
+            groups_to_join.map(|(name, ports)| (name.clone(), *ports)).collect();
+        for (group, ports) in groups_to_join {
             let incarnation = self.incarnation;
             if self.cluster().check_joinable(&group, me).is_ok() {
                 self.register(now, ClusterCommand::JoinGroup { group, ports, incarnation });
@@ -112,7 +117,7 @@ impl Node {
 
     /// Reports the groups that the node is in, although its configuration no longer has them.
     /// Nothing supervises their services.
-    fn report_unconfigured(&mut self, now: Instant) {
+    fn report_unconfigured_groups(&mut self, now: Instant) {
         let groups = self.cluster().groups().iter();
         let is_unconfigured = |(name, group): &(&GroupName, &Group)| {
             group.members.contains_key(&self.config.node) && !self.config.groups.contains_key(name)
@@ -145,45 +150,47 @@ impl Node {
             ports: *ports,
             incarnation,
         });
-        let watches = self.config.watches.iter().map(|group| ClusterCommand::WatchBalancer {
-            group: group.clone(),
-            on: true,
-            incarnation,
+        let watches = self.config.watched_groups.iter().map(|group| {
+            ClusterCommand::WatchBalancer { group: group.clone(), on: true, incarnation }
         });
         let check = |command: ClusterCommand| {
             let node = self.config.node;
-            let refused = self.cluster().check_author(self.wall_clock, node, None, &command).err();
-            refused
+            let rejection =
+                self.cluster().check_author(self.wall_clock, node, None, &command).err();
+            rejection
                 .filter(|rejection| matches!(rejection, CommandRejection::GroupNotAllowed { .. }))
         };
-        let removed =
-            self.config.groups.keys().filter(|it| !self.cluster().groups().contains_key(it));
-        let removed =
-            removed.filter_map(|name| self.cluster().check_joinable(name, self.config.node).err());
-        joins.chain(watches).filter_map(check).chain(removed).collect()
+        let unknown_groups =
+            self.config.groups.keys().filter(|name| !self.cluster().groups().contains_key(name));
+        let unknown_group_rejections = unknown_groups
+            .filter_map(|name| self.cluster().check_joinable(name, self.config.node).err());
+        joins.chain(watches).filter_map(check).chain(unknown_group_rejections).collect()
     }
 
     /// Updates the log with the groups whose balancer this node watches.
     fn watch_balancers(&mut self, now: Instant) {
-        let (me, watches) = (self.config.node, &self.config.watches);
-        let differs = |(name, group): (&GroupName, &Group)| {
-            let on = watches.contains(name);
-            (group.watchers.contains(&me) != on).then(|| (name.clone(), on))
+        let (me, watches) = (self.config.node, &self.config.watched_groups);
+        let watch_change = |(name, group): (&GroupName, &Group)| {
+            let is_watched = watches.contains(name);
+            (group.watchers.contains(&me) != is_watched).then(|| (name.clone(), is_watched))
         };
-        let changes: Vec<_> = self.cluster().groups().iter().filter_map(differs).collect();
-        for (group, on) in changes {
+        let changes: Vec<_> = self.cluster().groups().iter().filter_map(watch_change).collect();
+        for (group, is_watched) in changes {
             let incarnation = self.incarnation;
-            self.register(now, ClusterCommand::WatchBalancer { group, on, incarnation });
+            self.register(
+                now,
+                ClusterCommand::WatchBalancer { group, on: is_watched, incarnation },
+            );
         }
     }
 
     fn report_fetch_progress(&mut self, now: Instant) {
-        if now < self.registration.progress_at {
+        if now < self.registration.next_progress_report_at {
             return;
         }
-        self.registration.progress_at = now.after(ANNOUNCE_INTERVAL);
-        let fetching: Vec<_> = self.agent.release_manager().fetching().collect();
-        for release in fetching {
+        self.registration.next_progress_report_at = now.after(ANNOUNCE_INTERVAL);
+        let fetching_releases: Vec<_> = self.agent.release_manager().fetching().collect();
+        for release in fetching_releases {
             let object = ObjectId { release, part: ReleasePart::Content };
             let Some(progress) = self.swarm.progress(object) else { continue };
             let permille = progress.bytes_have.saturating_mul(1000);

@@ -25,13 +25,13 @@ const REMOVALS_MAX: usize = 64;
 
 /// Interval at which the leader proposes the pending removals. It may take several tries, because a
 /// voter must be replaced first.
-const RECORD_INTERVAL: Duration = Duration::from_secs(10);
+const PROPOSAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Removals that the log does not have yet.
 #[derive(Debug, Default)]
 pub(super) struct Removals {
     commands: RemovalCommands,
-    record_at: Instant,
+    next_proposal_at: Instant,
 }
 
 /// The pending removal commands, as they are stored on disk.
@@ -40,7 +40,7 @@ pub(super) struct RemovalCommands(BTreeMap<NodeId, SignedCommand>);
 
 impl From<RemovalCommands> for Removals {
     fn from(commands: RemovalCommands) -> Self {
-        Self { commands, record_at: Instant::default() }
+        Self { commands, next_proposal_at: Instant::default() }
     }
 }
 
@@ -73,51 +73,52 @@ impl Node {
                 self.cluster().node_name(node)
             )));
         }
-        let signed = self.sign(INTERNAL_REQUEST, self.cluster().applied(), removal);
+        let signed_command = self.sign(INTERNAL_REQUEST, self.cluster().applied(), removal);
         if self.may_cut_off(node) {
-            self.apply_removal(node, signed);
+            self.apply_removal(node, signed_command);
         }
         Ok(())
     }
 
     /// Handles a removal command that another node has forwarded.
-    pub(super) fn handle_removal(&mut self, from: NodeId, signed: SignedCommand) {
-        match self.verify_removal(&signed) {
+    pub(super) fn handle_removal(&mut self, from: NodeId, signed_command: SignedCommand) {
+        match self.verify_removal(&signed_command) {
             Err(error) => self.hang_up(from, error),
             Ok(Some(node)) if !self.removals.contains(node) && self.may_cut_off(node) => {
-                self.apply_removal(node, signed);
+                self.apply_removal(node, signed_command);
             }
             Ok(_) => {}
         }
     }
 
     /// Returns the member that a command removes, if its authors have the right to.
-    fn verify_removal(&self, signed: &SignedCommand) -> Result<Option<NodeId>, String> {
-        let (statement, operator) = signed.verify().map_err(|error| error.to_string())?;
-        let ClusterCommand::Remove { node, .. } = statement.command else { return Ok(None) };
+    fn verify_removal(&self, signed_command: &SignedCommand) -> Result<Option<NodeId>, String> {
+        let (envelope, operator) = signed_command.verify().map_err(|error| error.to_string())?;
+        let ClusterCommand::Remove { node, .. } = envelope.command else { return Ok(None) };
         let (cluster, operator) = (self.cluster(), operator.as_ref());
-        let command = &statement.command;
-        let is_allowed = statement.mesh == self.config.mesh
-            && cluster.check_level(Level::for_frame(&signed.bytes), command).is_ok()
-            && !cluster.was_rejected(signed)
-            && cluster.check_author(self.wall_clock, statement.by, operator, command).is_ok()
-            && !self.removals.contains(statement.by);
+        let command = &envelope.command;
+        let is_allowed = envelope.mesh == self.config.mesh
+            && cluster.check_level(Level::for_frame(&signed_command.bytes), command).is_ok()
+            && !cluster.was_rejected(signed_command)
+            && cluster.check_author(self.wall_clock, envelope.by, operator, command).is_ok()
+            && !self.removals.contains(envelope.by);
         let is_member = node != self.config.node && cluster.members().contains_key(&node);
         Ok(Some(node).filter(|_| is_allowed && is_member))
     }
 
-    fn apply_removal(&mut self, node: NodeId, signed: SignedCommand) {
+    fn apply_removal(&mut self, node: NodeId, signed_command: SignedCommand) {
         if self.removals.commands.0.len() >= REMOVALS_MAX {
             return;
         }
-        self.removals.commands.0.insert(node, signed.clone());
+        self.removals.commands.0.insert(node, signed_command.clone());
         self.persist_removals();
         if self.sessions.trust(node).is_some() {
             self.hang_up(node, SessionError::Removed.to_string());
         }
-        let others: Vec<_> = self.sessions.members().filter(|member| *member != node).collect();
-        for member in others {
-            self.send(member, &Message::Removal(signed.clone()));
+        let other_members: Vec<_> =
+            self.sessions.members().filter(|member| *member != node).collect();
+        for member in other_members {
+            self.send(member, &Message::Removal(signed_command.clone()));
         }
     }
 
@@ -136,21 +137,24 @@ impl Node {
             return;
         }
         let commands = self.removals.commands.0.clone();
-        let is_open = |node: &NodeId, signed| matches!(self.verify_removal(signed), Ok(Some(it)) if it == *node);
-        let settled: Vec<_> = commands
+        let is_pending = |node: &NodeId, signed_command| matches!(self.verify_removal(signed_command), Ok(Some(it)) if it == *node);
+        let settled_nodes: Vec<_> = commands
             .iter()
-            .filter(|(node, signed)| !is_open(node, signed))
+            .filter(|(node, signed_command)| !is_pending(node, signed_command))
             .map(|(node, _)| *node)
             .collect();
-        if !settled.is_empty() {
-            self.removals.commands.0.retain(|node, _| !settled.contains(node));
+        if !settled_nodes.is_empty() {
+            self.removals.commands.0.retain(|node, _| !settled_nodes.contains(node));
             self.persist_removals();
         }
-        if self.coordinator.is_some() && now >= self.removals.record_at {
-            self.removals.record_at = now.after(RECORD_INTERVAL);
-            for (_, signed) in commands.into_iter().filter(|(node, _)| !settled.contains(node)) {
-                if let Ok(statement) = signed.statement() {
-                    let _ = self.propose_as_leader(now, statement.by, signed, &statement.command);
+        if self.coordinator.is_some() && now >= self.removals.next_proposal_at {
+            self.removals.next_proposal_at = now.after(PROPOSAL_INTERVAL);
+            for (_, signed_command) in
+                commands.into_iter().filter(|(node, _)| !settled_nodes.contains(node))
+            {
+                if let Ok(envelope) = signed_command.envelope() {
+                    let _ =
+                        self.propose_as_leader(now, envelope.by, signed_command, &envelope.command);
                 }
             }
         }
@@ -164,35 +168,41 @@ impl Node {
     /// Returns whether this node may cut off `node` before the log has removed it. A voter must
     /// first be replaced by the leader, unless it is the leader itself.
     fn may_cut_off(&self, node: NodeId) -> bool {
-        let is_left_to_leader = self.leader.is_some_and(|leader| leader != node);
-        !(self.cluster().is_voter(node) && is_left_to_leader) && self.can_spare(node)
+        let has_other_leader = self.leader.is_some_and(|leader| leader != node);
+        !(self.cluster().is_voter(node) && has_other_leader) && self.can_spare(node)
     }
 
     /// Returns whether a majority of the voters is left if `node` is cut off, too. One key must not
     /// be able to stop the mesh.
     fn can_spare(&self, node: NodeId) -> bool {
         let voters = &self.cluster().voters().voters;
-        let is_left = |voter: &&NodeId| **voter != node && !self.removals.contains(**voter);
-        let votes = voters.values().any(|it| *it == node);
-        !votes || voters.values().filter(is_left).count() > voters.len() / 2
+        let remains = |voter: &&NodeId| **voter != node && !self.removals.contains(**voter);
+        let is_voter = voters.values().any(|it| *it == node);
+        !is_voter || voters.values().filter(remains).count() > voters.len() / 2
     }
 
-    /// Returns a server that is not lost but was cut off by a command of a `lost` server, and the
-    /// author of that command.
-    pub(super) fn cut_off_by(&self, lost: &BTreeSet<NodeId>) -> Option<(NodeId, NodeId)> {
+    /// Returns a server that is not lost but was cut off by a command of a `lost_servers` server,
+    /// and the author of that command.
+    pub(super) fn find_cut_off_by_lost_server(
+        &self,
+        lost_servers: &BTreeSet<NodeId>,
+    ) -> Option<(NodeId, NodeId)> {
         let commands = self.removals.commands.0.iter();
-        let authors =
-            commands.filter_map(|(node, signed)| Some((*node, signed.statement().ok()?.by)));
-        authors.into_iter().find(|(node, author)| lost.contains(author) && !lost.contains(node))
+        let authors = commands
+            .filter_map(|(node, signed_command)| Some((*node, signed_command.envelope().ok()?.by)));
+        authors
+            .into_iter()
+            .find(|(node, author)| lost_servers.contains(author) && !lost_servers.contains(node))
     }
 
     /// Returns whether this node is connected to a majority of the voters, itself included, if
-    /// `lost` is gone.
-    fn has_majority_without(&self, lost: Option<NodeId>) -> bool {
+    /// `excluded_node` is gone.
+    fn has_majority_without(&self, excluded_node: Option<NodeId>) -> bool {
         let voters = &self.cluster().voters().voters;
-        let is_here = |node: &&NodeId| {
-            Some(**node) != lost && (**node == self.config.node || self.sessions.is_member(**node))
+        let is_reachable = |node: &&NodeId| {
+            Some(**node) != excluded_node
+                && (**node == self.config.node || self.sessions.is_member(**node))
         };
-        voters.values().filter(is_here).count() > voters.len() / 2
+        voters.values().filter(is_reachable).count() > voters.len() / 2
     }
 }

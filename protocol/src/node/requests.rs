@@ -41,7 +41,7 @@ pub struct PendingRequest {
     pub requester: Requester,
     pub command: ClusterCommand,
     /// Last log entry that this node had applied when the request was made.
-    pub after: LogIndex,
+    pub applied_index: LogIndex,
     /// Operator outside the mesh who has signed the command; `None` if this node's own operator
     /// signs it.
     pub external_operator: Option<ExternalOperator>,
@@ -52,12 +52,17 @@ pub struct PendingRequest {
 }
 
 impl PendingRequest {
-    fn new(now: Instant, requester: Requester, after: LogIndex, command: ClusterCommand) -> Self {
+    fn new(
+        now: Instant,
+        requester: Requester,
+        applied_index: LogIndex,
+        command: ClusterCommand,
+    ) -> Self {
         let deadline = now.after(REQUEST_TIMEOUT);
         Self {
             requester,
             command,
-            after,
+            applied_index,
             external_operator: None,
             blocker: None,
             retry_at: now,
@@ -69,14 +74,14 @@ impl PendingRequest {
 #[derive(Debug, Default)]
 pub struct PendingRequests {
     pending: BTreeMap<u64, PendingRequest>,
-    last: u64,
+    last_number: u64,
 }
 
 impl PendingRequests {
-    /// Creates an empty set. Its numbers start above `first`, which is above those of earlier
-    /// incarnations.
-    pub fn new(first: u64) -> Self {
-        Self { pending: BTreeMap::new(), last: first }
+    /// Creates an empty set. Its numbers start above `base_number`, which is above the numbers of
+    /// the daemon's earlier runs.
+    pub fn new(base_number: u64) -> Self {
+        Self { pending: BTreeMap::new(), last_number: base_number }
     }
 
     /// Adds a request and returns its number, or `None` if there are too many.
@@ -84,14 +89,16 @@ impl PendingRequests {
         &mut self,
         now: Instant,
         requester: Requester,
-        after: LogIndex,
+        applied_index: LogIndex,
         command: ClusterCommand,
     ) -> Option<u64> {
-        let number = self.last + 1;
-        self.insert(number, PendingRequest::new(now, requester, after, command)).then(|| {
-            self.last = number;
-            number
-        })
+        let number = self.last_number + 1;
+        self.insert(number, PendingRequest::new(now, requester, applied_index, command)).then(
+            || {
+                self.last_number = number;
+                number
+            },
+        )
     }
 
     /// Adds a command from outside the mesh, under the number that its operator has signed. Returns
@@ -101,16 +108,16 @@ impl PendingRequests {
         now: Instant,
         requester: Requester,
         number: u64,
-        after: LogIndex,
+        applied_index: LogIndex,
         command: ClusterCommand,
         external_operator: ExternalOperator,
     ) -> bool {
-        let open =
+        let external_count =
             self.pending.values().filter(|pending| pending.external_operator.is_some()).count();
-        if open >= EXTERNAL_REQUESTS_MAX {
+        if external_count >= EXTERNAL_REQUESTS_MAX {
             return false;
         }
-        let pending = PendingRequest::new(now, requester, after, command);
+        let pending = PendingRequest::new(now, requester, applied_index, command);
         self.insert(
             number,
             PendingRequest { external_operator: Some(external_operator), ..pending },
@@ -127,7 +134,7 @@ impl PendingRequests {
 
     /// Returns whether a request to admit `node` is open.
     pub fn has_candidate(&self, node: NodeId) -> bool {
-        self.pending.values().any(|it| it.requester == Requester::Candidate(node))
+        self.pending.values().any(|request| request.requester == Requester::Candidate(node))
     }
 
     /// Removes and returns a request whose result is in the log.
@@ -143,7 +150,7 @@ impl PendingRequests {
     }
 
     /// Returns the requests to send now, for the first time or again.
-    pub fn due(&mut self, now: Instant) -> Vec<(u64, PendingRequest)> {
+    pub fn take_due(&mut self, now: Instant) -> Vec<(u64, PendingRequest)> {
         let mut due = Vec::new();
         for (number, pending) in &mut self.pending {
             if pending.retry_at <= now {

@@ -74,8 +74,8 @@ impl Sessions {
         self.open.iter().filter(|(_, it)| **it == SessionTrust::Member).map(|(node, _)| *node)
     }
 
-    /// Checks the proof of a peer. The peer is a member if it is in the roster, or if a join token
-    /// that is newer than the roster lists it (`vouched`).
+    /// Checks the proof of a peer. The peer is a member if it is in the roster (the member list in
+    /// the log), or if a join token that is newer than the roster lists it (`is_listed_in_token`).
     ///
     /// # Errors
     /// The proof is not valid, or the peer was removed.
@@ -83,15 +83,15 @@ impl Sessions {
         &mut self,
         mesh: MeshId,
         cluster: &ClusterState,
-        vouched: bool,
+        is_listed_in_token: bool,
         node: NodeId,
         certificate: &NodeCertificate,
     ) -> Result<SessionTrust, SessionError> {
         // The log admitted the member with exactly this certificate, so its signatures need no
         // second check.
-        let admitted =
+        let has_logged_certificate =
             cluster.members().get(&node).is_some_and(|it| it.certificate == *certificate);
-        if !admitted {
+        if !has_logged_certificate {
             chain::verify(mesh, certificate)
                 .map_err(|error| SessionError::Proof(error.to_string()))?;
         }
@@ -101,9 +101,12 @@ impl Sessions {
         if cluster.removed().contains_key(&node) {
             return Err(SessionError::Removed);
         }
-        let known = vouched || cluster.members().contains_key(&node);
-        let trust =
-            if known { SessionTrust::Member } else { SessionTrust::Candidate(certificate.clone()) };
+        let is_member = is_listed_in_token || cluster.members().contains_key(&node);
+        let trust = if is_member {
+            SessionTrust::Member
+        } else {
+            SessionTrust::Candidate(certificate.clone())
+        };
         self.open.insert(node, trust.clone());
         Ok(trust)
     }
@@ -117,19 +120,19 @@ impl Sessions {
         cluster: &ClusterState,
         voters: &KnownVoters,
     ) -> Vec<(NodeId, SessionTrust)> {
-        let mut changed = Vec::new();
+        let mut trust_changes = Vec::new();
         for (node, trust) in &mut self.open {
-            let member =
+            let is_member =
                 voters.vouch_for(*node, cluster.applied()) || cluster.members().contains_key(node);
             let was_trusted = *trust == SessionTrust::Member && cluster.members().contains_key(&me);
-            if member && matches!(trust, SessionTrust::Candidate(_)) {
+            if is_member && matches!(trust, SessionTrust::Candidate(_)) {
                 *trust = SessionTrust::Member;
-                changed.push((*node, trust.clone()));
-            } else if cluster.removed().contains_key(node) || (was_trusted && !member) {
+                trust_changes.push((*node, trust.clone()));
+            } else if cluster.removed().contains_key(node) || (was_trusted && !is_member) {
                 *trust = SessionTrust::Unproven;
-                changed.push((*node, trust.clone()));
+                trust_changes.push((*node, trust.clone()));
             }
         }
-        changed
+        trust_changes
     }
 }

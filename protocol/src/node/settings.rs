@@ -49,7 +49,7 @@ pub struct ProcessSettings {
     /// Revision in force.
     pub current: Arc<DecryptedRevision>,
     /// Release that is being tried with a different revision, and that revision.
-    pub on_trial: Option<(ReleaseId, Arc<DecryptedRevision>)>,
+    pub trial_revision: Option<(ReleaseId, Arc<DecryptedRevision>)>,
     /// Whether containers get volumes that baton names. A server that is downgraded below level 5
     /// would not mount them.
     pub keeps_volumes: bool,
@@ -59,20 +59,20 @@ pub struct ProcessSettings {
     pub domain: Option<Domain>,
     /// Paths that stay blocked even when an earlier release runs; `None` before the log is known,
     /// and in a mesh whose level supports no sites.
-    pub closed_later: Option<InheritedClosedPaths>,
+    pub inherited_closed_paths: Option<InheritedClosedPaths>,
 }
 
 impl ProcessSettings {
     /// Returns the revision for a process of `release`.
     pub fn revision_for(&self, release: ReleaseId) -> &Arc<DecryptedRevision> {
-        self.on_trial
+        self.trial_revision
             .as_ref()
-            .filter(|(tried, _)| *tried == release)
+            .filter(|(trial_release, _)| *trial_release == release)
             .map_or(&self.current, |(_, it)| it)
     }
 }
 
-/// The inputs of an [`ProcessSettings`]. They can be compared without decrypting any secret.
+/// The inputs of a [`ProcessSettings`]. They can be compared without decrypting any secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SettingsFingerprint {
     revisions: DesiredSettings,
@@ -80,20 +80,20 @@ struct SettingsFingerprint {
     keeps_volumes: bool,
     proxies: Vec<Vec<String>>,
     domain: Option<Domain>,
-    closed_later: Option<InheritedClosedPaths>,
+    inherited_closed_paths: Option<InheritedClosedPaths>,
 }
 
 /// State of this node's work on settings.
 #[derive(Debug, Default)]
 pub(super) struct LocalSettings {
     /// Fingerprint of the settings that were last sent to the runtime, for each group.
-    sent: BTreeMap<GroupName, SettingsFingerprint>,
+    sent_fingerprints: BTreeMap<GroupName, SettingsFingerprint>,
     /// For each group, since when one of its servers has been missing a key.
     key_missing_since: BTreeMap<GroupName, Instant>,
 }
 
 impl Node {
-    fn closed_later(&self, group: &GroupName) -> Option<InheritedClosedPaths> {
+    fn inherited_closed_paths(&self, group: &GroupName) -> Option<InheritedClosedPaths> {
         (self.cluster().level() >= Level::FIFTH)
             .then(|| self.cluster().inherited_closed_paths(group))
     }
@@ -101,14 +101,15 @@ impl Node {
     /// Returns the settings with which the processes of a group start now.
     pub fn process_settings(&self, group: &GroupName) -> ProcessSettings {
         let desired = self.cluster().desired_settings(group, self.config.node);
-        let open = |id| {
-            let Some((vault, it)) =
+        let decrypt_revision = |id| {
+            let Some((vault, group_state)) =
                 self.cluster().vault(group).zip(self.cluster().groups().get(group))
             else {
                 return Arc::default();
             };
-            let revision = it.settings.revision(id);
-            let mut values = vault.open(it.settings.keys(), &revision, &[&self.config.key]);
+            let revision = group_state.settings.revision(id);
+            let mut values =
+                vault.open(group_state.settings.keys(), &revision, &[&self.config.key]);
             let variables =
                 revision.variables.keys().map(|name| (name.clone(), values.remove(name)));
             Arc::new(DecryptedRevision {
@@ -118,12 +119,12 @@ impl Node {
             })
         };
         ProcessSettings {
-            current: open(desired.in_force),
+            current: decrypt_revision(desired.in_force),
             keeps_volumes: self.keeps_volumes(),
             proxies: self.cluster().trusted_proxies(group, self.config.node),
             domain: self.main_domain(group),
-            closed_later: self.closed_later(group),
-            on_trial: desired.on_trial.map(|(release, id)| (release, open(id))),
+            inherited_closed_paths: self.inherited_closed_paths(group),
+            trial_revision: desired.on_trial.map(|(release, id)| (release, decrypt_revision(id))),
         }
     }
 
@@ -139,29 +140,34 @@ impl Node {
     /// with them.
     pub(super) fn send_changed_settings(&mut self) {
         for name in Vec::from_iter(self.config.groups.keys().cloned()) {
-            let is_open = self
+            let is_readable = self
                 .cluster()
                 .groups()
                 .get(&name)
-                .is_none_or(|it| it.settings.is_readable_by(self.config.node));
-            let source = SettingsFingerprint {
+                .is_none_or(|group| group.settings.is_readable_by(self.config.node));
+            let fingerprint = SettingsFingerprint {
                 revisions: self.cluster().desired_settings(&name, self.config.node),
-                lacks_keys: !is_open,
+                lacks_keys: !is_readable,
                 keeps_volumes: self.keeps_volumes(),
                 proxies: self.cluster().trusted_proxies(&name, self.config.node),
                 domain: self.main_domain(&name),
-                closed_later: self.closed_later(&name),
+                inherited_closed_paths: self.inherited_closed_paths(&name),
             };
-            if self.settings.sent.insert(name.clone(), source.clone()).unwrap_or_default() != source
+            if self
+                .settings
+                .sent_fingerprints
+                .insert(name.clone(), fingerprint.clone())
+                .unwrap_or_default()
+                != fingerprint
             {
-                let offer = self.process_settings(&name);
-                self.outputs.push_back(Output::Settings(name, offer));
+                let process_settings = self.process_settings(&name);
+                self.outputs.push_back(Output::Settings(name, process_settings));
             }
         }
     }
 
     fn decryption_keys(&self) -> Vec<&SecretKey> {
-        [&self.config.key].into_iter().chain(&self.config.recovery).collect()
+        [&self.config.key].into_iter().chain(&self.config.recovery_key).collect()
     }
 
     /// Checks that this node's key may change the variables of a group. The error names the key
@@ -224,27 +230,28 @@ impl Node {
 
     /// Shares keys with the servers that are missing them, after this node's stagger delay.
     pub(super) fn share_keys(&mut self, now: Instant) {
-        let before = core::mem::take(&mut self.settings.key_missing_since);
+        let was_missing_since = core::mem::take(&mut self.settings.key_missing_since);
         let (cluster, me) = (self.replica.cluster(), self.config.node);
         let mut commands = Vec::new();
         for (name, group) in cluster.groups() {
             if !group.members.contains_key(&me)
                 && !group.lists_balancer(me)
-                && self.config.recovery.is_none()
+                && self.config.recovery_key.is_none()
             {
                 continue;
             }
             let Some((key, _)) = cluster.missing_copies(name).first().copied() else { continue };
-            let since = before.get(name).copied().unwrap_or(now);
-            self.settings.key_missing_since.insert(name.clone(), since);
-            let holders =
+            let missing_since = was_missing_since.get(name).copied().unwrap_or(now);
+            self.settings.key_missing_since.insert(name.clone(), missing_since);
+            let servers_with_key =
                 group.settings.keys().get(&key).into_iter().flat_map(|it| it.servers.keys());
             let position = (0..SHARE_POSITION_MAX)
-                .zip(holders)
+                .zip(servers_with_key)
                 .find(|(_, node)| **node == me)
                 .map_or(SHARE_POSITION_MAX, |(position, _)| position);
-            let Some(vault) =
-                cluster.vault(name).filter(|_| now.since(since) >= SHARE_STAGGER_DELAY * position)
+            let Some(vault) = cluster
+                .vault(name)
+                .filter(|_| now.since(missing_since) >= SHARE_STAGGER_DELAY * position)
             else {
                 continue;
             };

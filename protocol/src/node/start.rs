@@ -61,14 +61,14 @@ pub struct NodeConfig {
     pub operator: Option<Signer>,
     /// Root key of the mesh, if the node has it. With it, a group's secrets outlive all of its
     /// servers.
-    pub recovery: Option<SecretKey>,
+    pub recovery_key: Option<SecretKey>,
     pub mesh: MeshId,
     /// Proof of membership.
     pub certificate: NodeCertificate,
     /// Id of the machine's current boot.
     pub boot: BootId,
-    /// Highest level that the node understands. Only the simulator has nodes below
-    /// [`Level::HIGHEST`].
+    /// Highest level (version of the formats) that the node understands. Only the simulator has
+    /// nodes below [`Level::HIGHEST`].
     pub level: Level,
     /// When the running binary was installed.
     pub upgraded_at: UnixTime,
@@ -80,20 +80,21 @@ pub struct NodeConfig {
     pub addresses: Vec<NodeAddress>,
     /// Voters listed in the join token. While the node's state is older than the token, it trusts
     /// only these.
-    pub voters: KnownVoters,
+    pub token_voters: KnownVoters,
     /// Addresses at which the mesh may be found, from the token and the configuration.
-    pub bootstrap: Vec<NodeAddress>,
+    pub bootstrap_addresses: Vec<NodeAddress>,
     /// Groups whose services the node runs, with their ports.
     pub groups: BTreeMap<GroupName, Ports>,
     /// Groups behind the balancer that the node watches.
-    pub watches: Vec<GroupName>,
-    /// Gates that the node can measure.
+    pub watched_groups: Vec<GroupName>,
+    /// Gates (checks that a release must pass) that the node can measure.
     pub gates: BTreeSet<GateName>,
     /// Groups whose services the node takes out of rotation and puts back with hooks.
-    pub hooks: BTreeSet<GroupName>,
+    pub groups_with_hooks: BTreeSet<GroupName>,
     /// Some paths of each group's `persist`, by which a plan can name what belongs to one server.
-    pub persist: BTreeMap<GroupName, Vec<String>>,
-    /// For each group, which slots have their port set in `node.toml`.
+    pub persist_paths: BTreeMap<GroupName, Vec<String>>,
+    /// For each group, which of its two slots (places for an instance of the service) have their
+    /// port set in `node.toml`.
     pub fixed_ports: BTreeMap<GroupName, [bool; 2]>,
     /// Seed of the node's random generator. It must never be used twice.
     pub seed: u64,
@@ -101,7 +102,7 @@ pub struct NodeConfig {
     /// [`LOG_TAIL_ENTRIES`].
     pub log_tail: usize,
     /// Interval at which neighbors are notified of new chunks.
-    pub pace: swarm::AnnounceTiming,
+    pub announce_timing: swarm::AnnounceTiming,
     /// Rate limits for chunk transfers.
     pub bandwidth: swarm::Bandwidth,
 }
@@ -115,8 +116,10 @@ impl NodeConfig {
     /// Trusts the voter of the last takeover, unless the voters from the token are newer.
     fn apply_takeover(&mut self, takeover: Option<&SignedTakeover>) {
         let takeover = takeover.and_then(|signed| signed.verify(self.mesh).ok());
-        if let Some(takeover) = takeover.filter(|takeover| takeover.at > self.voters.as_of) {
-            self.voters = super::takeover::voters_after(&takeover);
+        if let Some(takeover) =
+            takeover.filter(|takeover| takeover.start_index > self.token_voters.as_of)
+        {
+            self.token_voters = super::takeover::voters_after(&takeover);
         }
     }
 
@@ -131,45 +134,56 @@ impl Node {
     ///
     /// # Errors
     /// The consensus refuses to start, which is a bug.
-    pub fn found(
+    pub fn found_mesh(
         config: NodeConfig,
         now: Instant,
         wall_clock: UnixTime,
         name: MeshName,
     ) -> Result<Self, StartError> {
-        let settings = consensus::VoterConfig::with_tail(config.seed, config.log_tail);
+        let voter_config =
+            consensus::VoterConfig::with_snapshot_interval(config.seed, config.log_tail);
         let mut node = Self::assemble(config, now, StoredNode::default());
         node.wall_clock = wall_clock;
         let command = Some(node.founding_command(name));
-        node.voter = Some(Voter::bootstrap(settings, FIRST_VOTER, node.config.node, now, command)?);
+        node.voter =
+            Some(Voter::bootstrap(voter_config, FIRST_VOTER, node.config.node, now, command)?);
         // The incarnation must reach the disk in the same batch as the voter. A disk with only one
         // of them would neither be empty, to found the mesh again, nor complete, to continue.
-        node.collect_voter(now);
+        node.drain_voter_outputs(now);
         Ok(node)
     }
 
-    /// Creates the first node of a mesh whose log begins with an `inherited` state. Its disk has
-    /// only journals and addresses.
+    /// Creates the first node of a mesh whose log begins with an `inherited_state` state. Its disk
+    /// has only journals and addresses.
     ///
     /// # Errors
     /// The disk has a value that this version cannot read.
-    pub fn found_with_state(
+    pub fn found_mesh_with_state(
         config: NodeConfig,
         (now, wall_clock): (Instant, UnixTime),
         name: MeshName,
         disk: &BTreeMap<DiskKey, DiskValue>,
-        inherited: &ClusterState,
+        inherited_state: &ClusterState,
     ) -> Result<Self, StartError> {
-        let settings = consensus::VoterConfig::with_tail(config.seed, config.log_tail);
+        let voter_config =
+            consensus::VoterConfig::with_snapshot_interval(config.seed, config.log_tail);
         let mut node = Self::assemble(config, now, StoredNode::read(disk)?);
         node.wall_clock = wall_clock;
-        let (at, command) = (inherited.applied().next(), node.founding_command(name));
-        let (voter, term, with) = (VoterId(at.0), Term(1), Vec::new());
-        let start =
-            TakeoverStart { voter, node: node.config.node, at, term, command, extra_writes: with };
-        let state = |voters: &_| codec::encode(&inherited.continued_at(at, voters));
-        node.voter = Some(Voter::take_over(settings, start, now, state)?);
-        node.collect_voter(now);
+        let (start_index, command) =
+            (inherited_state.applied().next(), node.founding_command(name));
+        let (voter, term, extra_writes) = (VoterId(start_index.0), Term(1), Vec::new());
+        let start = TakeoverStart {
+            voter,
+            node: node.config.node,
+            index: start_index,
+            term,
+            command,
+            extra_writes,
+        };
+        let encode_state =
+            |voters: &_| codec::encode(&inherited_state.continued_at(start_index, voters));
+        node.voter = Some(Voter::take_over(voter_config, start, now, encode_state)?);
+        node.drain_voter_outputs(now);
         Ok(node)
     }
 
@@ -181,7 +195,7 @@ impl Node {
             LogIndex::default(),
             ClusterCommand::Found { mesh, name, founder, level },
         );
-        codec::encode(&LogCommand { signed, at: self.wall_clock, refusal: None })
+        codec::encode(&LogCommand { signed, at: self.wall_clock, rejection: None })
     }
 
     /// Starts a node in a new incarnation, from the state on its disk.
@@ -222,7 +236,7 @@ impl Node {
         StoredNode::read(disk)?;
         if disk.contains_key(&DiskKey::Voter) {
             Voter::restore(
-                consensus::VoterConfig::with_tail(0, LOG_TAIL_ENTRIES),
+                consensus::VoterConfig::with_snapshot_interval(0, LOG_TAIL_ENTRIES),
                 Instant::ZERO,
                 disk,
             )?;
@@ -239,9 +253,11 @@ impl Node {
     ) -> Result<Self, StartError> {
         let mut node = Self::assemble(config, now, stored);
         if disk.contains_key(&DiskKey::Voter) {
-            let settings =
-                consensus::VoterConfig::with_tail(node.config.seed, node.config.log_tail);
-            node.voter = Some(Voter::restore(settings, now, disk)?);
+            let voter_config = consensus::VoterConfig::with_snapshot_interval(
+                node.config.seed,
+                node.config.log_tail,
+            );
+            node.voter = Some(Voter::restore(voter_config, now, disk)?);
         }
         node.wall_clock = wall_clock;
         node.persist(BatchOwner::Nobody, Vec::new());
@@ -251,24 +267,24 @@ impl Node {
     fn assemble(mut config: NodeConfig, now: Instant, stored: StoredNode) -> Self {
         config.apply_takeover(stored.takeover.as_ref());
         let mut rng = Rng::new(config.seed);
-        let old = mutant::active(Mutant::OldIncarnation) && stored.incarnation.0 > 0;
-        let next = next_incarnation(stored.incarnation, &mut rng);
-        let incarnation = if old { stored.incarnation } else { next };
+        let reuses_incarnation = mutant::active(Mutant::OldIncarnation) && stored.incarnation.0 > 0;
+        let new_incarnation = next_incarnation(stored.incarnation, &mut rng);
+        let incarnation = if reuses_incarnation { stored.incarnation } else { new_incarnation };
         let mut membership = Membership::new(config.node, rng.next_u64());
         if let Some(book) = stored.address_book {
             membership.handle(now, membership::Input::RestoreAddressBook(book));
         }
-        membership.handle(now, membership::Input::Bootstrap(config.bootstrap.clone()));
+        membership.handle(now, membership::Input::Bootstrap(config.bootstrap_addresses.clone()));
         let swarm = Swarm::new(swarm::SwarmConfig {
             zone: swarm_zone(config.zone.as_ref()),
             seed: rng.next_u64(),
-            announce_timing: config.pace,
+            announce_timing: config.announce_timing,
             bandwidth: config.bandwidth,
         });
         let write = (DiskKey::Incarnation, Some(codec::encode(&incarnation).into()));
         Self {
             sessions: Sessions::default(),
-            levels: PeerLevels::default(),
+            peer_levels: PeerLevels::default(),
             membership,
             gossip: Gossip::new(rng.next_u64(), |signed| {
                 signed.header().ok().map(|header| (header.service, header.sequence))
@@ -280,13 +296,13 @@ impl Node {
                 config.mesh,
                 incarnation,
                 stored.journals,
-                stored.maintenance,
+                stored.maintenance_permit,
                 config.gates.clone(),
                 rng.fork(),
             ),
             voter: None,
             failed_voter: None,
-            farewell: None,
+            removed_voter: None,
             coordinator: None,
             // Above every number of earlier incarnations, so that an old response is never mistaken
             // for a new one.
@@ -297,19 +313,19 @@ impl Node {
             voter_search: VoterSearch::default(),
             role: VoterRole::Follower { leader: None },
             wall_clock: UnixTime::default(),
-            application: JoinAttempt::default(),
+            join_attempt: JoinAttempt::default(),
             portions: Default::default(),
             removals: stored.removals.into(),
             takeover: stored.takeover,
-            entries_from: None,
+            catch_up_source: None,
             registration: Registration::new(now),
             address_state: AddressState::default(),
             settings: LocalSettings::default(),
             pending_updates: PendingUpdates::all(),
-            tokens: BTreeMap::new(),
+            batch_owners: BTreeMap::new(),
             last_token: baton_base::disk::WriteToken::default(),
             outputs: std::collections::VecDeque::new(),
-            kept_entries: stored.entries,
+            stored_entry_indexes: stored.entry_indexes,
             incarnation,
             first_writes: vec![write],
             is_incarnation_durable: false,

@@ -30,9 +30,9 @@ pub(super) struct StoredNode {
     pub(super) incarnation: Incarnation,
     pub(super) state: Arc<ReplicatedState>,
     pub(super) journals: BTreeMap<GroupName, Journal>,
-    pub(super) maintenance: Option<PermitId>,
+    pub(super) maintenance_permit: Option<PermitId>,
     pub(super) address_book: Option<Vec<u8>>,
-    pub(super) entries: BTreeSet<LogIndex>,
+    pub(super) entry_indexes: BTreeSet<LogIndex>,
     pub(super) removals: RemovalCommands,
     pub(super) takeover: Option<SignedTakeover>,
 }
@@ -41,29 +41,29 @@ impl StoredNode {
     pub(super) fn read(disk: &BTreeMap<DiskKey, DiskValue>) -> Result<Self, StartError> {
         let mut stored = Self::default();
         for (key, bytes) in disk {
-            let unreadable = |error| StartError::Value { key: key.clone(), error };
+            let value_error = |error| StartError::Value { key: key.clone(), error };
             match key {
                 DiskKey::Incarnation => {
-                    stored.incarnation = codec::decode(bytes).map_err(unreadable)?;
+                    stored.incarnation = codec::decode(bytes).map_err(value_error)?;
                 }
                 DiskKey::ClusterState => {
-                    let cluster: ClusterState = codec::decode_large(bytes).map_err(unreadable)?;
+                    let cluster: ClusterState = codec::decode_large(bytes).map_err(value_error)?;
                     stored.state = Arc::new(cluster.into());
                 }
                 DiskKey::Journal(group) => {
-                    let journal = codec::decode(bytes).map_err(unreadable)?;
+                    let journal = codec::decode(bytes).map_err(value_error)?;
                     stored.journals.insert(group.clone(), journal);
                 }
                 DiskKey::Maintenance => {
-                    stored.maintenance = codec::decode(bytes).map_err(unreadable)?;
+                    stored.maintenance_permit = codec::decode(bytes).map_err(value_error)?;
                 }
                 DiskKey::AddressBook => stored.address_book = Some(bytes.to_vec()),
                 DiskKey::Entry(index) => {
-                    stored.entries.insert(*index);
+                    stored.entry_indexes.insert(*index);
                 }
-                DiskKey::Removals => stored.removals = codec::decode(bytes).map_err(unreadable)?,
+                DiskKey::Removals => stored.removals = codec::decode(bytes).map_err(value_error)?,
                 DiskKey::Takeover => {
-                    stored.takeover = Some(codec::decode(bytes).map_err(unreadable)?)
+                    stored.takeover = Some(codec::decode(bytes).map_err(value_error)?)
                 }
                 DiskKey::HardState | DiskKey::Snapshot | DiskKey::Voter => {}
             }

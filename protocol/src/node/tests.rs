@@ -34,7 +34,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: NodeCertificate, name: &str
         node,
         key,
         operator: None,
-        recovery: None,
+        recovery_key: None,
         mesh,
         certificate,
         boot: BootId(1),
@@ -43,17 +43,17 @@ fn config(key: SecretKey, mesh: MeshId, certificate: NodeCertificate, name: &str
         name: name.parse().unwrap(),
         zone: None,
         addresses: vec!["10.0.0.1:7400".parse().unwrap()],
-        voters: KnownVoters { as_of: LogIndex(1), nodes: vec![founder_id()] },
-        bootstrap: Vec::new(),
+        token_voters: KnownVoters { as_of: LogIndex(1), nodes: vec![founder_id()] },
+        bootstrap_addresses: Vec::new(),
         groups: [("web".parse().unwrap(), Ports::default())].into(),
-        watches: Vec::new(),
+        watched_groups: Vec::new(),
         gates: Default::default(),
-        hooks: Default::default(),
-        persist: Default::default(),
+        groups_with_hooks: Default::default(),
+        persist_paths: Default::default(),
         fixed_ports: Default::default(),
         seed: u64::from(node.0[0]),
         log_tail: LOG_TAIL_ENTRIES,
-        pace: AnnounceTiming::default(),
+        announce_timing: AnnounceTiming::default(),
         bandwidth: Bandwidth::default(),
     }
 }
@@ -85,7 +85,7 @@ impl Pair {
         let role = MemberRole::Member;
         let terms = TokenTerms {
             expires: UnixTime(TODAY.0 + 3600),
-            uses: 10,
+            uses_max: 10,
             role,
             rights: ServerRights::all(),
         };
@@ -96,7 +96,7 @@ impl Pair {
             config(founder_key(), founder_certificate(&root, [6; 32], first), "web-01");
         let joiner_config = config(second_key, token.certify(second, role).unwrap(), name);
         let (now, shop) = (Instant::ZERO, "shop".parse().unwrap());
-        let founder = Node::found(founder_config, now, TODAY, shop).unwrap();
+        let founder = Node::found_mesh(founder_config, now, TODAY, shop).unwrap();
         let joiner = Node::start(joiner_config, now, TODAY, &[].into()).unwrap();
         let peers = [founder, joiner];
         let mut pair = Self { peers, now, application_times: Vec::new(), rejections: Vec::new() };

@@ -18,40 +18,40 @@ use baton_rollout::cluster::event::ClusterEvent;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::coordinator;
 
-/// Which machines must be notified. Most entries in a large mesh are about permits of other nodes,
-/// and concern few machines.
+/// Which machines must be notified. Most entries in a large mesh are about permits (permissions to
+/// disrupt a server) of other nodes, and concern few machines.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PendingUpdates {
     /// Whether anything has changed, for the leader's coordinator.
-    pub(super) any: bool,
+    pub(super) has_changes: bool,
     /// Whether members or voters have changed.
-    pub(super) roster: bool,
+    pub(super) roster_changed: bool,
     /// Whether the desired state of this node may have changed, for the agent.
-    pub(super) desired_state: bool,
+    pub(super) desired_state_changed: bool,
 }
 
 impl PendingUpdates {
     pub(super) const fn all() -> Self {
-        Self { any: true, roster: true, desired_state: true }
+        Self { has_changes: true, roster_changed: true, desired_state_changed: true }
     }
 
     /// Records the changes of an entry that was applied on node `me`.
     pub(super) fn record(&mut self, me: NodeId, follows_all_permits: bool, applied: &AppliedEntry) {
-        self.any = true;
+        self.has_changes = true;
         for event in applied.outcome.iter().flatten() {
             match event {
                 ClusterEvent::RosterChanged | ClusterEvent::VoterAllotted(..) => {
-                    (self.roster, self.desired_state) = (true, true);
+                    (self.roster_changed, self.desired_state_changed) = (true, true);
                 }
                 ClusterEvent::GroupChanged(_)
                 | ClusterEvent::ReleaseRegistered
                 | ClusterEvent::RolloutChanged(_) => {
-                    self.desired_state = true;
+                    self.desired_state_changed = true;
                 }
-                ClusterEvent::RunChanged(node) => self.desired_state |= *node == me,
+                ClusterEvent::RunChanged(node) => self.desired_state_changed |= *node == me,
                 ClusterEvent::PermitChanged(_, node)
                 | ClusterEvent::MaintenanceChanged(_, node) => {
-                    self.desired_state |= *node == me || follows_all_permits;
+                    self.desired_state_changed |= *node == me || follows_all_permits;
                 }
             }
         }
@@ -61,37 +61,39 @@ impl PendingUpdates {
 impl Node {
     /// Handles an entry that was applied on this node.
     pub(super) fn handle_applied(&mut self, now: Instant, applied: &AppliedEntry) {
-        // Gates are measured once the last permit of a stage is closed. The weight of a canary
-        // depends on their number.
+        // This node must also follow the permits of other nodes if it measures gates (checks that a
+        // release must pass), because these are measured once the last permit of a stage is closed.
+        // The same holds during a canary stage, because the weight of a canary depends on the
+        // number of canaries.
         let has_canaries = self.cluster().groups().values().any(|it| it.canary_stage().is_some());
         let follows_all_permits =
             has_canaries || !self.config.gates.is_empty() || self.agent.awaits_first_permit();
         self.pending_updates.record(self.config.node, follows_all_permits, applied);
-        if let Some((by, request)) = applied.origin
-            && by == self.config.node
+        if let Some((author, request)) = applied.origin
+            && author == self.config.node
             && request != INTERNAL_REQUEST
         {
             self.respond(request, applied);
         }
         let outcome = applied.outcome.as_deref().unwrap_or_default();
-        let changed = outcome.iter().filter_map(|event| match event {
+        let changed_rollouts = outcome.iter().filter_map(|event| match event {
             ClusterEvent::RolloutChanged(rollout) => Some(*rollout),
             _ => None,
         });
-        let rollouts: Vec<_> = changed.collect();
+        let rollouts: Vec<_> = changed_rollouts.collect();
         for rollout in rollouts {
             self.log_rollout(rollout);
         }
-        if let (Some(coordinator), Some((by, _))) = (&mut self.coordinator, applied.origin)
-            && by == self.config.node
+        if let (Some(coordinator), Some((author, _))) = (&mut self.coordinator, applied.origin)
+            && author == self.config.node
         {
             coordinator.handle(now, self.replica.cluster(), coordinator::Input::Decided);
         }
     }
 
     fn log_rollout(&mut self, id: RolloutId) {
-        let all = self.cluster().groups().values().flat_map(|group| &group.rollouts);
-        let Some(rollout) = all.into_iter().find(|rollout| rollout.id == id) else { return };
+        let rollouts = self.cluster().groups().values().flat_map(|group| &group.rollouts);
+        let Some(rollout) = rollouts.into_iter().find(|rollout| rollout.id == id) else { return };
         let (group, phase) = (rollout.group.clone(), format!("{:?}", rollout.phase));
         self.outputs.push_back(Output::Diagnostic(NodeDiagnostic::Rollout {
             group,
@@ -116,7 +118,7 @@ impl Node {
 
     /// Passes changes of the replicated state on to the machines that depend on them.
     pub(super) fn propagate_state(&mut self, now: Instant) {
-        let PendingUpdates { roster, desired_state, .. } =
+        let PendingUpdates { roster_changed: roster, desired_state_changed: desired_state, .. } =
             core::mem::take(&mut self.pending_updates);
         self.gossip_head(now);
         if roster {
@@ -125,25 +127,30 @@ impl Node {
         }
         if desired_state {
             self.send_changed_settings();
-            let urgent =
-                self.cluster().groups().values().filter_map(Group::returns_to).collect_set();
-            self.swarm.handle(now, swarm::Input::Urgent(urgent));
+            let rollback_targets = self
+                .cluster()
+                .groups()
+                .values()
+                .filter_map(Group::active_rollback_target)
+                .collect_set();
+            self.swarm.handle(now, swarm::Input::Urgent(rollback_targets));
             let mut desired = DesiredState::for_node(self.replica.cluster(), self.config.node);
             if !self.config.gates.is_empty() {
-                desired.gated = self.replica.cluster().gated_stages();
+                desired.gated_stages = self.replica.cluster().gated_stages();
             }
             for (name, assignment) in &mut desired.assignments {
-                assignment.has_hooks = self.config.hooks.contains(name);
-                assignment.persist = self.config.persist.get(name).cloned().unwrap_or_default();
+                assignment.has_hooks = self.config.groups_with_hooks.contains(name);
+                assignment.persist_paths =
+                    self.config.persist_paths.get(name).cloned().unwrap_or_default();
                 let ports = self.config.groups.get(name).copied().unwrap_or_default();
                 assignment.has_port = ports.service.is_some();
                 assignment.side_by_side = ports.side_by_side;
-                assignment.moving_slots = self.moving_slots(name);
+                assignment.slots_changing_port = self.moving_slots(name);
             }
             self.agent.handle(now, agent::Input::DesiredState(Box::new(desired)));
         }
         if let Some(coordinator) = &mut self.coordinator {
-            let input = coordinator::Input::Changed { roster };
+            let input = coordinator::Input::Changed { members_changed: roster };
             coordinator.handle(now, self.replica.cluster(), input);
         }
     }

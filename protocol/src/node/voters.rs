@@ -21,8 +21,8 @@ const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Progress of the search for a voter, while this node is connected to none.
 #[derive(Debug, Default)]
 pub(super) struct VoterSearch {
-    voter: Option<NodeId>,
-    next_at: Instant,
+    last_tried_voter: Option<NodeId>,
+    next_attempt_at: Instant,
 }
 
 impl Node {
@@ -30,15 +30,15 @@ impl Node {
     /// learner follows the log like any other node, because nobody notifies it when it is dropped.
     /// So does a voter that was away for so long that an admin gave it a new token.
     pub(super) fn is_voting(&self) -> bool {
-        let votes = |voter: &Voter| voter.membership().has_vote(self.config.node);
-        let outdated = self.config.voters.are_newer_than(self.cluster().applied());
-        !outdated && self.voter.as_ref().is_some_and(votes)
+        let has_vote = |voter: &Voter| voter.membership().has_vote(self.config.node);
+        let is_state_outdated = self.config.token_voters.are_newer_than(self.cluster().applied());
+        !is_state_outdated && self.voter.as_ref().is_some_and(has_vote)
     }
 
     /// Returns whether `node` is a voter, as far as this node can know.
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        match self.config.voters.are_newer_than(self.cluster().applied()) {
-            true => self.config.voters.nodes.contains(&node),
+        match self.config.token_voters.are_newer_than(self.cluster().applied()) {
+            true => self.config.token_voters.nodes.contains(&node),
             false => self.cluster().voters().has_vote(node),
         }
     }
@@ -51,18 +51,28 @@ impl Node {
     /// Tries to connect to one voter after the other until one responds. In a large mesh a node has
     /// few neighbors, and maybe no voter among them.
     pub(super) fn search_voter(&mut self, now: Instant) {
-        let found = self.sessions.members().any(|node| self.is_voter(node));
-        if self.is_voting() || self.leader.is_some() || found || now < self.voter_search.next_at {
+        let is_connected_to_voter = self.sessions.members().any(|node| self.is_voter(node));
+        if self.is_voting()
+            || self.leader.is_some()
+            || is_connected_to_voter
+            || now < self.voter_search.next_attempt_at
+        {
             return;
         }
-        let voters: Vec<_> = match self.config.voters.are_newer_than(self.cluster().applied()) {
-            true => self.config.voters.nodes.clone(),
+        let voters: Vec<_> = match self.config.token_voters.are_newer_than(self.cluster().applied())
+        {
+            true => self.config.token_voters.nodes.clone(),
             false => self.cluster().voters().all().map(|(_, node)| node).collect(),
         };
-        let last = self.voter_search.voter;
-        let after = voters.iter().position(|node| Some(*node) == last).map_or(0, |at| at + 1);
-        let next = voters.get(after).or(voters.first()).copied();
-        self.voter_search = VoterSearch { voter: next, next_at: now.after(VOTER_CONNECT_TIMEOUT) };
-        self.membership.handle(now, membership::Input::Leader(next));
+        let last_tried_voter = self.voter_search.last_tried_voter;
+        let next_position =
+            voters.iter().position(|node| Some(*node) == last_tried_voter).map_or(0, |at| at + 1);
+        let next_voter = voters.get(next_position).or(voters.first()).copied();
+        self.voter_search = VoterSearch {
+            last_tried_voter: next_voter,
+            next_attempt_at: now.after(VOTER_CONNECT_TIMEOUT),
+        };
+        // Membership dials whichever node it is given as the leader.
+        self.membership.handle(now, membership::Input::Leader(next_voter));
     }
 }

@@ -23,24 +23,24 @@ use baton_rollout::coordinator::{self, Coordinator};
 impl Node {
     /// Passes every waiting output to its receiver. Returns whether there was any.
     pub(super) fn route(&mut self, now: Instant) -> bool {
-        let mut any = self.collect_membership(now);
-        any |= self.collect_gossip(now);
-        any |= self.collect_swarm(now);
-        any |= self.collect_voter(now);
-        any |= self.collect_replica(now);
-        any |= self.collect_agent(now);
-        any |= self.collect_coordinator(now);
-        if self.pending_updates.any {
+        let mut had_output = self.drain_membership_outputs(now);
+        had_output |= self.drain_gossip_outputs(now);
+        had_output |= self.drain_swarm_outputs(now);
+        had_output |= self.drain_voter_outputs(now);
+        had_output |= self.drain_replica_outputs(now);
+        had_output |= self.drain_agent_outputs(now);
+        had_output |= self.drain_coordinator_outputs(now);
+        if self.pending_updates.has_changes {
             self.propagate_state(now);
-            any = true;
+            had_output = true;
         }
-        any
+        had_output
     }
 
-    fn collect_membership(&mut self, now: Instant) -> bool {
-        let mut any = false;
+    fn drain_membership_outputs(&mut self, now: Instant) -> bool {
+        let mut had_output = false;
         while let Some(output) = self.membership.poll_output() {
-            any = true;
+            had_output = true;
             match output {
                 membership::Output::Connection(command) => {
                     self.outputs.push_back(Output::Connection(command));
@@ -67,13 +67,13 @@ impl Node {
                 }
             }
         }
-        any
+        had_output
     }
 
-    fn collect_gossip(&mut self, now: Instant) -> bool {
-        let mut any = false;
+    fn drain_gossip_outputs(&mut self, now: Instant) -> bool {
+        let mut had_output = false;
         while let Some(output) = self.gossip.poll_output() {
-            any = true;
+            had_output = true;
             match output {
                 gossip::Output::Send { to, message } => self.send(to, &Message::Gossip(message)),
                 gossip::Output::Received { from: _, header } => self.handle_header(now, header),
@@ -87,34 +87,35 @@ impl Node {
                 }
             }
         }
-        any
+        had_output
     }
 
     /// Keeps and spreads a release only if a publisher of the mesh has signed it, and every member
     /// can read it.
     fn handle_header(&mut self, now: Instant, header: SignedHeader) {
         let release = header.id();
-        let known = self.cluster().credentials();
+        let known_credentials = self.cluster().credentials();
         let is_readable = Level::for_frame(&header.bytes) <= self.cluster().level();
         let keep = is_readable
-            && baton_release::trust::release::verify(&header, self.config.mesh, known).is_ok();
+            && baton_release::trust::release::verify(&header, self.config.mesh, known_credentials)
+                .is_ok();
         self.gossip.handle(now, gossip::Input::Verdict { release, keep });
         if keep {
             self.agent.handle(now, agent::Input::Announced(header));
         }
     }
 
-    fn collect_swarm(&mut self, now: Instant) -> bool {
-        let mut any = false;
+    fn drain_swarm_outputs(&mut self, now: Instant) -> bool {
+        let mut had_output = false;
         while let Some(output) = self.swarm.poll_output() {
-            any = true;
+            had_output = true;
             match output {
                 swarm::Output::Send { to, message } => self.send(to, &Message::Swarm(message)),
                 swarm::Output::Transfer(TransferCommand::Upload { to, object, index })
                     if !self.may_have_object(to, Some(object)) =>
                 {
-                    let refused = TransferEvent::UploadFailed { to, object, index };
-                    self.swarm.handle(now, swarm::Input::Transfer(refused));
+                    let upload_failure = TransferEvent::UploadFailed { to, object, index };
+                    self.swarm.handle(now, swarm::Input::Transfer(upload_failure));
                 }
                 swarm::Output::Transfer(command) => {
                     self.outputs.push_back(Output::Transfer(command));
@@ -129,16 +130,16 @@ impl Node {
                 }
             }
         }
-        any
+        had_output
     }
 
-    pub(super) fn collect_voter(&mut self, now: Instant) -> bool {
-        let mut any = false;
+    pub(super) fn drain_voter_outputs(&mut self, now: Instant) -> bool {
+        let mut had_output = false;
         while let Some(output) = self.voter.as_mut().and_then(|voter| voter.poll_output()) {
-            any = true;
+            had_output = true;
             self.handle_voter_output(now, output);
         }
-        any
+        had_output
     }
 
     fn handle_voter_output(&mut self, now: Instant, output: consensus::Output) {
@@ -162,8 +163,9 @@ impl Node {
             }
             Out::Role(role) => self.handle_role_change(now, role),
             Out::UnknownVoter { voter, node } => {
-                let known = self.cluster().members().get(&node).and_then(|member| member.voter);
-                if known == Some(voter) {
+                let allotted_voter =
+                    self.cluster().members().get(&node).and_then(|member| member.voter);
+                if allotted_voter == Some(voter) {
                     self.sync_voter_ids(now);
                 }
             }
@@ -177,10 +179,10 @@ impl Node {
         }
     }
 
-    fn collect_replica(&mut self, now: Instant) -> bool {
-        let mut any = false;
+    fn drain_replica_outputs(&mut self, now: Instant) -> bool {
+        let mut had_output = false;
         while let Some(output) = self.replica.poll_output() {
-            any = true;
+            had_output = true;
             match output {
                 replica::Output::Applied(applied) => self.handle_applied(now, &applied),
                 replica::Output::Stopped(index, level) => {
@@ -196,7 +198,9 @@ impl Node {
                         self.send(to, &Message::Log(message));
                     }
                 }
-                replica::Output::Push(first, entries) => self.spread_entries(first, entries),
+                replica::Output::Push(first_index, entries) => {
+                    self.spread_entries(first_index, entries)
+                }
                 replica::Output::Persist(bytes) => {
                     self.persist(BatchOwner::Nobody, vec![(DiskKey::ClusterState, Some(bytes))]);
                 }
@@ -209,13 +213,13 @@ impl Node {
                 }
             }
         }
-        any
+        had_output
     }
 
-    fn collect_agent(&mut self, now: Instant) -> bool {
-        let mut any = false;
+    fn drain_agent_outputs(&mut self, now: Instant) -> bool {
+        let mut had_output = false;
         while let Some(output) = self.agent.poll_output() {
-            any = true;
+            had_output = true;
             match output {
                 agent::Output::Persist(batch) => {
                     self.persist(BatchOwner::Agent(batch.token), batch.writes);
@@ -225,31 +229,32 @@ impl Node {
                 }
                 agent::Output::Task(action) => self.outputs.push_back(Output::Task(action)),
                 agent::Output::Job(action) => self.outputs.push_back(Output::Job(action)),
-                agent::Output::LimitWorkers(group, order) => {
-                    self.outputs.push_back(Output::LimitWorkers(group, order))
+                agent::Output::LimitWorkers(group, limits) => {
+                    self.outputs.push_back(Output::LimitWorkers(group, limits))
                 }
                 agent::Output::Clear(group) => self.outputs.push_back(Output::Clear(group)),
-                agent::Output::VisitSite(group, order) => {
-                    self.outputs.push_back(Output::VisitSite(group, order))
+                agent::Output::VisitSite(group, request) => {
+                    self.outputs.push_back(Output::VisitSite(group, request))
                 }
                 agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),
                 agent::Output::Store(command) => self.forward_store_command(now, command),
-                agent::Output::Want(want) => {
+                agent::Output::Want(wanted_object) => {
                     // An earlier request for the object may be based on another state, so it is
                     // dropped first.
-                    self.swarm.handle(now, swarm::Input::Forget { object: want.object });
-                    self.swarm.handle(now, swarm::Input::Want(want));
+                    self.swarm.handle(now, swarm::Input::Forget { object: wanted_object.object });
+                    self.swarm.handle(now, swarm::Input::Want(wanted_object));
                 }
                 agent::Output::Unwant(release) => self.cancel_fetch(now, release),
                 agent::Output::Publish(header) => {
                     self.gossip.handle(now, gossip::Input::Publish(header));
                 }
-                agent::Output::Propose(command) if self.awaits_announcement(&command) => {}
+                // Dropped until the log has this node's new ports.
+                agent::Output::Propose(command) if self.awaits_port_announcement(&command) => {}
                 agent::Output::Propose(command) => self.propose(now, command),
                 agent::Output::Report(report) => self.send_report(now, report),
             }
         }
-        any
+        had_output
     }
 
     fn cancel_fetch(&mut self, now: Instant, release: ReleaseId) {
@@ -267,10 +272,10 @@ impl Node {
         }
     }
 
-    pub(super) fn collect_coordinator(&mut self, now: Instant) -> bool {
-        let mut any = false;
+    pub(super) fn drain_coordinator_outputs(&mut self, now: Instant) -> bool {
+        let mut had_output = false;
         while let Some(output) = self.coordinator.as_mut().and_then(Coordinator::poll_output) {
-            any = true;
+            had_output = true;
             match output {
                 coordinator::Output::RequestReports(round) => self.request_reports(now, round),
                 coordinator::Output::Propose(command) => {
@@ -289,6 +294,6 @@ impl Node {
                 coordinator::Output::Voters(step) => self.change_voters(now, step),
             }
         }
-        any
+        had_output
     }
 }

@@ -13,8 +13,9 @@ use baton_mesh::membership::FULL_MESH_MAX;
 use baton_rollout::cluster::AppliedEntry;
 use baton_rollout::cluster::event::ClusterEvent;
 
-/// Batching delay in a large mesh for entries that change only permits. Each batch costs every node
-/// a request to a neighbor and the check of a signature.
+/// Batching delay in a large mesh for entries that concern only single nodes, such as their permits
+/// (permissions to disrupt a server). Each batch costs every node a request to a neighbor and the
+/// check of a signature.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// Entries that the leader has applied and not yet sent to all followers.
@@ -22,29 +23,29 @@ const BATCH_DELAY: Duration = Duration::from_millis(500);
 pub(super) struct PushQueue {
     entries: Vec<Arc<CommittedEntry>>,
     /// Nodes affected by log entries that have not been announced yet.
-    affected: BTreeSet<NodeId>,
+    affected_nodes: BTreeSet<NodeId>,
     /// Time at which the entries are sent to all followers.
-    due: Option<Instant>,
+    due_at: Option<Instant>,
 }
 
 impl PushQueue {
-    /// Adds an entry that was applied in a mesh of `members` nodes.
+    /// Adds an entry that was applied in a mesh of `member_count` nodes.
     pub(super) fn add(
         &mut self,
         now: Instant,
         entry: Arc<CommittedEntry>,
         applied: &AppliedEntry,
-        members: usize,
+        member_count: usize,
     ) {
-        let mut affects_few = members > FULL_MESH_MAX;
+        let mut affects_few = member_count > FULL_MESH_MAX;
         self.entries.push(entry);
-        self.affected.extend(applied.origin.map(|(node, _)| node));
+        self.affected_nodes.extend(applied.origin.map(|(node, _)| node));
         for event in applied.outcome.iter().flatten() {
             match event {
                 ClusterEvent::PermitChanged(_, node)
                 | ClusterEvent::MaintenanceChanged(_, node)
                 | ClusterEvent::RunChanged(node) => {
-                    self.affected.insert(*node);
+                    self.affected_nodes.insert(*node);
                 }
                 ClusterEvent::RosterChanged
                 | ClusterEvent::VoterAllotted(..)
@@ -53,32 +54,37 @@ impl PushQueue {
                 | ClusterEvent::RolloutChanged(_) => affects_few = false,
             }
         }
-        let latest = if affects_few { now.after(BATCH_DELAY) } else { now };
-        self.due = Some(self.due.map_or(latest, |due| due.min(latest)));
+        let deadline = if affects_few { now.after(BATCH_DELAY) } else { now };
+        self.due_at = Some(self.due_at.map_or(deadline, |due| due.min(deadline)));
     }
 
     /// Returns the time of the next push to all followers.
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.due
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        self.due_at
     }
 
-    /// Returns the messages to send now. `applied` is the index of the last applied entry.
-    pub(super) fn take(&mut self, now: Instant, applied: LogIndex) -> Vec<Output> {
-        let affected = core::mem::take(&mut self.affected);
-        if self.due.is_none_or(|due| now < due) {
+    /// Returns the messages to send now. `applied_index` is the index of the last applied entry.
+    pub(super) fn take(&mut self, now: Instant, applied_index: LogIndex) -> Vec<Output> {
+        let affected = core::mem::take(&mut self.affected_nodes);
+        if self.due_at.is_none_or(|due| now < due) {
             // Send all pending entries, not just the new ones, because an affected node may be
             // missing the earlier ones too.
             let messages = affected.into_iter().flat_map(|node| {
-                let frames = frames(&self.entries, applied);
-                frames.map(move |(first, entries)| {
-                    Output::SendIfFollower(node, LogMessage::Entries { first, entries })
+                let frames = split_into_frames(&self.entries, applied_index);
+                frames.map(move |(first_index, entries)| {
+                    Output::SendIfFollower(
+                        node,
+                        LogMessage::Entries { first: first_index, entries },
+                    )
                 })
             });
             return messages.collect();
         }
-        self.due = None;
+        self.due_at = None;
         let entries = core::mem::take(&mut self.entries);
-        frames(&entries, applied).map(|(first, entries)| Output::Push(first, entries)).collect()
+        split_into_frames(&entries, applied_index)
+            .map(|(first_index, entries)| Output::Push(first_index, entries))
+            .collect()
     }
 
     /// Drops all pending entries, as after a change of leader.
@@ -87,17 +93,17 @@ impl PushQueue {
     }
 }
 
-/// Splits the last entries up to `applied` into frames within the size limit.
-fn frames(
+/// Splits the last entries up to `applied_index` into frames within the size limit.
+fn split_into_frames(
     entries: &[Arc<CommittedEntry>],
-    applied: LogIndex,
+    applied_index: LogIndex,
 ) -> impl Iterator<Item = (LogIndex, Vec<CommittedEntry>)> {
     let mut rest = entries;
     core::iter::from_fn(move || {
-        let first = LogIndex(applied.0 + 1 - rest.len() as u64);
+        let first_index = LogIndex(applied_index.0 + 1 - rest.len() as u64);
         let entries = first_that_fit(rest.iter().map(AsRef::as_ref));
         rest = rest.get(entries.len()..).unwrap_or_default();
-        (!entries.is_empty()).then_some((first, entries))
+        (!entries.is_empty()).then_some((first_index, entries))
     })
 }
 
@@ -130,7 +136,7 @@ mod tests {
             Output::SendIfFollower(node, LogMessage::Entries { first, entries }) => {
                 (Some(node.0[0]), first.0, entries.len())
             }
-            Output::Push(first, entries) => (None, first.0, entries.len()),
+            Output::Push(first_index, entries) => (None, first_index.0, entries.len()),
             other => panic!("{other:?}"),
         };
         push.take(now, LogIndex(applied)).into_iter().map(summarize).collect()
@@ -145,19 +151,19 @@ mod tests {
         push.add(later, nothing(), &applied(8, 3, vec![permit_of(3)]), FULL_MESH_MAX + 1);
         assert_eq!(sent(&mut push, later, 8), [(Some(3), 7, 2)], "it lacks what came before");
         assert_eq!(sent(&mut push, later, 8), []);
-        assert_eq!(push.due(), Some(NOW.after(BATCH_DELAY)));
+        assert_eq!(push.due_at(), Some(NOW.after(BATCH_DELAY)));
         assert_eq!(sent(&mut push, NOW.after(BATCH_DELAY), 8), [(None, 7, 2)]);
-        assert_eq!((push.due(), sent(&mut push, later, 8)), (None, vec![]));
+        assert_eq!((push.due_at(), sent(&mut push, later, 8)), (None, vec![]));
     }
 
     #[test]
     fn entries_too_large_for_one_frame_are_split() {
         let large = Arc::new(CommittedEntry::Command(vec![0; COMMAND_BYTES_MAX]));
-        let messages: Vec<_> = frames(&vec![large; 5], LogIndex(9))
-            .map(|(first, entries)| (first.0, entries.len()))
+        let messages: Vec<_> = split_into_frames(&vec![large; 5], LogIndex(9))
+            .map(|(first_index, entries)| (first_index.0, entries.len()))
             .collect();
         assert_eq!(messages, [(5, 2), (7, 2), (9, 1)]);
-        assert_eq!(frames(&vec![nothing(); 300], LogIndex(300)).count(), 2);
+        assert_eq!(split_into_frames(&vec![nothing(); 300], LogIndex(300)).count(), 2);
     }
 
     #[test]

@@ -29,17 +29,18 @@ impl Replica {
     pub fn snapshot(&mut self) -> OfferedSnapshot {
         let (hash, bytes) = self.state.snapshot().clone();
         let offer = (self.cluster().applied(), hash, bytes);
-        self.offered = Some(offer.clone());
+        self.offered_snapshot = Some(offer.clone());
         offer
     }
 
     /// Offers `bytes` to other nodes as a snapshot, such as that of the consensus.
     pub fn offer(&mut self, index: LogIndex, hash: ChunkHash, bytes: Arc<[u8]>) {
-        self.offered = Some((index, hash, bytes));
+        self.offered_snapshot = Some((index, hash, bytes));
     }
 
     pub(super) fn serve_piece(&mut self, to: NodeId, hash: ChunkHash, offset: u64) {
-        let offered = self.offered.as_ref().filter(|(_, offered, _)| *offered == hash);
+        let offered =
+            self.offered_snapshot.as_ref().filter(|(_, offered_hash, _)| *offered_hash == hash);
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let rest = offered.and_then(|(_, _, bytes)| bytes.get(start..)).unwrap_or_default();
         let bytes = rest.get(..rest.len().min(SNAPSHOT_PIECE_BYTES)).unwrap_or_default().to_vec();
@@ -84,20 +85,20 @@ impl Replica {
         bytes: &[u8],
     ) {
         let Some(download) = &mut self.download else { return };
-        let next = download.bytes.len() as u64;
-        if download.from != from || download.hash != hash || offset != next {
+        let received_bytes = download.bytes.len() as u64;
+        if download.from != from || download.hash != hash || offset != received_bytes {
             return;
         }
-        let too_much = next + bytes.len() as u64 > download.length;
-        if too_much || (bytes.is_empty() && next < download.length) {
+        let exceeds_length = received_bytes + bytes.len() as u64 > download.length;
+        if exceeds_length || (bytes.is_empty() && received_bytes < download.length) {
             return self.drop_download();
         }
         download.bytes.extend_from_slice(bytes);
         download.deadline = now.after(RESPONSE_TIMEOUT * 5);
         let offset = download.bytes.len() as u64;
         if offset < download.length {
-            let more = LogMessage::PullPiece { hash, offset };
-            return self.outputs.push_back(Output::Send(from, more));
+            let next_request = LogMessage::PullPiece { hash, offset };
+            return self.outputs.push_back(Output::Send(from, next_request));
         }
         self.finish_download(now);
     }

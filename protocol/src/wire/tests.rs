@@ -71,7 +71,8 @@ fn swarm_messages() -> Vec<(&'static str, Message)> {
     let object = ObjectId { release: RELEASE, part: ReleasePart::Content };
     let mut some = Bitmap::empty(20);
     some.insert(9);
-    let interest = |have| SwarmMessage::Interest { object, have, origin: true, answer: false };
+    let interest =
+        |have| SwarmMessage::Interest { object, have, is_origin: true, wants_response: false };
     let indexes = vec![1, 300];
     let all = [
         ("swarm-interest-none", interest(Bitmap::empty(20))),
@@ -117,7 +118,7 @@ fn report_messages() -> Vec<(&'static str, Message)> {
         incarnation: Incarnation(3),
         staged: BTreeSet::from([RELEASE]),
         fetching: [(RELEASE, 500)].into(),
-        troubles: [(RELEASE, reason())].into(),
+        fetch_errors: [(RELEASE, reason())].into(),
         ..HealthReport::default()
     };
     let of = |condition| {
@@ -133,7 +134,7 @@ fn report_messages() -> Vec<(&'static str, Message)> {
 fn balancer_messages() -> Vec<(&'static str, Message)> {
     let web: GroupName = "web".parse().unwrap();
     let (state, agent) = ("UP".to_owned(), AgentCheckState::Missing);
-    let server = BackendServer { sessions: 3, state, agent, ..BackendServer::up() };
+    let server = BackendServer { sessions: 3, state, agent_check: agent, ..BackendServer::up() };
     let seen = BalancerStatus::Seen([("n1".parse().unwrap(), server)].into());
     let torn = BalancerStatus::Unreadable { reason: "no".to_owned() };
     let reading_with =
@@ -149,7 +150,7 @@ fn balancer_messages() -> Vec<(&'static str, Message)> {
     let update = |traffic| TrafficUpdate {
         traffic,
         round: Round { term: Term(2), number: 5 },
-        agent: AgentCheckState::Unreachable,
+        agent_check: AgentCheckState::Unreachable,
     };
     let permit = PermitId { granted_at: LogIndex(9), ordinal: 1 };
     let message_with =
@@ -166,8 +167,8 @@ fn balancer_messages() -> Vec<(&'static str, Message)> {
 fn gate_messages() -> Vec<(&'static str, Message)> {
     let round = Round { term: Term(2), number: 4 };
     let of = |result| {
-        let stage = GatedStage { rollout: RolloutId(LogIndex(7)), stage: 1, resumed: 2 };
-        let reading = GateReading { stage, last: Some((round, result)) };
+        let stage = GatedStage { rollout: RolloutId(LogIndex(7)), stage: 1, resume_count: 2 };
+        let reading = GateReading { stage, last_result: Some((round, result)) };
         let readings = [("web".parse().unwrap(), reading)].into();
         let gates = [("errors".parse().unwrap(), readings)].into();
         Message::Report(HealthReport { gates, ..HealthReport::default() })
@@ -182,8 +183,9 @@ fn gate_messages() -> Vec<(&'static str, Message)> {
 
 fn leader_messages() -> Vec<(&'static str, Message)> {
     let (bytes, by_node) = (vec![1, 2], Signature(vec![3]));
-    let signed = SignedCommand { bytes, by_node, by_operator: None };
-    let batch = SignedBatch { by: NodeId([1; 32]), bytes: vec![1], signature: Signature(vec![7]) };
+    let signed = SignedCommand { bytes, node_signature: by_node, operator_signature: None };
+    let batch =
+        SignedBatch { signer: NodeId([1; 32]), bytes: vec![1], signature: Signature(vec![7]) };
     let takeover = SignedTakeover { bytes: vec![4], by_root: Signature(vec![5]) };
     let credential = codec::decode(&[Level::LOWEST.version(), 1, 8, 1, 9]).unwrap();
     let signature = ReleaseSignature { credential, by_publisher: Signature(vec![3]) };

@@ -164,7 +164,7 @@ impl Project {
         else {
             panic!("the proposal has no step for the dependencies")
         };
-        let inputs = Vec::from_iter(install.from.iter().map(|path| path.as_str())).join(" ");
+        let inputs = Vec::from_iter(install.input_paths.iter().map(|path| path.as_str())).join(" ");
         let (install, command, task) = (&install.command[2], &command[2], self.task);
         let script = format!(
             "export PATH=/opt/runtime/bin:$PATH {OFFLINE} && cd shop && sum=$(cat {inputs} 2>/dev/null | cksum) && \

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::sync::Once;
 
 use baton_base::failpoint::{Failpoint, arm};
-use baton_base::mutant::{Mutant, set_everywhere};
+use baton_base::mutant::{Mutant, set_for_all_threads};
 use nix::sys::signal::{Signal, raise};
 
 /// Bugs that are visible from outside: in the services' ports, the requests to them, or the traffic
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         variant_from_env("BATON_FAILPOINT", &Failpoint::ALL),
     ) {
         (Ok(mutant), Ok(failpoint)) => {
-            mutant.into_iter().for_each(set_everywhere);
+            mutant.into_iter().for_each(set_for_all_threads);
             match failpoint {
                 // Block only the reading thread, as a slow disk would.
                 Some(at @ Failpoint::AllRead) => {

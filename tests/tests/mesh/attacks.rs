@@ -44,7 +44,7 @@ fn root_key(mesh: &TestMesh) -> SecretKey {
 /// Returns a token for one server.
 fn token(root: &SecretKey, secret: u8, expires: UnixTime) -> JoinToken {
     let terms =
-        TokenTerms { expires, uses: 1, role: MemberRole::Member, rights: ServerRights::all() };
+        TokenTerms { expires, uses_max: 1, role: MemberRole::Member, rights: ServerRights::all() };
     JoinToken::issue(root, "test".parse().unwrap(), [secret; 32], terms, MeshContacts::default())
 }
 
@@ -64,14 +64,14 @@ fn header(version: &str, sequence: u64) -> Header {
         version: version.parse().unwrap(),
         sequence: Sequence(sequence),
         expires: None,
-        manifest: vec![ChunkRef::from_bytes(version.as_bytes())],
+        manifest_pieces: vec![ChunkRef::from_bytes(version.as_bytes())],
         size_bytes: 7,
-        files: 1,
+        file_count: 1,
         ready_path: None,
         is_grpc: false,
-        has_once: false,
-        closed: Vec::new(),
-        intended: Default::default(),
+        has_once_worker: false,
+        blocked_paths: Vec::new(),
+        intended_responses: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,
@@ -255,7 +255,7 @@ fn a_member_cannot_pose_as_another_one() {
     let mut intruder = Intruder::member(&mesh, LEADER);
     let (group, incarnation, person) = ("web".parse().unwrap(), Incarnation(1), String::new());
     let mut forged = intruder.sign(None, ClusterCommand::LeaveGroup { group, incarnation, person });
-    forged.bytes = codec::encode(&CommandEnvelope { by: other, ..forged.statement().unwrap() });
+    forged.bytes = codec::encode(&CommandEnvelope { by: other, ..forged.envelope().unwrap() });
     intruder.propose(forged);
     let audit = mesh.cli(LEADER, &["audit"]).assert_code(0).stdout;
     assert!(!audit.contains("leave group"), "{audit}");

@@ -224,7 +224,13 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let sign_command = |command| {
         let mesh = thief.signer.credential().mesh;
         let (request, after) = (1 << 63, LogIndex(1));
-        let statement = codec::encode(&CommandEnvelope { mesh, by, request, after, command });
+        let statement = codec::encode(&CommandEnvelope {
+            mesh,
+            by,
+            request_number: request,
+            applied_index: after,
+            command,
+        });
         serde_json::to_vec(&ExternallySignedCommand::sign(&thief.signer, statement)).unwrap()
     };
     let registered = mesh.json(1, "releases").unwrap();
@@ -233,10 +239,10 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let deploy = NewRollout {
         group,
         release: web,
-        expected,
+        expected_generation: expected,
         direction: RolloutDirection::Forward,
         person: String::new(),
-        skips_guard: false,
+        skips_error_guard: false,
         allow_downtime: false,
     };
     let commands = [

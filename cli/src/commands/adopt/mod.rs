@@ -102,7 +102,7 @@ pub struct UnadoptArguments {
 
 /// Adopts the service, here and on the other servers.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let (first, others) = match &globals.laptop {
+    let (first_server, other_servers) = match &globals.laptop {
         // With `--ssh`, the named server logs in to the other servers itself.
         Some(laptop) if laptop.is_explicit => {
             return RelayedCommand::from_command_line()?.run(&laptop.connect_explicit()?).await;
@@ -142,14 +142,14 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         dry_run,
         config,
     };
-    let exit = match first {
+    let exit = match first_server {
         Some(server) => {
             RelayedCommand::new(remote_servers::adopt_args(&request)).run(&server).await?
         }
         None => adoption::run(&globals.client_context(), &request).await?,
     };
     if exit == Exit::Done && !dry_run {
-        others.adopt(&request)?;
+        other_servers.adopt(&request)?;
     }
     Ok(exit)
 }

@@ -48,24 +48,27 @@ impl RemoteServers {
     ) -> Result<(SshSession, Self), CommandError> {
         let mut hosts = arguments.with.clone();
         if hosts.is_empty() {
-            let entry = laptop.connect()?;
-            let mut nodes: Vec<NodeView> = entry.run_json("nodes", Input::Empty)?;
+            let entry_server = laptop.connect()?;
+            let mut nodes: Vec<NodeView> = entry_server.run_json("nodes", Input::Empty)?;
             nodes.retain(|node| {
                 node.role == MemberRole::Member && Some(&node.name) != arguments.balancer.as_ref()
             });
             // Put the server that the laptop relays to first, because it has a key to sign
             // releases.
-            let entry_name = entry.run_json::<MeshStatus>("status", Input::Empty)?.node;
+            let entry_name = entry_server.run_json::<MeshStatus>("status", Input::Empty)?.node;
             nodes.sort_by_key(|it| Some(&it.name) != entry_name.as_ref());
             hosts.extend(nodes.into_iter().map(|it| it.name));
         }
         let open = |host: &String| SshSession::open(laptop.login_for(host));
-        let (first, others) = hosts.split_first().ok_or_else(|| {
+        let (first_host, other_hosts) = hosts.split_first().ok_or_else(|| {
             CommandError::refused("name the servers that run the service: --with")
         })?;
-        let first = open(first)?;
-        let servers = others.iter().map(open).collect::<Result<_, _>>()?;
-        Ok((first, Self { servers, balancer: arguments.balancer.as_ref().map(open).transpose()? }))
+        let first_server = open(first_host)?;
+        let servers = other_hosts.iter().map(open).collect::<Result<_, _>>()?;
+        Ok((
+            first_server,
+            Self { servers, balancer: arguments.balancer.as_ref().map(open).transpose()? },
+        ))
     }
 
     /// Adopts the service on each server, and then offers to configure the balancer so that it
@@ -76,27 +79,28 @@ impl RemoteServers {
         }
         let Some(balancer) = &self.balancer else { return Ok(()) };
         let group = &request.group;
-        let (name, show, apply) = match balancer.run(HAS_ONLY_NGINX, Input::Empty)?.succeeded {
-            true => (
-                "nginx",
-                format!("baton lb nginx -g {group} --sites"),
-                format!("baton lb nginx -g {group} --sites --apply"),
-            ),
-            false => {
-                let command =
-                    |action| format!("baton lb haproxy -g {group} {action} {HAPROXY_CONFIG}");
-                ("HAProxy", command("--diff"), command("--apply"))
-            }
-        };
-        run(balancer, &show)?;
-        if !confirm_default_yes(&format!("Apply this and reload {name}?")) {
+        let (balancer_kind, diff_command, apply_command) =
+            match balancer.run(HAS_ONLY_NGINX, Input::Empty)?.succeeded {
+                true => (
+                    "nginx",
+                    format!("baton lb nginx -g {group} --sites"),
+                    format!("baton lb nginx -g {group} --sites --apply"),
+                ),
+                false => {
+                    let command =
+                        |action| format!("baton lb haproxy -g {group} {action} {HAPROXY_CONFIG}");
+                    ("HAProxy", command("--diff"), command("--apply"))
+                }
+            };
+        run(balancer, &diff_command)?;
+        if !confirm_default_yes(&format!("Apply this and reload {balancer_kind}?")) {
             print_line(&format!(
-                "{name} was not changed. To do it later, on {}: {apply}",
+                "{balancer_kind} was not changed. To do it later, on {}: {apply_command}",
                 balancer.host
             ));
             return Ok(());
         }
-        run(balancer, &apply)
+        run(balancer, &apply_command)
     }
 }
 
@@ -120,10 +124,12 @@ pub(super) fn adopt_args(request: &AdoptOptions) -> Vec<String> {
     let mut args = vec!["adopt".to_owned(), format!("--group={group}")];
     args.extend(together.iter().map(|unit| format!("--together={unit}")));
     args.extend(engine.map(|engine| format!("--engine={engine}")));
-    let texts =
+    let text_options =
         [("container", container), ("directory", directory), ("ready", ready), ("host", host)];
     args.extend(
-        texts.into_iter().filter_map(|(name, text)| Some(format!("--{name}={}", text.as_ref()?))),
+        text_options
+            .into_iter()
+            .filter_map(|(name, text)| Some(format!("--{name}={}", text.as_ref()?))),
     );
     args.extend(persist.iter().map(|path| format!("--persist={path}")));
     args.extend(port.map(|port| format!("--port={port}")));

@@ -31,21 +31,23 @@ const TARGET_ALIASES: [(&str, &str); 8] = [
 /// Extends a filter, so that its directives for `baton_node` also apply to the crates in
 /// `TARGET_ALIASES`.
 fn expand_aliases(filter: &str) -> String {
-    let parts = |directive| {
+    let split_target = |directive| {
         str::split_at(directive, directive.find(['[', '=']).unwrap_or(str::len(directive)))
     };
-    let mut directives =
-        Vec::from_iter(filter.split(',').map(parts).filter(|(target, _)| !target.is_empty()));
+    let mut directives = Vec::from_iter(
+        filter.split(',').map(split_target).filter(|(target, _)| !target.is_empty()),
+    );
     // Of two directives for the same target, the later one wins. Sorting puts the more specific one
     // last.
     directives.sort_by_key(|(target, _)| target.len());
-    let aliased = directives.iter().flat_map(|(target, rest)| {
-        TARGET_ALIASES.iter().filter_map(move |(old, new)| {
-            let below = target.strip_prefix(old).or(old.starts_with(target).then_some(""))?;
-            Some(format!("{new}{below}{rest}"))
+    let aliased_directives = directives.iter().flat_map(|(target, suffix)| {
+        TARGET_ALIASES.iter().filter_map(move |(alias, module_path)| {
+            let submodule =
+                target.strip_prefix(alias).or(alias.starts_with(target).then_some(""))?;
+            Some(format!("{module_path}{submodule}{suffix}"))
         })
     });
-    Vec::from_iter(aliased.chain([filter.to_owned()])).join(",")
+    Vec::from_iter(aliased_directives.chain([filter.to_owned()])).join(",")
 }
 
 /// Installs the global subscriber, with the filter from `RUST_LOG`.
@@ -53,14 +55,14 @@ pub fn start(format: LogFormat) {
     let filter = std::env::var(EnvFilter::DEFAULT_ENV).ok();
     let filter = filter.and_then(|directives| EnvFilter::try_new(expand_aliases(&directives)).ok());
     let default_filter = || EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn");
-    let log = tracing_subscriber::fmt().with_env_filter(filter.unwrap_or_else(default_filter));
-    let log = log.with_ansi(stderr().is_terminal()).with_writer(stderr);
+    let builder = tracing_subscriber::fmt().with_env_filter(filter.unwrap_or_else(default_filter));
+    let builder = builder.with_ansi(stderr().is_terminal()).with_writer(stderr);
     match (format, JournalSocket::for_stderr()) {
-        (LogFormat::Json, _) => log.json().flatten_event(true).init(),
+        (LogFormat::Json, _) => builder.json().flatten_event(true).init(),
         (LogFormat::Auto, Some(journal)) => {
-            log.event_format(JournalFormatter).with_writer(journal).init()
+            builder.event_format(JournalFormatter).with_writer(journal).init()
         }
-        (LogFormat::Auto | LogFormat::Text, _) => log.init(),
+        (LogFormat::Auto | LogFormat::Text, _) => builder.init(),
     }
 }
 
@@ -121,6 +123,7 @@ where
             write!(message, "{}{{{fields}}}: ", span.name())?;
         }
         context.format_fields(Writer::new(&mut message), event)?;
+        // The numbers are syslog priorities.
         let priority = match *event.metadata().level() {
             Level::ERROR => 3,
             Level::WARN => 4,

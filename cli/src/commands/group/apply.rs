@@ -59,18 +59,18 @@ pub async fn run(
             .group(&change.group)
             .map(|view| balancers::missing(view, &proposal.after.balancers))
             .unwrap_or_default();
-        let unprovisioned = &proposal.unprovisioned(&status) | &missing_balancers;
-        let mut result = result_json(&proposal, !unprovisioned.is_empty());
-        result["unprepared"] = json!(unprovisioned);
-        let provisioning = (!unprovisioned.is_empty())
-            .then(|| format!("\nto be prepared: {}", join_names(&unprovisioned)));
+        let unprovisioned_servers = &proposal.unprovisioned(&status) | &missing_balancers;
+        let mut result = result_json(&proposal, !unprovisioned_servers.is_empty());
+        result["unprepared"] = json!(unprovisioned_servers);
+        let provisioning_line = (!unprovisioned_servers.is_empty())
+            .then(|| format!("\nto be prepared: {}", join_names(&unprovisioned_servers)));
         print_done(
             globals.output,
             result,
             &format!(
                 "{}{}\nnothing was changed",
                 proposal.describe(),
-                provisioning.unwrap_or_default()
+                provisioning_line.unwrap_or_default()
             ),
         );
         return Ok(Exit::Done);
@@ -78,10 +78,13 @@ pub async fn run(
     change.run(globals, &mesh, async |change, applied| report(globals, change, applied).await).await
 }
 
-fn result_json(ChangeProposal { after, preview, .. }: &ChangeProposal, sets_up: bool) -> Value {
+fn result_json(
+    ChangeProposal { after, preview, .. }: &ChangeProposal,
+    provisions_servers: bool,
+) -> Value {
     let mut result = json!(preview);
     result["group"] = json!(after.name);
-    result["changed"] = json!(has_work(preview) || sets_up);
+    result["changed"] = json!(has_work(preview) || provisions_servers);
     result
 }
 

@@ -41,11 +41,11 @@ pub(super) async fn log_in(
 pub(super) async fn admit(
     globals: &GlobalOptions,
     mesh: &MeshHandle,
-    new: ServerSetup,
+    setup: ServerSetup,
 ) -> Result<ProvisionTarget, CommandError> {
-    let added = new.with_keys(false).add(globals, mesh).await?.pop();
+    let added_server = setup.with_keys(false).add(globals, mesh).await?.pop();
     let (name, access) =
-        added.ok_or_else(|| CommandError::error("the builder has not joined the mesh"))?;
+        added_server.ok_or_else(|| CommandError::error("the builder has not joined the mesh"))?;
     Ok(ProvisionTarget { name: name.to_string(), access, needs_reload: false })
 }
 

@@ -110,6 +110,7 @@ impl GroupChange {
         status: &MeshStatus,
     ) -> Result<ChangeProposal, CommandError> {
         let view = status.group(&self.group);
+        // Group documents exist since baton 0.6, which is level (feature version) 6.
         let has_documents =
             status.level.as_ref().is_some_and(|level| Level(level.highest) >= Level::SIXTH);
         let DocumentView { document: before, generation, .. } = match has_documents {
@@ -131,6 +132,8 @@ impl GroupChange {
                 ))))
                 .await?
             }
+            // Without documents, the site and an existing port cannot be changed. Kinds, domains
+            // and `behind` need level 5.
             false
                 if before.site != after.site
                     || before.port.is_some_and(|port| after.port != Some(port))
@@ -158,8 +161,8 @@ impl GroupChange {
         mesh: &MeshHandle,
         report: impl AsyncFnOnce(&Self, AppliedChange) -> CommandResult,
     ) -> CommandResult {
-        let is_plain = !self.is_file() && !self.options.affects_servers();
-        let mut provisioned = match relay::is_relayed() || is_plain {
+        let needs_no_provisioning = !self.is_file() && !self.options.affects_servers();
+        let mut provisioned = match relay::is_relayed() || needs_no_provisioning {
             true => None,
             false => Some(self.provision(globals, mesh).await?),
         };
@@ -169,7 +172,7 @@ impl GroupChange {
             self.group.clone(),
             provisioned.as_mut().and_then(|provisioned| provisioned.snippets.take()),
         );
-        let mut store = async || {
+        let mut store_snippets = async || {
             if snippets.is_none() || mesh.status().await?.group(&group).is_none() {
                 return Ok(());
             }
@@ -179,15 +182,15 @@ impl GroupChange {
             hash.iter().for_each(|hash| globals.print_progress(|| format!("each new server of {group} gets these lines. In a script, agree with: --yes --accept-lines {hash}")));
             Ok::<_, CommandError>(())
         };
-        store().await?;
+        store_snippets().await?;
         let outcome = match mesh {
             MeshHandle::Ssh(server) => self.relay_command()?.run(server).await,
             MeshHandle::Local(_) => {
                 async { report(&self, self.submit(globals).await?).await }.await
             }
         };
-        let stored = store().await;
-        let outcome = outcome.and_then(|exit| stored.map(|()| exit));
+        let store_result = store_snippets().await;
+        let outcome = outcome.and_then(|exit| store_result.map(|()| exit));
         match (provisioned, outcome.as_ref().map_or_else(|failed| failed.exit, |exit| *exit)) {
             (Some(provisioned), Exit::Done) => self.clean_up(globals, mesh, provisioned).await?,
             // Warn now, because a repeated command cannot tell which servers have lost a role.
@@ -200,13 +203,13 @@ impl GroupChange {
     }
 
     fn relay_command(&self) -> Result<RelayedCommand, CommandError> {
-        let seen = self
+        let generation_option = self
             .approval
             .seen_generation
             .map(|generation| format!("--seen-generation={generation}"));
         let relay = RelayedCommand::from_command_line()?
             .with_option("--builder", self.options.builder.as_deref())
-            .with_extra_option(seen)
+            .with_extra_option(generation_option)
             .with_extra_option(
                 self.is_default_server_implied.then(|| "--default-server".to_owned()),
             );
@@ -221,12 +224,12 @@ impl GroupChange {
 /// It is enough to provision the servers.
 fn legacy_document(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
     let settings = view.map(|view| view.settings.clone()).unwrap_or_default();
-    let names = |all: &BTreeSet<String>| {
-        all.iter().filter_map(|name| NodeName::parse_value(name).ok()).collect_set()
+    let parse_names = |names: &BTreeSet<String>| {
+        names.iter().filter_map(|name| NodeName::parse_value(name).ok()).collect_set()
     };
     let mut document = GroupDocument {
-        servers: names(&settings.servers),
-        balancers: names(&settings.balancers),
+        servers: parse_names(&settings.servers),
+        balancers: parse_names(&settings.balancers),
         builder: settings.builder.and_then(|name| name.parse().ok()),
         kind: settings.kind,
         port: settings.port,
@@ -270,17 +273,19 @@ pub fn check_frontend(
     if after.site.default_server && !before.site.default_server && after.balancers.is_empty() {
         return refuse("--default-server is a site on a balancer: add --balancer".to_owned());
     }
-    let is_first_pair = before.second_port.is_none()
+    let adds_second_port = before.second_port.is_none()
         && after.second_port.is_some()
         && after.behind.is_empty()
         && after.balancers == before.balancers;
-    if is_first_pair && view.is_some_and(|view| view.front.checks_whole_servers) {
+    if adds_second_port && view.is_some_and(|view| view.front.checks_whole_servers) {
         return refuse(format!(
             "the balancer of {group} checks whole servers, as Caddy does, and would send users to the idle slot. For two slots, let each server \
              have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER. If it can check another path for each port, let it ask \
              for /{group}:2 first"
         ));
     }
+    // The remaining checks apply only to domains on baton's own balancers, and only if the domains,
+    // the balancers or the port change.
     if after.domains.is_empty()
         || !after.behind.is_empty()
         || (&before.domains, &before.balancers, before.port)
@@ -288,27 +293,29 @@ pub fn check_frontend(
     {
         return Ok(());
     }
-    let is_unnamed = |watcher: &&str| {
+    // A watcher is a server that reports on a balancer of the group.
+    let is_not_in_document = |watcher: &&str| {
         before.balancers.union(&after.balancers).all(|name| name.as_str() != *watcher)
     };
-    let unnamed = Vec::from_iter(
-        view.iter().flat_map(|view| &view.watchers).map(String::as_str).filter(is_unnamed),
+    let unlisted_balancers = Vec::from_iter(
+        view.iter().flat_map(|view| &view.watchers).map(String::as_str).filter(is_not_in_document),
     )
     .join(",");
     if before.behind.is_empty()
-        && (!unnamed.is_empty() || (after.balancers.is_empty() && before.balancers.is_empty()))
+        && (!unlisted_balancers.is_empty()
+            || (after.balancers.is_empty() && before.balancers.is_empty()))
     {
-        let (named, domains) = (
-            if unnamed.is_empty() { "SERVER" } else { &unnamed },
+        let (balancer_argument, domains) = (
+            if unlisted_balancers.is_empty() { "SERVER" } else { &unlisted_balancers },
             after.served_domains().describe().replace(' ', ""),
         );
         return refuse(format!(
-            "a domain needs each balancer of {group} by its name: baton group create {group} --balancer {named} --domain {domains}"
+            "a domain needs each balancer of {group} by its name: baton group create {group} --balancer {balancer_argument} --domain {domains}"
         ));
     }
     match (after.port, after.balancers.intersection(&after.servers).next()) {
-        (Some(port @ (80 | 443)), Some(both)) => refuse(format!(
-            "nginx on {both} needs port {port} for the domain. Give the service another one, such as --port 8000"
+        (Some(port @ (80 | 443)), Some(shared_host)) => refuse(format!(
+            "nginx on {shared_host} needs port {port} for the domain. Give the service another one, such as --port 8000"
         )),
         _ => Ok(()),
     }

@@ -69,12 +69,12 @@ impl GroupChange {
     /// Prints the change if it needs confirmation, and returns the `ProvisionConfirmation` with
     /// which the admin is asked later. Removing a domain or a path with an option needs no
     /// confirmation, because the option names what is removed.
-    pub fn agreement(
+    pub fn prepare_confirmation(
         &mut self,
         proposal: &ChangeProposal,
         snippets: Option<&ConfigSnippets>,
     ) -> Result<ProvisionConfirmation, CommandError> {
-        let (preview, given) = (&proposal.preview, &self.approval.consent.given);
+        let (preview, confirm_options) = (&proposal.preview, &self.approval.consent.given);
         let is_implicit = |removal: &RemovedItem| {
             !matches!(removal, RemovedItem::Domain(_) | RemovedItem::Path(_))
         };
@@ -91,18 +91,18 @@ impl GroupChange {
                     .for_each(|removal| eprint_line(&format!("warning: {removal}")));
             }
             self.approval.seen_generation = self.is_file().then_some(proposal.generation);
-            return Ok(given.confirmation(snippets));
+            return Ok(confirm_options.confirmation(snippets));
         }
         eprint_line(&proposal.describe());
-        if given.yes && preview.overwrites {
+        if confirm_options.yes && preview.overwrites {
             return Err(outdated_file_error(proposal.generation));
         }
-        if given.yes && !self.approval.allow_removal && !preview.removals.is_empty() {
+        if confirm_options.yes && !self.approval.allow_removal && !preview.removals.is_empty() {
             return Err(CommandError::refused(
                 "nothing was changed, because --yes alone takes nothing away. If the lines above are right, add --allow-removal",
             ));
         }
         self.approval.seen_generation = Some(proposal.generation);
-        Ok(given.confirmation(snippets).with_prompt())
+        Ok(confirm_options.confirmation(snippets).with_prompt())
     }
 }

@@ -63,31 +63,31 @@ pub async fn run(
             ),
         });
     }
-    let (mut turns, mut logins) =
+    let (mut queue, mut connections) =
         (MaintenanceQueue::for_group(&mesh, &status, &group).await?, Vec::new());
-    for server in &turns.remaining {
-        logins.push(servers::connect(globals, server).await?);
+    for server in &queue.remaining {
+        connections.push(servers::connect(globals, server).await?);
     }
-    let steps = logins
-        .iter()
-        .map(|login| (login.clone(), SetupStep::ProposeConversion(group.clone(), target)));
+    let steps = connections.iter().map(|connection| {
+        (connection.clone(), SetupStep::ProposeConversion(group.clone(), target))
+    });
     let proposals: Vec<ConversionProposal> =
         servers::run_on_all(steps.collect(), "Nothing was changed").await?;
     let mut plans = Vec::from_iter(
-        turns
+        queue
             .remaining
             .iter()
             .cloned()
-            .zip(proposals.iter().map(|proposal| proposal.shown.clone())),
+            .zip(proposals.iter().map(|proposal| proposal.summary.clone())),
     );
     let ConversionProposal { keys, port, .. } = proposals
         .first()
         .cloned()
         .ok_or_else(|| CommandError::refused(format!("{group} has no server")))?;
-    for ((_, plan), other) in
-        plans.iter_mut().zip(&proposals).filter(|(_, other)| other.keys != keys && !back)
+    for ((_, plan), proposal) in
+        plans.iter_mut().zip(&proposals).filter(|(_, proposal)| proposal.keys != keys && !back)
     {
-        plan.notes.push(format!("the units differ, which ends with the first release that has [run]. There they are:\n{}", other.keys));
+        plan.notes.push(format!("the units differ, which ends with the first release that has [run]. There they are:\n{}", proposal.keys));
     }
     let service = status.group(&group).and_then(|view| view.service.as_deref());
     let may_leak_secret = !back && keys::may_have_secret(&keys);
@@ -96,11 +96,11 @@ pub async fn run(
             "warning: a command may have a secret, so baton.toml stays as it is. Add the keys yourself, and give a secret by baton env set",
         );
     }
-    let file = read_project_file(service)
+    let new_project_file = read_project_file(service)
         .filter(|_| !back && !may_leak_secret)
         .and_then(|text| keys::add_to_file(&text, &keys, &port));
     if !back {
-        let heading = if file.is_some() {
+        let heading = if new_project_file.is_some() {
             "baton.toml gets ${port} in its health check, and these keys:"
         } else {
             "keys for baton.toml, whose health check must use ${port}:"
@@ -109,32 +109,31 @@ pub async fn run(
     }
     ConfirmOptions::without_snippets(yes || dry_run).confirmation(None).confirm(&plans)?;
 
-    let mut servers =
-        turns.remaining.iter().cloned().zip(logins.into_iter().zip(proposals)).collect_map();
+    let mut pending_servers =
+        queue.remaining.iter().cloned().zip(connections.into_iter().zip(proposals)).collect_map();
     let is_unfinished = |server: &String| {
-        status
-            .maintenance
-            .iter()
-            .any(|open| open.node == *server && open.work == conversion::work_description(&group))
+        status.maintenance.iter().any(|maintenance| {
+            maintenance.node == *server && maintenance.work == conversion::work_description(&group)
+        })
     };
-    servers.retain(|server, (_, proposal)| {
-        !proposal.shown.changes.is_empty() || is_unfinished(server)
+    pending_servers.retain(|server, (_, proposal)| {
+        !proposal.summary.changes.is_empty() || is_unfinished(server)
     });
-    turns.remaining.retain(|server| servers.contains_key(server));
-    let result =
-        json!({"group": group, "changed": !servers.is_empty() || file.is_some(), "keys": keys});
+    queue.remaining.retain(|server| pending_servers.contains_key(server));
+    let result = json!({"group": group, "changed": !pending_servers.is_empty() || new_project_file.is_some(), "keys": keys});
     if dry_run {
         print_done(globals.output, result, "nothing was changed");
         return Ok(Exit::Done);
     }
     let units = if back { "your own units" } else { "baton's units" };
-    turns
+    queue
         .run(globals, |server| {
-            let (found, group, server) = (servers.remove(server), group.clone(), server.to_owned());
+            let (pending_server, group, server) =
+                (pending_servers.remove(server), group.clone(), server.to_owned());
             async move {
-                let (login, proposal) = found
+                let (connection, proposal) = pending_server
                     .ok_or_else(|| CommandError::error(format!("{server} has had its turn")))?;
-                login
+                connection
                     .run_step::<()>(SetupStep::Convert(group, target, Box::new(proposal)))
                     .await
                     .map_err(|failed| without_progress(&server, failed))?;
@@ -142,16 +141,16 @@ pub async fn run(
             }
         })
         .await?;
-    if let Some(text) = &file {
+    if let Some(text) = &new_project_file {
         baton_files::file::replace(Path::new(SERVICE_FILE), text)
             .map_err(|error| CommandError::error(format!("{SERVICE_FILE}: {error}")))?;
     }
-    let next = if file.is_some() {
+    let next_step = if new_project_file.is_some() {
         ". Commit baton.toml, and deploy it before you add a second port"
     } else {
         ""
     };
-    print_done(globals.output, result, &format!("done: {group} runs in {units}{next}"));
+    print_done(globals.output, result, &format!("done: {group} runs in {units}{next_step}"));
     Ok(Exit::Done)
 }
 
@@ -160,10 +159,11 @@ pub async fn run(
 fn read_project_file(service: Option<&str>) -> Option<String> {
     let text = std::fs::read_to_string(SERVICE_FILE).ok()?;
     let table: toml::Table = text.parse().ok()?;
-    table.get("service").is_none_or(|named| named.as_str() == service).then_some(text)
+    table.get("service").is_none_or(|file_service| file_service.as_str() == service).then_some(text)
 }
 
-/// Strips the progress lines about the permit that precede a server's error message.
+/// Strips the progress lines (about waiting for its turn to restart) that precede a server's error
+/// message.
 fn without_progress(server: &str, failed: CommandError) -> CommandError {
     match failed.message.split_once("\nbaton: ") {
         Some((_, cause)) => {

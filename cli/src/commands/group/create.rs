@@ -51,7 +51,7 @@ pub async fn run(
 async fn report(
     globals: &GlobalOptions,
     GroupChange { group, options, .. }: &GroupChange,
-    AppliedChange { previous_settings: earlier, mut lines, .. }: AppliedChange,
+    AppliedChange { previous_settings: settings_before, mut lines, .. }: AppliedChange,
 ) -> CommandResult {
     let view = fetch_group(globals, group).await?;
     warn_of_effects(globals, group).await;
@@ -59,7 +59,7 @@ async fn report(
     if lines.is_empty() {
         lines.push(format!("{group} is defined"));
     }
-    let changed = earlier.as_ref() != Some(&view.settings);
+    let changed = settings_before.as_ref() != Some(&view.settings);
     print_done(
         globals.output,
         json!({"group": group, "changed": changed, "settings": view.settings, "certificates": view.front.certificates}),
@@ -68,9 +68,9 @@ async fn report(
     Ok(Exit::Done)
 }
 
-/// Suggests what the admin should do next with the group. `has_paths` says whether the command has
-/// changed `persist`.
-pub fn next_step(view: &GroupView, has_paths: bool) -> Option<String> {
+/// Suggests what the admin should do next with the group. `has_changed_persist` says whether the
+/// command has changed `persist`.
+pub fn next_step(view: &GroupView, has_changed_persist: bool) -> Option<String> {
     let group = &view.name;
     if view.members == 0 {
         Some(format!("{group} has no server yet. To add one: baton server add HOST -g {group}"))
@@ -79,7 +79,7 @@ pub fn next_step(view: &GroupView, has_paths: bool) -> Option<String> {
             "next: baton env import -g {group} <FILE, if the service has secrets. Then, in its directory: baton deploy -g {group}"
         ))
     } else {
-        (has_paths || !view.settings.pending.is_empty())
+        (has_changed_persist || !view.settings.pending.is_empty())
             .then(|| format!("new vars and paths of persist hold from the next deployment on, or now: baton restart -g {group}"))
     }
 }

@@ -78,8 +78,8 @@ fn or_none<T: ConfigValue>(text: &str) -> Result<OrNone<T>, String> {
     T::parse_or_none(text).map(OrNone)
 }
 
-fn values<T: Clone + Ord>(given: &[OrNone<T>]) -> BTreeSet<T> {
-    given.iter().filter_map(|value| value.0.clone()).collect_set()
+fn without_none<T: Clone + Ord>(options: &[OrNone<T>]) -> BTreeSet<T> {
+    options.iter().filter_map(|value| value.0.clone()).collect_set()
 }
 
 fn parse_var(text: &str) -> Result<(String, String), String> {
@@ -95,7 +95,7 @@ impl DocumentOptions {
     }
 
     pub fn balancers(&self) -> BTreeSet<NodeName> {
-        values(&self.balancers)
+        without_none(&self.balancers)
     }
 
     /// Whether `--balancer none` was given.
@@ -111,7 +111,7 @@ impl DocumentOptions {
 
     /// Whether these options affect the files that provisioning writes on the servers.
     pub fn affects_provisioning(&self) -> bool {
-        let values = [
+        let is_given = [
             self.kind.is_some(),
             self.port.is_some(),
             self.default_server.is_some(),
@@ -119,7 +119,7 @@ impl DocumentOptions {
             self.max_upload.is_some(),
             !self.cdn.is_empty(),
         ];
-        values.contains(&true)
+        is_given.contains(&true)
             || self.outer.is_any_set()
             || self.site.is_any_set()
             || self.site.files.lines.is_given()
@@ -138,6 +138,7 @@ impl DocumentOptions {
         self.vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect_map()
     }
 
+    /// Applies these options to `document`. `merge` says whether lists are extended or replaced.
     pub fn edit(
         &self,
         document: &mut GroupDocument,
@@ -154,20 +155,23 @@ impl DocumentOptions {
                 .map_err(CommandError::refused)?;
         }
         (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
-        let behind = self.outer.apply_to(document.external_balancer().as_ref())?;
-        if behind.is_some() && document.behind.is_empty() {
+        let external_balancer = self.outer.apply_to(document.external_balancer().as_ref())?;
+        // Behind an external balancer, nginx needs two ports of the service. The second defaults to
+        // the next port.
+        if external_balancer.is_some() && document.behind.is_empty() {
             document.second_port =
                 document.second_port.or(document.port.and_then(|port| port.checked_add(1)));
         }
-        document.set_external_balancer(behind);
+        document.set_external_balancer(external_balancer);
         document.second_port =
             self.second_port.as_ref().map_or(document.second_port, |port| port.0);
         document.persist.extend(self.persist.iter().map(|path| normalize_persist_path(path)));
         document.separate_files = self.separate_files.unwrap_or(document.separate_files);
+        // `--disposable none` clears the list.
         document
             .disposable
-            .retain(|_| self.disposable.is_empty() || !values(&self.disposable).is_empty());
-        document.disposable.extend(values(&self.disposable));
+            .retain(|_| self.disposable.is_empty() || !without_none(&self.disposable).is_empty());
+        document.disposable.extend(without_none(&self.disposable));
         if let Some(domains) = self.site.apply_to(&document.served_domains(), merge)? {
             (document.domains, document.own_certificate) =
                 (domains.names, domains.has_own_certificate);
@@ -181,7 +185,7 @@ impl DocumentOptions {
             self.request_timeout.as_ref().map_or(site.request_timeout, |time| time.0);
         site.max_upload = self.max_upload.as_ref().map_or(site.max_upload, |size| size.0);
         site.cdn.retain(|_| self.cdn.is_empty());
-        site.cdn.extend(values(&self.cdn));
+        site.cdn.extend(without_none(&self.cdn));
         Ok(())
     }
 }

@@ -54,26 +54,26 @@ impl ChangeProposal {
     /// Returns the servers that lose a role for which they were provisioned.
     fn servers_losing_roles(&self) -> BTreeSet<NodeName> {
         let Self { before, after, preview, .. } = self;
-        let mut former = &before.balancers - &after.balancers;
-        former.extend(
+        let mut servers = &before.balancers - &after.balancers;
+        servers.extend(
             preview
                 .leaves
                 .iter()
                 .filter(|_| before.kind.is_some() || !before.behind.is_empty())
                 .cloned(),
         );
-        former.extend(
+        servers.extend(
             after
                 .servers
                 .union(&preview.joined)
                 .filter(|_| !before.behind.is_empty() && after.behind.is_empty())
                 .cloned(),
         );
-        former
+        servers
     }
 
     /// Returns the servers that need provisioning, each with its roles in the group.
-    fn roles(&self) -> BTreeMap<NodeName, GroupRole> {
+    fn roles_to_provision(&self) -> BTreeMap<NodeName, GroupRole> {
         let (Self { before, after, preview, .. }, mut roles) =
             (self, BTreeMap::<NodeName, GroupRole>::new());
         for name in after
@@ -95,7 +95,7 @@ impl ChangeProposal {
 
     /// Returns the reachable servers that need provisioning and are not provisioned yet.
     pub fn unprovisioned(&self, status: &MeshStatus) -> BTreeSet<NodeName> {
-        self.roles()
+        self.roles_to_provision()
             .into_keys()
             .filter(|name| {
                 !self.preview.prepared.contains(name) && !is_unreachable(status, name.as_str())
@@ -115,7 +115,7 @@ impl GroupChange {
             (self.options.site.files.lines.read()?, mesh.status().await?, &self.group.clone());
         // Leave the builder out of the proposal, because a new machine gets its name only when it
         // joins.
-        let host = self.options.builder.take_if(|host| {
+        let new_builder_host = self.options.builder.take_if(|host| {
             host != builder::NO_BUILDER && self.approval.consent.should_provision()
         });
         let mut proposal = self.propose(mesh, &status).await?;
@@ -137,15 +137,15 @@ impl GroupChange {
                 .any(|removal| matches!(removal, RemovedItem::TakenDomain(..))),
             ..GroupBlueprint::default()
         };
-        let source = GroupSnippets { shared: globals, mesh, status: &status, group };
-        if let Some(lines) = &snippets {
-            source.check(&blueprint, lines).await?;
+        let group_snippets = GroupSnippets { globals, mesh, status: &status, group };
+        if let Some(given_snippets) = &snippets {
+            group_snippets.check(&blueprint, given_snippets).await?;
         }
-        let mut agreement = self.agreement(&proposal, snippets.as_ref())?;
+        let mut confirmation = self.prepare_confirmation(&proposal, snippets.as_ref())?;
         if proposal.generation > 0 {
-            agreement.pin_generation(mesh, group, proposal.generation);
+            confirmation.pin_generation(mesh, group, proposal.generation);
         }
-        let host = host.or_else(|| {
+        let new_builder_host = new_builder_host.or_else(|| {
             after
                 .builder
                 .as_ref()
@@ -153,18 +153,18 @@ impl GroupChange {
                 .map(NodeName::to_string)
         });
         if !self.approval.consent.should_provision() {
-            let missing = proposal.unprovisioned(&status);
-            if self.is_file() && has_work(preview) && !missing.is_empty() {
+            let unprovisioned_servers = proposal.unprovisioned(&status);
+            if self.is_file() && has_work(preview) && !unprovisioned_servers.is_empty() {
                 return Err(CommandError::refused(format!(
                     "nothing was changed, because these servers are not prepared for this file: {}. Run there: baton server prepare --file FILE",
-                    join_names(&missing)
+                    join_names(&unprovisioned_servers)
                 )));
             }
             servers::provision(
                 globals,
                 Vec::new(),
                 |_| blueprint.request(group, GroupRole::default()),
-                agreement,
+                confirmation,
             )
             .await?;
             return Ok(ProvisionedChange { proposal, snippets });
@@ -173,16 +173,16 @@ impl GroupChange {
         if snippets.is_none()
             && roles.values().any(|role| !blueprint.snippet_targets(*role).is_empty())
         {
-            let new = GroupRole {
+            let added_roles = GroupRole {
                 serves: !after.servers.is_subset(&before.servers),
                 has_domains: !after.balancers.is_subset(&before.balancers),
                 builds: false,
             };
-            blueprint.snippets = match blueprint.snippet_targets(new) {
-                parts if status.group(group).is_some() && !parts.is_empty() => {
-                    source.for_new_servers(&parts, &agreement).await?
+            blueprint.snippets = match blueprint.snippet_targets(added_roles) {
+                snippet_targets if status.group(group).is_some() && !snippet_targets.is_empty() => {
+                    group_snippets.for_new_servers(&snippet_targets, &confirmation).await?
                 }
-                _ => source.stored().await?,
+                _ => group_snippets.stored().await?,
             };
         }
         // Skip servers that are provisioned already, if possible. Tools such as Ansible run this
@@ -194,32 +194,37 @@ impl GroupChange {
             || blueprint.snippets.is_some();
         roles.retain(|name, _| must_reprovision || !preview.prepared.contains(name));
         blueprint.certificate = self.options.site.read_certificate()?;
+        // A balancer that is added or named needs the group's own certificate. If the admin gave
+        // none, copy it from an existing balancer.
         if after.own_certificate
             && blueprint.certificate.is_none()
             && roles.values().any(|role| role.has_domains)
             && !(after.balancers.is_subset(&before.balancers)
                 && self.options.balancers().is_empty())
         {
-            let others = Vec::from_iter(
+            let reachable_balancers = Vec::from_iter(
                 before
                     .balancers
                     .iter()
                     .map(NodeName::to_string)
                     .filter(|name| !is_unreachable(&status, name)),
             );
-            blueprint.certificate = fetch_certificate(globals, group, others.iter()).await;
+            blueprint.certificate =
+                fetch_certificate(globals, group, reachable_balancers.iter()).await;
         }
         let mut servers = self.log_in(globals, mesh, &roles).await?;
+        // The existing builder needs provisioning again only if the group's kind is given or
+        // changes.
         let current_builder = after
             .builder
             .as_ref()
             .filter(|_| self.options.kind.is_some() || after.kind != before.kind)
             .map(NodeName::as_str);
-        let (mut builder, newcomer) = match host.as_deref().or(current_builder) {
+        let (mut builder, new_builder) = match new_builder_host.as_deref().or(current_builder) {
             Some(host) => builder::log_in(globals, mesh, group, host).await?,
             None => (None, None),
         };
-        let request = |server: &ProvisionTarget, builder: Option<&ProvisionTarget>| {
+        let request_for = |server: &ProvisionTarget, builder: Option<&ProvisionTarget>| {
             let role = roles
                 .iter()
                 .find(|(name, _)| name.as_str() == server.name)
@@ -233,22 +238,29 @@ impl GroupChange {
                 },
             )
         };
-        if let Some(newcomer) = newcomer {
+        if let Some(new_builder) = new_builder {
             let builder_requests =
                 [blueprint.request(group, GroupRole { builds: true, ..GroupRole::default() })];
             let members =
-                servers.iter().map(|server| (server.clone(), request(server, None))).collect();
-            agreement.confirm_in_advance(members, (&newcomer, &builder_requests), None).await?;
-            builder = Some(builder::admit(globals, mesh, newcomer).await?);
+                servers.iter().map(|server| (server.clone(), request_for(server, None))).collect();
+            confirmation
+                .confirm_in_advance(members, (&new_builder, &builder_requests), None)
+                .await?;
+            builder = Some(builder::admit(globals, mesh, new_builder).await?);
         }
         servers.extend(
             builder
                 .clone()
                 .filter(|builder| roles.keys().all(|name| name.as_str() != builder.name)),
         );
-        servers::provision(globals, servers, |server| request(server, builder.as_ref()), agreement)
-            .await?;
-        if let Some(builder) = builder.filter(|_| host.is_some()) {
+        servers::provision(
+            globals,
+            servers,
+            |server| request_for(server, builder.as_ref()),
+            confirmation,
+        )
+        .await?;
+        if let Some(builder) = builder.filter(|_| new_builder_host.is_some()) {
             builder::authorize(globals, mesh, group, &builder).await?;
             self.options.builder = Some(builder.name);
         }
@@ -271,9 +283,9 @@ impl GroupChange {
         else {
             return Ok(());
         };
-        other_service(&status.groups, group, &service).map_or(Ok(()), |other| {
+        other_service(&status.groups, group, &service).map_or(Ok(()), |group_service| {
             Err(CommandError::refused(format!(
-                "{group} runs {other}, and this project is {service}. {NEW_GROUP_HINT}. To change {group}: baton group set {group}"
+                "{group} runs {group_service}, and this project is {service}. {NEW_GROUP_HINT}. To change {group}: baton group set {group}"
             )))
         })
     }
@@ -288,11 +300,13 @@ impl GroupChange {
         ChangeProposal { after, preview, .. }: &ChangeProposal,
         status: &MeshStatus,
     ) -> bool {
-        let is_first = status.group(&self.group).is_none_or(|view| {
+        let has_no_balancer_yet = status.group(&self.group).is_none_or(|view| {
             view.watchers.is_empty() && view.front.off.is_empty() && view.front.lost.is_empty()
         });
         let has_port_80 = after.port == Some(80) && !after.balancers.is_disjoint(&after.servers);
-        is_first
+        // `preview.bare` lists the balancers that run no nginx or HAProxy that the admin has set
+        // up.
+        has_no_balancer_yet
             && self.approval.consent.should_provision()
             && self.options.default_server.is_none()
             && !self.options.balancers().is_empty()
@@ -309,26 +323,27 @@ impl GroupChange {
         status: &MeshStatus,
     ) -> BTreeMap<NodeName, GroupRole> {
         let (options, ChangeProposal { before, after, preview, .. }) = (&self.options, proposal);
-        let (mut roles, has_snippets) = (proposal.roles(), options.site.files.lines.is_given());
+        let (mut roles, has_snippets) =
+            (proposal.roles_to_provision(), options.site.files.lines.is_given());
         let has_nginx = !after.behind.is_empty() || after.kind.is_some_and(GroupKind::is_site);
         roles.retain(|name, role| {
-            let is_due = self.is_file()
+            let needs_provisioning = self.is_file()
                 || (options.affects_provisioning() && !preview.prepared.contains(name));
-            role.serves &= is_due
+            role.serves &= needs_provisioning
                 || options.servers.contains(name)
                 || options.kind.is_some()
                 || options.outer.is_any_set()
                 || (has_snippets && has_nginx);
-            role.has_domains &= is_due
+            role.has_domains &= needs_provisioning
                 || options.balancers().contains(name)
                 || options.site.is_any_set()
                 || has_snippets;
-            let is_known = before.servers.contains(name)
+            let was_in_group = before.servers.contains(name)
                 || before.balancers.contains(name)
                 || preview.joined.contains(name);
             let is_affected = role.serves || role.has_domains;
             let is_unreachable = is_affected
-                && is_known
+                && was_in_group
                 && is_unreachable(status, name.as_str())
                 && !preview.prepared.contains(name);
             let is_off = status
@@ -381,15 +396,15 @@ impl GroupChange {
     ) -> Result<(), CommandError> {
         let proposal = &provisioned.proposal;
         let (group, ChangeProposal { before, after, preview, .. }) = (&self.group, proposal);
-        let former = proposal.servers_losing_roles();
-        let has_moved = after.kind.is_some_and(GroupKind::is_site)
+        let servers_losing_roles = proposal.servers_losing_roles();
+        let has_site_moved = after.kind.is_some_and(GroupKind::is_site)
             && (!preview.restarts.is_empty()
                 || before.port.is_some_and(|port| after.port != Some(port)));
         if !self.approval.consent.should_provision() {
             provisioned.warn_about_leftovers("to remove it");
             return Ok(());
         }
-        if former.is_empty() && !has_moved {
+        if servers_losing_roles.is_empty() && !has_site_moved {
             return Ok(());
         }
         let status = mesh.status().await?;
@@ -397,17 +412,17 @@ impl GroupChange {
             globals,
             &status,
             group,
-            &former.iter().map(NodeName::to_string).collect_set(),
+            &servers_losing_roles.iter().map(NodeName::to_string).collect_set(),
         )
         .await;
-        let sites = Vec::from_iter(
+        let site_servers = Vec::from_iter(
             after
                 .servers
                 .union(&preview.joined)
-                .filter(|name| has_moved && !is_unreachable(&status, name.as_str()))
+                .filter(|name| has_site_moved && !is_unreachable(&status, name.as_str()))
                 .cloned(),
         );
-        let servers = servers::connect_members(globals, mesh, group, &sites)
+        let servers = servers::connect_members(globals, mesh, group, &site_servers)
             .await?
             .into_iter()
             .map(|server| ProvisionTarget { needs_reload: false, ..server });

@@ -1,4 +1,5 @@
-//! `baton group remove`: removes a group, and waits until its servers have stopped the service.
+//! `baton group remove`: removes a group from the mesh, waits until its servers have stopped the
+//! service, and deletes what baton has set up for it on them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::provision::removal::{is_system_node, undo_on_servers};
 use crate::provision::settings::fetch_group;
-use crate::provision::snippets::local_setups;
+use crate::provision::snippets::server_setups;
 use crate::ssh::steps::MeshHandle;
 use crate::terminal::output::{confirm_explicitly, print_done};
 
@@ -43,13 +44,17 @@ pub struct Arguments {
 
 /// Removes the group from the mesh, and then undoes its provisioning on the servers.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    // Only remove the group from the mesh if a laptop has relayed this command and does the cleanup
+    // itself, or if this node is not the one that is installed on the system.
     if relay::is_relayed() || (globals.laptop.is_none() && !is_system_node(globals)) {
         return remove_from_mesh(globals, arguments).await;
     }
     let (mesh, group) = (MeshHandle::connect(globals)?, arguments.group.clone());
     let status = mesh.status().await?;
-    let mut setups = local_setups(&mesh, &status).await;
-    setups.retain(|_, setup| {
+    // Collect the servers to clean up: those with leftovers of the group or a follower that deploys
+    // to it, its members, its balancers and its builder.
+    let mut setups_with_group = server_setups(&mesh, &status).await;
+    setups_with_group.retain(|_, setup| {
         setup.removed_groups.contains(&group) || setup.follows.contains_key(&group)
     });
     let members = mesh
@@ -57,20 +62,24 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         .await?
         .into_iter()
         .filter(|node| node.groups.iter().any(|name| name == group.as_str()));
-    let mut servers = setups.into_keys().chain(members.map(|node| node.name)).collect_set();
-    if let Some(view) = status.group(&group) {
-        servers.extend(
-            view.settings
+    let mut servers_to_clean =
+        setups_with_group.into_keys().chain(members.map(|node| node.name)).collect_set();
+    if let Some(group_view) = status.group(&group) {
+        servers_to_clean.extend(
+            group_view
+                .settings
                 .balancers
                 .iter()
-                .chain(&view.settings.builder)
-                .chain(&view.watchers)
+                .chain(&group_view.settings.builder)
+                .chain(&group_view.watchers)
                 .cloned(),
         );
     }
-    let is_gone = status.group(&group).is_none() && !status.uncleared.contains_key(group.as_str());
+    let is_already_removed =
+        status.group(&group).is_none() && !status.uncleared.contains_key(group.as_str());
     let exit = match &mesh {
-        _ if is_gone && !servers.is_empty() => {
+        // An earlier command has removed the group, so only the cleanup remains.
+        _ if is_already_removed && !servers_to_clean.is_empty() => {
             print_done(
                 globals.output,
                 json!({"group": group, "servers": [], "not_stopped": []}),
@@ -82,11 +91,12 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         MeshHandle::Local(_) => remove_from_mesh(globals, arguments).await?,
     };
     if exit == Exit::Done {
-        undo_on_servers(globals, &status, &group, &servers).await;
+        undo_on_servers(globals, &status, &group, &servers_to_clean).await;
     }
     Ok(exit)
 }
 
+/// Asks for confirmation, removes the group from the mesh, and waits for its service to stop.
 async fn remove_from_mesh(
     globals: &GlobalOptions,
     Arguments { group, yes }: Arguments,
@@ -95,38 +105,42 @@ async fn remove_from_mesh(
     let is_member = |groups: &[String]| groups.iter().any(|it| it == group.as_str());
     let nodes = client.nodes().await?.into_iter().filter(|it| is_member(&it.groups));
     let servers: Vec<_> = nodes.map(|it| it.name).collect();
-    let effect = format!("this stops the service of {group} on {}", servers.join(", "));
-    if !servers.is_empty() && !yes && !confirm_explicitly(&format!("{effect}. Go on?")) {
+    let warning = format!("this stops the service of {group} on {}", servers.join(", "));
+    if !servers.is_empty() && !yes && !confirm_explicitly(&format!("{warning}. Go on?")) {
         return Err(CommandError::refused(format!(
-            "{effect}. To do so: baton group remove {group} --yes"
+            "{warning}. To do so: baton group remove {group} --yes"
         )));
     }
     let settings = fetch_group(globals, &group).await.map(|it| it.settings).unwrap_or_default();
-    let has_table = |name: &&String| settings.kind.is_some() || !settings.servers.contains(*name);
-    let configured = Vec::from_iter(servers.iter().filter(has_table).map(String::as_str));
+    // A server has `[groups.NAME]` in its `node.toml` if it was provisioned for the group's kind,
+    // or if the group's settings do not list it.
+    let has_node_toml_section =
+        |name: &&String| settings.kind.is_some() || !settings.servers.contains(*name);
+    let servers_with_section =
+        Vec::from_iter(servers.iter().filter(has_node_toml_section).map(String::as_str));
     let status = client.status().await?;
-    let is_under_way =
+    let is_removal_under_way =
         status.group(&group).is_none() && status.uncleared.contains_key(group.as_str());
-    if !is_under_way {
+    if !is_removal_under_way {
         client.remove_group(&group, &AdminRequest { person: user_name() }).await?;
     }
-    let running = await_stopped(&client, &group).await?;
+    let still_running = await_stopped(&client, &group).await?;
     let mut message = format!("{group} is removed");
-    if !running.is_empty() {
-        let running = Vec::from_iter(running.iter().map(String::as_str)).join(", ");
+    if !still_running.is_empty() {
+        let server_names = Vec::from_iter(still_running.iter().map(String::as_str)).join(", ");
         message += &format!(
-            ". Its service has not stopped yet on {running}, and will as soon as it can: baton status"
+            ". Its service has not stopped yet on {server_names}, and will as soon as it can: baton status"
         );
     }
-    if !configured.is_empty() && !is_system_node(globals) {
+    if !servers_with_section.is_empty() && !is_system_node(globals) {
         message += &format!(
             "\nnext, on {}: delete [groups.{group}] from /etc/baton/node.toml, then: systemctl reload baton",
-            configured.join(", ")
+            servers_with_section.join(", ")
         );
     }
     print_done(
         globals.output,
-        json!({"group": group, "servers": servers, "not_stopped": running}),
+        json!({"group": group, "servers": servers, "not_stopped": still_running}),
         &message,
     );
     Ok(Exit::Done)
@@ -149,10 +163,12 @@ pub async fn await_stopped(
                 continue;
             }
         };
-        let running = status.uncleared.remove(group.as_str()).unwrap_or_default();
-        let unreachable = status.silent.unwrap_or_default();
-        if running.iter().all(|server| unreachable.contains(server)) || Instant::now() >= deadline {
-            return Ok(running);
+        let still_running = status.uncleared.remove(group.as_str()).unwrap_or_default();
+        let unreachable_servers = status.silent.unwrap_or_default();
+        if still_running.iter().all(|server| unreachable_servers.contains(server))
+            || Instant::now() >= deadline
+        {
+            return Ok(still_running);
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -28,8 +28,8 @@ use crate::provision::servers::RELOAD_PAUSE;
 use crate::provision::settings::{POLL_INTERVAL, fetch_group};
 use crate::terminal::output::eprint_line;
 
-/// How long the daemons may take to move their idle slots to a new port, and the balancers to
-/// follow.
+/// How long the daemons may take to move their idle slots (where the next release starts) to a new
+/// port, and the balancers to follow.
 const ADJUST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Long enough for a daemon to restart, and for an election.
@@ -41,68 +41,84 @@ pub async fn restart_servers(
     globals: &GlobalOptions,
     ChangeProposal { before, after, preview, .. }: &ChangeProposal,
 ) -> Result<Vec<String>, CommandError> {
-    let (group, mut lines) = (&after.name, Vec::new());
-    let has_moved = (before.port.is_some() && before.port != after.port)
+    let (group, mut messages) = (&after.name, Vec::new());
+    let has_port_changed = (before.port.is_some() && before.port != after.port)
         || (before.second_port.is_some() && before.second_port != after.second_port);
-    let is_same = preview.differences.is_empty();
-    if !is_same && !has_moved && preview.restarts.is_empty() && preview.leaves.is_empty() {
-        return Ok(lines);
+    let is_document_unchanged = preview.differences.is_empty();
+    if !is_document_unchanged
+        && !has_port_changed
+        && preview.restarts.is_empty()
+        && preview.leaves.is_empty()
+    {
+        return Ok(messages);
     }
     // If the document is unchanged, the preview has not queried the servers, so query them now.
-    let first = if is_same { remaining_work(globals, group).await? } else { preview.clone() };
-    if first.restarts.is_empty() && first.leaves.is_empty() && first.adjusts.is_empty() {
-        return Ok(lines);
+    let initial_work =
+        if is_document_unchanged { remaining_work(globals, group).await? } else { preview.clone() };
+    if initial_work.restarts.is_empty()
+        && initial_work.leaves.is_empty()
+        && initial_work.adjusts.is_empty()
+    {
+        return Ok(messages);
     }
-    let mut restarted = BTreeSet::new();
-    finish_rollout(globals, group, has_moved).await?;
+    let mut restarted_servers = BTreeSet::new();
+    await_active_rollout(globals, group, has_port_changed).await?;
     loop {
-        let left = await_adjusted(globals, group, &first.silent).await?;
-        let Some(server) = left.leaves.first().or(left.restarts.first()).cloned() else { break };
+        let work_left = await_adjusted(globals, group, &initial_work.silent).await?;
+        let Some(server) = work_left.leaves.first().or(work_left.restarts.first()).cloned() else {
+            break;
+        };
         let view = fetch_group(globals, group).await?;
-        if !restarted.insert(server.clone()) {
+        if !restarted_servers.insert(server.clone()) {
             return Err(unfinished_error(
                 group,
                 &format!("{server} has restarted, and has not followed: baton doctor"),
             ));
         }
         // Restarting the whole group would also apply the variables that an admin has deferred.
-        let is_whole = left.leaves.is_empty()
-            && left.restarts.len() == view.counted
+        let restarts_whole_group = work_left.leaves.is_empty()
+            && work_left.restarts.len() == view.counted
             && view.settings.pending.is_empty();
-        eprint_line(&match is_whole {
+        eprint_line(&match restarts_whole_group {
             true => format!("the servers of {group} restart in turn, for the change of a port"),
-            false if left.leaves.is_empty() => {
+            false if work_left.leaves.is_empty() => {
                 format!("{server} restarts, for the change of a port")
             }
             false => format!("{server} is drained, and leaves {group}"),
         });
-        let started =
-            baton_deploy::restart(&globals.client_context(), group, (!is_whole).then_some(server))
-                .await;
+        let restart_result = baton_deploy::restart(
+            &globals.client_context(),
+            group,
+            (!restarts_whole_group).then_some(server),
+        )
+        .await;
         await_rollout(
             globals,
             group,
-            started.map_err(|failed| unfinished_error(group, &failed.message))?.rollout,
+            restart_result.map_err(|failed| unfinished_error(group, &failed.message))?.rollout,
         )
         .await?;
     }
-    let running = await_stopped(&globals.client(), group).await?;
-    if !first.leaves.is_empty() {
-        await_reloads(globals, &first.leaves).await;
+    let still_running = await_stopped(&globals.client(), group).await?;
+    if !initial_work.leaves.is_empty() {
+        await_reloads(globals, &initial_work.leaves).await;
     }
-    lines.extend(first.leaves.iter().map(|server| match running.contains(server.as_str()) {
-        true => format!(
-            "{server} has left {group}, and stops the service as soon as it can: baton status"
-        ),
-        false => format!("{server} has left {group}, and stays in the mesh"),
+    messages.extend(initial_work.leaves.iter().map(|server| {
+        match still_running.contains(server.as_str()) {
+            true => format!(
+                "{server} has left {group}, and stops the service as soon as it can: baton status"
+            ),
+            false => format!("{server} has left {group}, and stays in the mesh"),
+        }
     }));
-    let moved = &first.restarts | &first.adjusts;
+    let moved_servers = &initial_work.restarts | &initial_work.adjusts;
     let ports = Vec::from_iter(after.port.iter().chain(&after.second_port).map(u16::to_string))
         .join(" and ");
-    lines.extend(
-        (!moved.is_empty()).then(|| format!("{group} has port {ports} on {}", join_names(&moved))),
+    messages.extend(
+        (!moved_servers.is_empty())
+            .then(|| format!("{group} has port {ports} on {}", join_names(&moved_servers))),
     );
-    Ok(lines)
+    Ok(messages)
 }
 
 /// Waits for the daemons that restart after leaving the group. Until they are back, `baton status`
@@ -152,27 +168,29 @@ async fn await_adjusted(
 ) -> Result<ChangePreview, CommandError> {
     let (start, mut is_reported) = (Instant::now(), false);
     loop {
-        let is_late = start.elapsed() > ADJUST_TIMEOUT;
+        let has_timed_out = start.elapsed() > ADJUST_TIMEOUT;
         let blocker = match remaining_work(globals, group).await {
-            Ok(left) if left.adjusts.is_empty() && left.silent.is_subset(unreachable) => {
+            Ok(work_left)
+                if work_left.adjusts.is_empty() && work_left.silent.is_subset(unreachable) =>
+            {
                 // If a blocker persists, go on anyway: the restart reports it.
                 let plan = fetch(&globals.client(), group, None).await;
                 let is_alone =
                     fetch_group(globals, group).await.is_ok_and(|view| view.limit.is_none());
                 match plan.map_or_else(|failed| Some(failed.message), |plan| plan.blocked) {
-                    Some(blocker) if !is_late && !is_alone => blocker,
-                    _ => return Ok(left),
+                    Some(blocker) if !has_timed_out && !is_alone => blocker,
+                    _ => return Ok(work_left),
                 }
             }
-            Ok(left) => {
+            Ok(work_left) => {
                 format!(
                     "the change has not arrived on {}. There, see: journalctl -u baton",
-                    join_names(left.adjusts.union(&left.silent))
+                    join_names(work_left.adjusts.union(&work_left.silent))
                 )
             }
             Err(failed) => failed.message,
         };
-        if is_late {
+        if has_timed_out {
             return Err(unfinished_error(group, &blocker));
         }
         if start.elapsed() > RELOAD_TIMEOUT && !std::mem::replace(&mut is_reported, true) {
@@ -182,18 +200,18 @@ async fn await_adjusted(
     }
 }
 
-/// Waits for the active rollout. If `is_corrected` says that the port has changed, first resumes a
-/// paused restart, which a wrong port may have stopped.
-async fn finish_rollout(
+/// Waits for the active rollout. If `has_port_changed` is set, first resumes a paused restart,
+/// which the old port may have stopped.
+async fn await_active_rollout(
     globals: &GlobalOptions,
     group: &GroupName,
-    is_corrected: bool,
+    has_port_changed: bool,
 ) -> Result<(), CommandError> {
     if fetch_group(globals, group).await?.rollout.is_none_or(|state| state.is_finished()) {
         return Ok(());
     }
     let rollout = globals.client().rollout(group, &Default::default()).await?;
-    if is_corrected && rollout.restart && rollout.phase == RolloutState::Paused {
+    if has_port_changed && rollout.restart && rollout.phase == RolloutState::Paused {
         globals
             .client()
             .steer(
@@ -203,7 +221,8 @@ async fn finish_rollout(
             .await?;
     }
     let start = Instant::now();
-    while is_corrected
+    // Give a blocked rollout time to get going again with the new port.
+    while has_port_changed
         && start.elapsed() < ADJUST_TIMEOUT
         && fetch_group(globals, group)
             .await

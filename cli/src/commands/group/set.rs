@@ -148,13 +148,13 @@ impl SetArguments {
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandResult {
-    let (mesh, named) =
+    let (mesh, group_option) =
         (MeshHandle::connect(globals)?, GroupOption { group: arguments.group.or(arguments.named) });
     let group = match &mesh {
-        MeshHandle::Ssh(_) if named.group.is_none() => {
-            named.select(&mesh.status().await?.groups)?
+        MeshHandle::Ssh(_) if group_option.group.is_none() => {
+            group_option.select(&mesh.status().await?.groups)?
         }
-        _ => named.resolve(&globals.client()).await?,
+        _ => group_option.resolve(&globals.client()).await?,
     };
     let policy = PolicyChange {
         max_unavailable: arguments.max_unavailable,
@@ -194,7 +194,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
     let change = GroupChange::new(group, source, arguments.options, arguments.approval);
     let report =
         async |change: &GroupChange,
-               AppliedChange { proposal, lines, serving_before: served, .. }| {
+               AppliedChange { proposal, lines, serving_before: previously_serving, .. }| {
             let group = &change.group;
             lines.into_iter().for_each(|line| globals.print_progress(|| line));
             removed_paths.difference(&proposal.before.persist).for_each(|path| {
@@ -214,7 +214,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
                         globals,
                         group,
                         &policy,
-                        served.filter(|_| change.options.affects_layout()),
+                        previously_serving.filter(|_| change.options.affects_layout()),
                     )
                     .await
                 }
@@ -248,45 +248,47 @@ async fn print_layout_hints(
 ) -> Result<(), CommandError> {
     if !options.persist.is_empty() || before.persist != after.persist {
         let view = fetch_group(globals, group).await?;
-        let start = if view.version.is_some() { "restart" } else { "deploy" };
-        let command = retry_command(&view).unwrap_or_else(|| format!("baton {start} -g {group}"));
+        let subcommand = if view.version.is_some() { "restart" } else { "deploy" };
+        let command =
+            retry_command(&view).unwrap_or_else(|| format!("baton {subcommand} -g {group}"));
         globals.print_progress(|| {
             format!("the services get new paths of persist at their next start: {command}")
         });
     }
-    let is_followed = preview.adopted.is_empty() || !preview.adjusts.is_empty();
+    let uses_second_port = preview.adopted.is_empty() || !preview.adjusts.is_empty();
     if let Some(port) = after
         .second_port
-        .filter(|_| before.second_port.is_none() && after.behind.is_empty() && is_followed)
+        .filter(|_| before.second_port.is_none() && after.behind.is_empty() && uses_second_port)
     {
         globals.print_progress(|| format!("a new release now starts beside the old one, and the two take turns on the port and on {port}. Open {port} to the balancer, too"));
     }
     Ok(())
 }
 
-/// Prints the group and hints about its policy. First waits until `served` servers are in service
-/// again.
+/// Prints the group and hints about its policy. First waits until `serving_before` servers are in
+/// service again.
 async fn print_policy(
     globals: &GlobalOptions,
     group: &GroupName,
     policy: &PolicyChange,
-    served: Option<usize>,
+    serving_before: Option<usize>,
 ) -> CommandResult {
     let start = Instant::now();
     // The daemons reload to apply a change, and the leader then needs new reports about their
     // services.
-    let is_known = |view: &GroupView| {
-        view.serving.is_some() && view.serving >= served.map(|served| served.min(view.counted))
+    let is_serving_again = |view: &GroupView| {
+        view.serving.is_some()
+            && view.serving >= serving_before.map(|served| served.min(view.counted))
     };
-    while served.is_some()
+    while serving_before.is_some()
         && start.elapsed() < SERVING_TIMEOUT
-        && !fetch_group(globals, group).await.is_ok_and(|view| is_known(&view))
+        && !fetch_group(globals, group).await.is_ok_and(|view| is_serving_again(&view))
     {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let groups = globals.client().groups().await?;
-    let set: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
-    show(globals.output, &set, |groups| groups_table(groups));
+    let changed_group: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
+    show(globals.output, &changed_group, |groups| groups_table(groups));
     if let Some(time) = policy.min_healthy {
         globals.print_progress(|| {
             format!("{}: a service counts as available after {time:?} of readiness", group)
@@ -295,9 +297,10 @@ async fn print_policy(
     if policy.strategy == Some(RolloutStrategy::Canary)
         && fetch_group(globals, group).await?.settings.behind.is_none()
     {
-        let apply = format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);
+        let apply_command =
+            format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);
         globals.print_progress(|| {
-            format!("next, to keep each user on one version, on HAProxy's server: {apply} (nginx needs no such step)")
+            format!("next, to keep each user on one version, on HAProxy's server: {apply_command} (nginx needs no such step)")
         });
     }
     Ok(Exit::Done)

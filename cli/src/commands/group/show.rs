@@ -32,14 +32,14 @@ pub async fn run(globals: &GlobalOptions, group: Option<GroupName>) -> CommandRe
         &GroupDetails { view, effects, document },
         |GroupDetails { view, effects, document }| {
             let paths = persist::backup_paths(&globals.data_dir, &group);
-            let data = paths.iter().map(|path| {
+            let data_lines = paths.iter().map(|path| {
                 format!("\nusers' data on this server, for backups: {}", path.display())
             });
             let state = groups_table(std::slice::from_ref(view))
                 + &settings_lines(&view.settings)
                 + &certificate_lines(&view.front.certificates)
                 + &effects_lines(effects)
-                + &String::from_iter(data);
+                + &String::from_iter(data_lines);
             format!(
                 "{}\n{}",
                 document.to_toml(),

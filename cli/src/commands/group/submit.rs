@@ -44,6 +44,7 @@ pub struct AppliedChange {
 }
 
 impl GroupChange {
+    /// Replaces the group's document, and waits until its servers and balancers have followed.
     pub async fn submit(&self, globals: &GlobalOptions) -> Result<AppliedChange, CommandError> {
         let (group, options, client) = (&self.group, &self.options, globals.client());
         let view = fetch_group(globals, group).await.ok();
@@ -73,23 +74,23 @@ impl GroupChange {
                 Err(failed) if failed.exit == Exit::Conflict && attempts.next().is_some() => {
                     sleep(POLL_INTERVAL).await
                 }
-                replaced => break replaced?,
+                result => break result?,
             }
         };
-        let (ChangeProposal { before, after, preview, .. }, mut lines) = (&proposal, Vec::new());
+        let (ChangeProposal { before, after, preview, .. }, mut messages) = (&proposal, Vec::new());
         if options.forgets_balancers() {
             client.forget_balancers(group, &AdminRequest { person: user_name() }).await?;
         }
         let layout = |document: &GroupDocument| {
             (document.port, document.second_port, document.persist.clone())
         };
-        let is_reloaded = !preview.creates && layout(before) != layout(after);
-        if is_reloaded {
+        let daemons_reload = !preview.creates && layout(before) != layout(after);
+        if daemons_reload {
             sleep(RELOAD_DELAY).await;
         }
         // No server may be drained before its replacements serve, even if this command repeats an
         // interrupted one.
-        let is_awaited = |name: &&NodeName| {
+        let must_await = |name: &&NodeName| {
             let state = view.as_ref().and_then(|view| view.states.get(name.as_str()));
             !before.servers.contains(name)
                 || options.servers.contains(name)
@@ -97,9 +98,12 @@ impl GroupChange {
                     && preview.differences.is_empty()
                     && state != Some(&ServiceState::Quarantined))
         };
-        let servers = Vec::from_iter(after.servers.iter().filter(is_awaited).cloned());
-        if is_reloaded || !servers.is_empty() || matches!(self.source, ChangeSource::Create) {
-            await_joined(globals, group, &servers).await?;
+        let awaited_servers = Vec::from_iter(after.servers.iter().filter(must_await).cloned());
+        if daemons_reload
+            || !awaited_servers.is_empty()
+            || matches!(self.source, ChangeSource::Create)
+        {
+            await_joined(globals, group, &awaited_servers).await?;
         }
         if matches!(self.source, ChangeSource::Create) && !options.vars().is_empty() {
             // `group create` never restarts a running service.
@@ -119,7 +123,7 @@ impl GroupChange {
             || after.balancers.clone(),
             |view| balancers::missing(view, &after.balancers),
         );
-        let frontends = Vec::from_iter(if self.is_file() {
+        let balancers_to_set_up = Vec::from_iter(if self.is_file() {
             &missing_balancers | &(&after.balancers - &before.balancers)
         } else {
             // An earlier command may have added a balancer that had no nginx at the time.
@@ -130,7 +134,7 @@ impl GroupChange {
                 .chain(options.balancers())
                 .collect_set()
         });
-        let has_frontend_change = !frontends.is_empty()
+        let has_frontend_change = !balancers_to_set_up.is_empty()
             || options.site.is_any_set()
             || before.served_domains() != after.served_domains()
             || before.site.default_server != after.site.default_server;
@@ -150,36 +154,36 @@ impl GroupChange {
         if has_frontend_change
             || (!after.behind.is_empty() && (self.is_file() || options.affects_servers()))
         {
-            lines = balancers::finish_setup(globals, group, &frontends).await?;
+            messages = balancers::finish_setup(globals, group, &balancers_to_set_up).await?;
         }
-        if !servers.is_empty() {
-            lines.insert(0, await_serving(globals, group, &servers).await?);
+        if !awaited_servers.is_empty() {
+            messages.insert(0, await_serving(globals, group, &awaited_servers).await?);
         }
         if self.is_file() || options.affects_layout() || options.affects_servers() {
-            lines.extend(restarts::restart_servers(globals, &proposal).await?);
+            messages.extend(restarts::restart_servers(globals, &proposal).await?);
         }
-        if !frontends.is_empty() {
-            let restart = proxy_trust::restart_if_needed(
+        if !balancers_to_set_up.is_empty() {
+            let restart_message = proxy_trust::restart_if_needed(
                 globals,
                 group,
                 !after.balancers.is_subset(&before.balancers),
             )
             .await?;
             // The JSON result does not include these messages, so print them separately.
-            restart
+            restart_message
                 .iter()
                 .filter(|_| globals.output != OutputFormat::Text)
                 .for_each(|line| eprint_line(line));
-            lines.extend(restart);
+            messages.extend(restart_message);
         }
-        lines.extend(
+        messages.extend(
             self.hints(&proposal, view.as_ref().is_some_and(|view| view.version.is_some())),
         );
         Ok(AppliedChange {
             proposal,
             serving_before: view.as_ref().and_then(|view| view.serving),
             previous_settings: view.map(|view| view.settings),
-            lines,
+            lines: messages,
         })
     }
 
@@ -195,6 +199,8 @@ impl GroupChange {
             dry_run,
             ..DocumentRequest::preview(after.clone(), generation)
         };
+        // Preview first: a file may change nothing, and a site can move to a new port only on
+        // servers that are provisioned for it.
         let moves_site = after.kind.is_some_and(GroupKind::is_site) && before.port != after.port;
         if self.is_file() || moves_site {
             let preview = client.replace_document(group, &request(true)).await?;
@@ -214,19 +220,20 @@ impl GroupChange {
         Ok(ChangeProposal { before, after, generation, preview })
     }
 
+    /// Returns the hints to print after the change. Warnings are printed at once.
     fn hints(
         &self,
         ChangeProposal { before, after, preview, .. }: &ChangeProposal,
         is_in_service: bool,
     ) -> Vec<String> {
         let group = &self.group;
-        let mut lines = Vec::from_iter(
+        let mut hints = Vec::from_iter(
             preview
                 .data
                 .iter()
                 .map(|(server, paths)| format!("data stays on {server}: {}", paths.join(", "))),
         );
-        lines.extend(preview.leaves.intersection(&preview.adopted).map(|server| {
+        hints.extend(preview.leaves.intersection(&preview.adopted).map(|server| {
             format!(
                 "the adopted unit on {server} runs on, without users. Stop and disable it there"
             )
@@ -240,15 +247,15 @@ impl GroupChange {
                 join_names(&preview.joined)
             ));
         }
-        let former = before.builder.as_ref().filter(|_| before.builder != after.builder);
-        lines.extend(former.map(|name| format!("{name} keeps its key, which deploys to {group}. To revoke it: baton key list, and baton key remove")));
+        let former_builder = before.builder.as_ref().filter(|_| before.builder != after.builder);
+        hints.extend(former_builder.map(|name| format!("{name} keeps its key, which deploys to {group}. To revoke it: baton key list, and baton key remove")));
         if self.options.builder.is_some() || before.builder != after.builder {
-            lines.push(after.builder.as_ref().map_or_else(
+            hints.push(after.builder.as_ref().map_or_else(
                 || format!("the servers of {group} build its releases"),
                 |name| format!("{name} builds for {group}"),
             ));
         }
-        if let Some(behind) = after.external_balancer().filter(|_| {
+        if let Some(external_balancer) = after.external_balancer().filter(|_| {
             self.options.outer.is_any_set()
                 || before.external_balancer() != after.external_balancer()
         }) {
@@ -257,19 +264,19 @@ impl GroupChange {
             } else {
                 "now"
             };
-            lines.push(format!("{when}: {}", setup_instructions(&behind)));
+            hints.push(format!("{when}: {}", setup_instructions(&external_balancer)));
         }
         if matches!(self.source, ChangeSource::Create)
             && self.options.forgets_balancers()
             && !before.balancers.is_empty()
         {
-            lines.push(format!("{group} keeps {}. To take a balancer out, name the others: baton group set {group} --balancer SERVER", join_names(&before.balancers)));
+            hints.push(format!("{group} keeps {}. To take a balancer out, name the others: baton group set {group} --balancer SERVER", join_names(&before.balancers)));
         }
         let has_site = after.has_balancer_site()
             || !after.behind.is_empty()
             || after.kind.is_some_and(GroupKind::is_site);
         if after.site.default_server && !before.site.default_server {
-            lines.push(format!(
+            hints.push(format!(
                 "{} serves {group} by HTTP at port 80. For HTTPS: baton group set {group} --domain DOMAIN",
                 join_names(&after.balancers)
             ));
@@ -282,6 +289,6 @@ impl GroupChange {
                 "warning: the site's settings reach only an nginx whose site baton writes, and {group} has neither --domain nor --behind. Set them in your own balancer"
             ));
         }
-        lines
+        hints
     }
 }

@@ -52,52 +52,58 @@ pub async fn run(
     kind: SuspensionKind,
     Arguments { group, reason, end }: Arguments,
 ) -> CommandResult {
-    let (group, name) = (group.into_option().resolve(&globals.client()).await?, kind.name());
-    let earlier = fetch_group(globals, &group).await?.suspensions.remove(&kind);
-    let changed = earlier.as_ref().map(|earlier| &earlier.reason) != reason.as_ref();
+    let (group, kind_name) = (group.into_option().resolve(&globals.client()).await?, kind.name());
+    let previous_suspension = fetch_group(globals, &group).await?.suspensions.remove(&kind);
+    let changed = previous_suspension.as_ref().map(|earlier| &earlier.reason) != reason.as_ref();
     // Submit the request even if nothing seems to change, because this server's state may be stale.
     globals
         .client()
         .suspend(&group, &SuspensionRequest { kind, reason, person: user_name() })
         .await?;
-    if let Some(earlier) = earlier.filter(|earlier| earlier.person != user_name()) {
+    if let Some(previous) = previous_suspension.filter(|earlier| earlier.person != user_name()) {
         eprint_line(&format!(
-            "warning: this was the {name} of {}: {}",
-            earlier.person, earlier.reason
+            "warning: this was the {kind_name} of {}: {}",
+            previous.person, previous.reason
         ));
     }
     if kind == SuspensionKind::Maintenance {
         await_servers(globals, &group, end).await?;
     }
-    let ending = format!("To end it: baton group {name} {group} --end");
+    let end_hint = format!("To end it: baton group {kind_name} {group} --end");
     let message = match (kind, end) {
-        (_, true) if !changed => format!("{group} had no {name} to end"),
+        (_, true) if !changed => format!("{group} had no {kind_name} to end"),
         (SuspensionKind::Maintenance, true) => format!(
             "the maintenance of {group} has ended: users get the site, and workers and jobs start again"
         ),
         (SuspensionKind::Freeze, true) => format!("the freeze of {group} has ended"),
         (SuspensionKind::Maintenance, false) => {
-            format!("{group} is in maintenance: users get 503, and no worker or job runs. {ending}")
+            format!(
+                "{group} is in maintenance: users get 503, and no worker or job runs. {end_hint}"
+            )
         }
         (SuspensionKind::Freeze, false) => {
-            format!("{group} is frozen, and takes no new release. {ending}")
+            format!("{group} is frozen, and takes no new release. {end_hint}")
         }
     };
-    print_done(globals.output, json!({"group": group, name: !end, "changed": changed}), &message);
+    print_done(
+        globals.output,
+        json!({"group": group, kind_name: !end, "changed": changed}),
+        &message,
+    );
     Ok(Exit::Done)
 }
 
-/// Waits until all servers and balancers have entered the maintenance, or have left it if `ends` is
-/// set.
+/// Waits until all servers and balancers have entered the maintenance, or have left it if
+/// `is_ending` is set.
 async fn await_servers(
     globals: &GlobalOptions,
     group: &GroupName,
-    ends: bool,
+    is_ending: bool,
 ) -> Result<(), CommandError> {
-    let (start, mut reported) = (Instant::now(), BTreeSet::new());
+    let (start, mut reported_lags) = (Instant::now(), BTreeSet::new());
     loop {
         let view = fetch_group(globals, group).await.ok().filter(|view| view.serving.is_some());
-        if view.as_ref().is_some_and(|view| view.maintenance().is_some() == ends) {
+        if view.as_ref().is_some_and(|view| view.maintenance().is_some() == is_ending) {
             return Err(CommandError {
                 exit: Exit::Conflict,
                 message: format!(
@@ -105,6 +111,7 @@ async fn await_servers(
                 ),
             });
         }
+        // Each lag is a reason why some servers have not followed yet.
         let lags = view.map_or_else(
             || [(MaintenanceLag::Silent, vec!["the leader".to_owned()])].into(),
             |view| view.lags,
@@ -124,7 +131,7 @@ async fn await_servers(
             return Ok(());
         }
         if lags.keys().all(should_give_up) {
-            let state = if ends { "is no longer" } else { "is" };
+            let state = if is_ending { "is no longer" } else { "is" };
             return Err(CommandError {
                 exit: Exit::Paused,
                 message: format!(
@@ -136,7 +143,7 @@ async fn await_servers(
         for (_, line) in lags
             .keys()
             .zip(&descriptions)
-            .filter(|(lag, _)| start.elapsed() > PROGRESS_DELAY && reported.insert(**lag))
+            .filter(|(lag, _)| start.elapsed() > PROGRESS_DELAY && reported_lags.insert(**lag))
         {
             eprint_line(line);
         }

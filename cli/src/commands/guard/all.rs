@@ -43,22 +43,22 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
     let mesh = MeshHandle::connect(globals)?;
     let status = mesh.status().await?;
     let group = GroupOption { group: arguments.group.clone() }.select(&status.groups)?;
-    let mut turns = MaintenanceQueue::for_group(&mesh, &status, &group).await?;
+    let mut queue = MaintenanceQueue::for_group(&mesh, &status, &group).await?;
     let progress = GuardProgress::load(&format!(
         "{:?}{}",
         (&status.mesh, &laptop.directory, &group, arguments.if_required, &arguments.command),
         if arguments.upgrade { "--upgrade" } else { "" }
     ))?;
-    turns.remaining.retain(|server| progress.servers.get(server) != Some(&ServerProgress::Done));
-    let total = turns.total;
-    if turns.remaining.len() < total {
+    queue.remaining.retain(|server| progress.servers.get(server) != Some(&ServerProgress::Done));
+    let total = queue.total;
+    if queue.remaining.len() < total {
         eprint_line(&format!(
             "the same command has done {} of {total} already, and goes on",
-            total - turns.remaining.len()
+            total - queue.remaining.len()
         ));
     }
     let (progress, mut runs) = (Arc::new(Mutex::new(progress)), BTreeMap::new());
-    for name in &turns.remaining {
+    for name in &queue.remaining {
         if let Some(outage) = status.outage_without(name).filter(|_| arguments.reboot) {
             eprint_line(&format!("warning: {outage}"));
             if std::io::IsTerminal::is_terminal(&std::io::stdin())
@@ -69,16 +69,15 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         }
         let server = SshSession::open(laptop.login_for(name))?;
         server.sudo_password()?;
-        let has_failed = status
-            .maintenance
-            .iter()
-            .any(|open| open.node == *name && open.state == MaintenanceState::Failed);
+        let has_failed = status.maintenance.iter().any(|maintenance| {
+            maintenance.node == *name && maintenance.state == MaintenanceState::Failed
+        });
         if has_failed {
             eprint_line(&format!(
                 "{name} is out of service after failed work. Only the same command goes on there; before another one: baton return {name}"
             ));
         }
-        let switches = [
+        let flags = [
             ("--reboot", arguments.reboot),
             ("--if-required", arguments.if_required),
             ("--resume", has_failed),
@@ -94,7 +93,7 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         let args = args
             .map(OsString::from)
             .into_iter()
-            .chain(switches.iter().filter(|(_, is_given)| *is_given).map(|(word, _)| word.into()));
+            .chain(flags.iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag.into()));
         let line = format!(
             "exec {}",
             RelayedCommand::new(args.chain(arguments.command.clone())).shell_command()
@@ -109,18 +108,18 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
             },
         );
     }
-    let (reboots, count) = (arguments.reboot, runs.len());
+    let (is_reboot, count) = (arguments.reboot, runs.len());
     globals.print_progress(|| {
         format!("{count} of {group} take their turns. For what each one waits: baton status")
     });
-    turns
+    queue
         .run(globals, |name| {
             let guard_run = runs
                 .remove(name)
                 .ok_or_else(|| CommandError::error(format!("{name} has had its turn")));
             async move {
                 let mut guard_run = guard_run?;
-                let message = if reboots {
+                let message = if is_reboot {
                     guard_run.reboot().await?
                 } else {
                     guard_run.run_command().await?
@@ -142,13 +141,14 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
 impl GuardRun {
     /// Runs `baton guard` on the server. Returns whether it succeeded, and its output without the
     /// progress messages about the permit.
-    fn guard(&self) -> Result<(bool, String), CommandError> {
-        let (result, back) = (
+    fn run_guard(&self) -> Result<(bool, String), CommandError> {
+        let (result, back_message) = (
             self.server.run(&self.command_line, Input::Empty)?,
             format!("{} is back in service", self.name),
         );
         let errors = result.stderr.lines().filter(|line| {
-            serde_json::from_slice::<MaintenanceView>(line.as_bytes()).is_err() && *line != back
+            serde_json::from_slice::<MaintenanceView>(line.as_bytes()).is_err()
+                && *line != back_message
         });
         let lines =
             result.stdout.lines().chain(errors).map(|line| format!("{}: {line}", self.name));
@@ -156,7 +156,7 @@ impl GuardRun {
     }
 
     async fn run_command(&self) -> Result<&'static str, CommandError> {
-        match self.guard()? {
+        match self.run_guard()? {
             (true, output) => printable(&output).lines().for_each(eprint_line),
             (false, message) => {
                 // If only the services are slow to return, the command itself has succeeded and
@@ -174,23 +174,31 @@ impl GuardRun {
     }
 
     async fn reboot(&mut self) -> Result<&'static str, CommandError> {
-        let current = self.server.run(READ_BOOT_ID, Input::Empty)?.stdout;
-        let before = match self.progress.lock().await.servers.get(&self.name) {
-            Some(ServerProgress::Begun(boot)) => boot.clone(),
-            _ => current.clone(),
+        let current_boot_id = self.server.run(READ_BOOT_ID, Input::Empty)?.stdout;
+        let initial_boot_id = match self.progress.lock().await.servers.get(&self.name) {
+            Some(ServerProgress::Begun(boot_id)) => boot_id.clone(),
+            _ => current_boot_id.clone(),
         };
-        self.progress.lock().await.record(&self.name, ServerProgress::Begun(before.clone()))?;
-        // The reboot may close the connection before the command responds.
-        let requested = if before == current { self.guard() } else { Ok((true, String::new())) };
-        if let Ok((false, message)) = &requested
+        self.progress
+            .lock()
+            .await
+            .record(&self.name, ServerProgress::Begun(initial_boot_id.clone()))?;
+        let guard_result = if initial_boot_id == current_boot_id {
+            self.run_guard()
+        } else {
+            Ok((true, String::new()))
+        };
+        // The reboot may close the connection before the command responds, so only an error message
+        // from baton itself counts as a failure.
+        if let Ok((false, message)) = &guard_result
             && message.contains(": baton: ")
         {
             return Err(CommandError { exit: Exit::Paused, message: message.clone() });
         }
-        if self.await_return().await? != before {
+        if self.await_return().await? != initial_boot_id {
             return Ok("has rebooted, and is back in service");
         }
-        match requested? {
+        match guard_result? {
             (true, output) if output.ends_with(super::NO_REBOOT_MESSAGE) => Ok("needs no reboot"),
             (_, output) => {
                 Err(CommandError::error(format!("{output}\n{} has not rebooted", self.name)))
@@ -204,8 +212,14 @@ impl GuardRun {
         let start = Instant::now();
         loop {
             let blocker = match self.server.run_json::<MeshStatus>("status", Input::Empty) {
-                Ok(status) => match status.maintenance.iter().find(|open| open.node == self.name) {
-                    Some(open) => open.to_string(),
+                Ok(status) => match status
+                    .maintenance
+                    .iter()
+                    .find(|maintenance| maintenance.node == self.name)
+                {
+                    Some(maintenance) => maintenance.to_string(),
+                    // Only the leader reports which servers are unreachable, so this status is the
+                    // leader's.
                     None if status.silent.is_some() => {
                         return Ok(self.server.run(READ_BOOT_ID, Input::Empty)?.stdout);
                     }

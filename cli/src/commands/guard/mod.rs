@@ -1,5 +1,7 @@
 //! `baton guard`: runs a command, a package upgrade or a reboot while this server is out of
 //! service.
+//!
+//! It first waits for a permit: the mesh's permission to take this server out of service.
 
 mod all;
 mod progress;
@@ -82,14 +84,14 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    fn work(&self) -> MaintenanceWork {
+    fn maintenance_work(&self) -> MaintenanceWork {
         if self.reboot {
             return MaintenanceWork::Reboot;
         }
         if self.upgrade {
             return MaintenanceWork::Described("update of packages".to_owned());
         }
-        let args: Vec<_> = self.command.iter().map(|word| word.to_string_lossy()).collect();
+        let args: Vec<_> = self.command.iter().map(|arg| arg.to_string_lossy()).collect();
         MaintenanceWork::Described(text::shorten(&args.join(" "), WORK_BYTES_MAX))
     }
 }
@@ -106,63 +108,69 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
         eprint_line(NO_REBOOT_MESSAGE);
         return Ok(Exit::Done.into());
     }
-    let server = local_server_name(globals, arguments.group.as_ref()).await?;
+    let server_name = local_server_name(globals, arguments.group.as_ref()).await?;
     if arguments.reboot {
-        reboot::confirm(globals, &server).await?;
+        reboot::confirm(globals, &server_name).await?;
     }
     if arguments.upgrade {
-        let warning = block_in_place(apt::download_upgrades).map_err(CommandError::refused)?;
-        warning.iter().for_each(|warning| eprint_line(&format!("warning: {warning}")));
+        let download_warning =
+            block_in_place(apt::download_upgrades).map_err(CommandError::refused)?;
+        download_warning.iter().for_each(|warning| eprint_line(&format!("warning: {warning}")));
     }
     // Catch signals only after the prompt, so that Ctrl-C can cancel it.
     let mut signals = Signals::catch()?;
     changes::hidden_change_warnings(&globals.data_dir, arguments.group.as_ref())
         .iter()
         .for_each(|warning| eprint_line(warning));
-    let (work, timeout) = (arguments.work(), arguments.timeout);
-    let id = match arguments.resume || arguments.reboot {
-        true => resume_or_take_permit(globals, &mut signals, &server, work, timeout).await?,
-        false => take_permit(globals, &mut signals, &server, work, timeout).await?,
+    let (work, timeout) = (arguments.maintenance_work(), arguments.timeout);
+    let permit_id = match arguments.resume || arguments.reboot {
+        true => resume_or_take_permit(globals, &mut signals, &server_name, work, timeout).await?,
+        false => take_permit(globals, &mut signals, &server_name, work, timeout).await?,
     };
     if arguments.reboot {
-        return reboot::run(globals, id, &server).await;
+        return reboot::run(globals, permit_id, &server_name).await;
     }
     if arguments.upgrade {
         return match block_in_place(apt::upgrade) {
             Ok(summary) => {
                 print_line(&summary);
-                finish(globals, &mut signals, id, &server).await
+                finish(globals, &mut signals, permit_id, &server_name).await
             }
             Err(cause) => {
                 let reason = "apt has failed".to_owned();
-                report_with_retry(globals, id, WorkState::Failed { reason }, &server).await?;
+                report_with_retry(globals, permit_id, WorkState::Failed { reason }, &server_name)
+                    .await?;
                 Err(CommandError::error(format!(
-                    "{cause}\n{server} stays out of service until: baton return {server}"
+                    "{cause}\n{server_name} stays out of service until: baton return {server_name}"
                 )))
             }
         };
     }
-    match execute(&arguments.command, &mut signals).await {
-        Ok(status) if status.success() => finish(globals, &mut signals, id, &server).await,
+    match run_user_command(&arguments.command, &mut signals).await {
+        Ok(status) if status.success() => {
+            finish(globals, &mut signals, permit_id, &server_name).await
+        }
         Ok(status) => {
             report_with_retry(
                 globals,
-                id,
+                permit_id,
                 WorkState::Failed { reason: describe_status(status) },
-                &server,
+                &server_name,
             )
             .await?;
             eprint_line(&format!(
-                "baton: the command failed ({}); {server} stays out of service until: baton return {server}",
+                "baton: the command failed ({}); {server_name} stays out of service until: baton return {server_name}",
                 describe_status(status)
             ));
             Ok(shell_exit_code(status))
         }
         Err(error) => {
-            report_with_retry(globals, id, WorkState::Returned, &server).await?;
-            let program = arguments.command.first().map(|it| it.to_string_lossy());
-            let program = program.unwrap_or_default();
-            Err(CommandError::refused(format!("cannot run {program}: {error}; {server} returns")))
+            report_with_retry(globals, permit_id, WorkState::Returned, &server_name).await?;
+            let first_arg = arguments.command.first().map(|it| it.to_string_lossy());
+            let program = first_arg.unwrap_or_default();
+            Err(CommandError::refused(format!(
+                "cannot run {program}: {error}; {server_name} returns"
+            )))
         }
     }
 }
@@ -196,7 +204,10 @@ async fn local_server_name(
 
 /// Runs the command with the terminal, environment and directory of this process. Signals are
 /// forwarded to the command, so that this process survives to report the result.
-async fn execute(command: &[OsString], signals: &mut Signals) -> std::io::Result<ExitStatus> {
+async fn run_user_command(
+    command: &[OsString],
+    signals: &mut Signals,
+) -> std::io::Result<ExitStatus> {
     let [program, arguments @ ..] = command else {
         return Err(std::io::ErrorKind::InvalidInput.into());
     };
@@ -211,9 +222,9 @@ async fn execute(command: &[OsString], signals: &mut Signals) -> std::io::Result
 
 /// Forwards a signal to the command, except SIGINT, which the terminal has already sent to it.
 fn forward_signal(signal: Signal, child: &Child) {
-    let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    if let Some(id) = id.filter(|_| signal != Signal::INT) {
-        let _ = kill_process(id, signal); // the command may have ended by now
+    let pid = child.id().and_then(|raw_pid| i32::try_from(raw_pid).ok()).and_then(Pid::from_raw);
+    if let Some(pid) = pid.filter(|_| signal != Signal::INT) {
+        let _ = kill_process(pid, signal); // the command may have ended by now
     }
 }
 

@@ -40,13 +40,14 @@ impl GuardProgress {
         ));
         let age = file
             .metadata()
-            .and_then(|found| found.modified())
+            .and_then(|metadata| metadata.modified())
             .map(|at| at.elapsed().unwrap_or_default());
         let mut progress = Self { file, servers: BTreeMap::new() };
         if age.is_ok_and(|age| age < RECORD_TTL) {
-            let text = std::fs::read(&progress.file).map_err(|error| progress.failure(&error))?;
+            let text =
+                std::fs::read(&progress.file).map_err(|error| progress.file_error(&error))?;
             progress.servers =
-                serde_json::from_slice(&text).map_err(|error| progress.failure(&error))?;
+                serde_json::from_slice(&text).map_err(|error| progress.file_error(&error))?;
         }
         Ok(progress)
     }
@@ -57,18 +58,18 @@ impl GuardProgress {
         FileAccess::Private
             .ensure_directory(self.file.with_file_name(""))
             .and_then(|()| baton_files::file::replace(&self.file, &text))
-            .map_err(|error| self.failure(&error))
+            .map_err(|error| self.file_error(&error))
     }
 
     pub fn delete(&self) -> Result<(), CommandError> {
         if self.file.exists() {
-            std::fs::remove_file(&self.file).map_err(|error| self.failure(&error))
+            std::fs::remove_file(&self.file).map_err(|error| self.file_error(&error))
         } else {
             Ok(())
         }
     }
 
-    fn failure(&self, error: &dyn std::error::Error) -> CommandError {
+    fn file_error(&self, error: &dyn std::error::Error) -> CommandError {
         CommandError::error(format!("{}: {error}", self.file.display()))
     }
 }

@@ -20,7 +20,7 @@ const REBOOT_MARKERS: [(&str, &str); 2] =
 
 /// Returns whether an update needs a reboot.
 pub async fn is_required() -> Result<bool, CommandError> {
-    if REBOOT_MARKERS.iter().any(|(mark, _)| Path::new(mark).exists()) {
+    if REBOOT_MARKERS.iter().any(|(marker, _)| Path::new(marker).exists()) {
         return Ok(true);
     }
     let result =
@@ -45,8 +45,8 @@ pub async fn is_required() -> Result<bool, CommandError> {
     )))
 }
 
-/// Warns if the reboot will take a site down, which no permit can prevent. At a terminal, also asks
-/// for confirmation.
+/// Warns if the reboot will take a site down, which draining cannot prevent. At a terminal, also
+/// asks for confirmation.
 pub async fn confirm(globals: &GlobalOptions, server: &str) -> Result<(), CommandError> {
     let status = globals.client().status().await?;
     let Some(outage) = status.outage_without(server) else { return Ok(()) };
@@ -60,7 +60,7 @@ pub async fn confirm(globals: &GlobalOptions, server: &str) -> Result<(), Comman
 /// Starts the reboot. After the boot, the daemon returns the server to service.
 pub async fn run(
     globals: &GlobalOptions,
-    id: MaintenanceId,
+    permit_id: MaintenanceId,
     server: &str,
 ) -> Result<ExitCode, CommandError> {
     let result = Command::new("systemctl").arg("reboot").output().await;
@@ -72,6 +72,6 @@ pub async fn run(
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => error.to_string(),
     };
-    report_with_retry(globals, id, WorkState::Returned, server).await?;
+    report_with_retry(globals, permit_id, WorkState::Returned, server).await?;
     Err(CommandError::error(format!("{server} cannot be rebooted: {error}; it returns to service")))
 }

@@ -63,7 +63,7 @@ impl Arguments {
 
     /// Returns whether only the last lines are requested, without `--follow`, `--since` or
     /// `--grep`. A single server's lines are then printed without a time or a server name.
-    fn is_plain(&self) -> bool {
+    fn is_plain_tail(&self) -> bool {
         !self.follow && self.since.is_none() && self.grep.is_none()
     }
 
@@ -80,20 +80,20 @@ impl Arguments {
 
     /// Returns the shell command that prints a server's local log. For a plain request, it uses
     /// only options that every released version of baton understands.
-    fn script(&self, format: OutputFormat) -> String {
+    fn local_log_command(&self, format: OutputFormat) -> String {
         let options = [
             self.group.group.as_ref().map(|it| format!("--group={it}")),
             self.lines.map(|it| format!("--lines={it}")),
             self.follow.then(|| "--follow".to_owned()),
             self.since.map(|it| format!("--since=@{it}")),
             self.grep.as_ref().map(|it| format!("--grep={it}")),
-            (!self.is_plain()).then(|| "--here".to_owned()),
+            (!self.is_plain_tail()).then(|| "--here".to_owned()),
         ];
         let args = ["logs", format.as_flag()]
             .map(str::to_owned)
             .into_iter()
             .chain(options.into_iter().flatten());
-        match self.is_plain() {
+        match self.is_plain_tail() {
             true => {
                 format!("exec baton {}", Vec::from_iter(args.map(|it| shell_quote(&it))).join(" "))
             }
@@ -116,25 +116,30 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             let server = SshSession::connect_unattended(host.as_str())?;
             return relay::wait(
                 &server,
-                server.start(&arguments.script(globals.output), Input::Empty)?,
+                server.start(&arguments.local_log_command(globals.output), Input::Empty)?,
             )
             .await
             .map(Exit::from_status);
         }
         None if arguments.here => client.status().await?.node,
-        named => named.clone(),
+        requested_server => requested_server.clone(),
     };
     let group = arguments.group.clone().resolve(&client).await?;
-    if arguments.is_plain() && server.is_none() && !relay::is_relayed() && globals.outside.is_none()
+    // A plain request that is typed on a server shows only that server's log.
+    if arguments.is_plain_tail()
+        && server.is_none()
+        && !relay::is_relayed()
+        && globals.outside.is_none()
     {
         let lines = client.logs(&group, &LogTailQuery { lines: arguments.query().lines }).await?;
         return Ok(show_plain(globals, &group, &lines, "this server"));
     }
     let mut reader = LogReader::new(client, group.clone(), server.clone(), arguments.query());
     let lines = reader.last_lines().await?;
-    if arguments.is_plain() {
-        let form = if server.is_some() { LineFormat::Bare } else { LineFormat::Prefixed };
-        let lines = Vec::from_iter(lines.iter().flat_map(|it| reader.format_entry(it, form)));
+    if arguments.is_plain_tail() {
+        let line_format = if server.is_some() { LineFormat::Bare } else { LineFormat::Prefixed };
+        let lines =
+            Vec::from_iter(lines.iter().flat_map(|it| reader.format_entry(it, line_format)));
         return Ok(show_plain(globals, &group, &lines, server.as_deref().unwrap_or("its servers")));
     }
     if lines.is_empty() && !arguments.follow {
@@ -155,18 +160,18 @@ async fn run_from_laptop(
         return RelayedCommand::from_command_line()?.run(&laptop.connect()?).await;
     };
     if !host.contains('@') {
-        let entry = laptop.connect()?;
-        if entry
+        let entry_server = laptop.connect()?;
+        if entry_server
             .run_json::<Vec<NodeView>>("nodes", Input::Empty)?
             .iter()
             .any(|it| it.name == *host && it.connected)
         {
-            return RelayedCommand::from_command_line()?.run(&entry).await;
+            return RelayedCommand::from_command_line()?.run(&entry_server).await;
         }
     }
     let server = SshSession::open(laptop.login_for(host))?;
-    let running = server.start(&arguments.script(globals.output), Input::Empty)?;
-    relay::wait(&server, running).await.map(Exit::from_status)
+    let child = server.start(&arguments.local_log_command(globals.output), Input::Empty)?;
+    relay::wait(&server, child).await.map(Exit::from_status)
 }
 
 /// Returns whether the log of `host` can be read through the mesh. If `host` is a member and that
@@ -177,7 +182,7 @@ async fn is_readable_through_mesh(
     arguments: &Arguments,
 ) -> bool {
     let client = globals.client();
-    if !client.nodes().await.is_ok_and(|all| all.iter().any(|it| it.name == host)) {
+    if !client.nodes().await.is_ok_and(|nodes| nodes.iter().any(|it| it.name == host)) {
         return false;
     }
     let Ok(group) = arguments.group.clone().resolve(&client).await else { return true };
@@ -210,11 +215,11 @@ fn advice(globals: &GlobalOptions, group: &GroupName, output: &str) -> Option<St
     let hint = read_only_hint(output, group, settings.as_ref());
     match definition::current_spec(&globals.data_dir, group) {
         _ if settings.is_some_and(|it| it.site == Some(SiteKind::Php)) => hint,
-        Some(spec) if spec.is_files && !spec.workers.is_empty() => hint.or(Some(
+        Some(spec) if spec.is_files_only && !spec.workers.is_empty() => hint.or(Some(
             "The release has [files], so only its workers write here. The errors of its pages are in the log of the program that reads the \
              files, such as /var/log/nginx/error.log or /var/log/apache2/error.log".to_owned(),
         )),
-        Some(spec) if spec.is_files => Some(
+        Some(spec) if spec.is_files_only => Some(
             "The release has [files], so no process writes here. Its errors are in the log of the program that reads the files, such as \
              /var/log/nginx/error.log or /var/log/apache2/error.log".to_owned(),
         ),

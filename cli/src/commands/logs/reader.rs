@@ -34,6 +34,7 @@ pub type ServerLogLine = (String, OutputLine);
 
 #[derive(Clone, Copy)]
 pub enum LineFormat {
+    /// Without the time and the server.
     Bare,
     /// Prefixed with the time, the server and the source.
     Prefixed,
@@ -44,10 +45,10 @@ pub struct LogReader {
     source: LogSource,
     only_server: Option<String>,
     query: OutputQuery,
-    servers: BTreeMap<String, ServerCursor>,
+    cursors: BTreeMap<String, ServerCursor>,
     /// Servers outside the group that are also read, for the output of its builds and the errors of
     /// its balancers.
-    helpers: BTreeSet<String>,
+    auxiliary_servers: BTreeSet<String>,
 }
 
 /// Fetches pages of a group's log through the API.
@@ -69,7 +70,7 @@ impl LogSource {
         query: OutputQuery,
     ) -> Result<OutputPage, CommandError> {
         let (Self { client, group, pass }, server) = (self.clone(), server.to_owned());
-        let read = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             match pass {
                 Some(pass) => {
                     client
@@ -79,61 +80,63 @@ impl LogSource {
                 None => client.output(&group, &server, &query).await,
             }
         });
-        read.await.map_err(CommandError::error)?
+        task.await.map_err(CommandError::error)?
     }
 }
 
 #[derive(Default)]
 struct ServerCursor {
     /// Position after the last line that was read. `None` until the first response.
-    last: Option<String>,
+    position: Option<String>,
     /// The error that was last reported for this server.
-    failure: Option<String>,
+    last_error: Option<String>,
 }
 
 impl LogReader {
     pub fn new(
         client: ApiClient,
         group: GroupName,
-        only: Option<String>,
+        server_filter: Option<String>,
         query: OutputQuery,
     ) -> Self {
         let source = LogSource { client, group, pass: None };
         Self {
             source,
-            only_server: only,
+            only_server: server_filter,
             query,
-            servers: BTreeMap::new(),
-            helpers: BTreeSet::new(),
+            cursors: BTreeMap::new(),
+            auxiliary_servers: BTreeSet::new(),
         }
     }
 
+    /// Returns the servers whose logs are read. Also refreshes `helpers`, or with `--remote` the
+    /// pass.
     async fn list_servers(&mut self) -> Result<Vec<String>, CommandError> {
-        if let Some(only) = &self.only_server {
-            return Ok(vec![only.clone()]);
+        if let Some(server) = &self.only_server {
+            return Ok(vec![server.clone()]);
         }
         let LogSource { client, group, pass } = &mut self.source;
-        if let Some(server) = client.remote() {
+        if let Some(remote) = client.remote() {
             let sources = client.log_sources(group).await?;
-            *pass = Some(LogAccessPass::sign(server.signer(), sources.reader, group));
+            *pass = Some(LogAccessPass::sign(remote.signer(), sources.reader, group));
             return Ok(sources.servers);
         }
         let nodes = client.nodes().await?.into_iter();
         let members = nodes.filter(|node| node.groups.iter().any(|name| name == group.as_str()));
         let mut names = Vec::from_iter(members.map(|it| it.name));
         let status = client.status().await?;
-        let helpers = status
+        let auxiliary_candidates = status
             .group(group)
             .into_iter()
             .flat_map(|group| group.watchers.iter().chain(&group.settings.builder));
         // Without a builder, builds run on the server that runs the commands, so include this
         // server.
-        self.helpers = helpers
+        self.auxiliary_servers = auxiliary_candidates
             .chain(&status.node)
             .filter(|name| !names.is_empty() && !names.contains(name))
             .cloned()
             .collect_set();
-        names.extend(self.helpers.clone());
+        names.extend(self.auxiliary_servers.clone());
         Ok(names)
     }
 
@@ -150,12 +153,18 @@ impl LogReader {
         );
         let mut responses: Vec<_> =
             stream::iter(requests).buffered(CONCURRENT_READS_MAX).collect().await;
-        if responses.iter().all(|(name, page)| page.is_err() || self.helpers.contains(name)) {
-            let none = CommandError::refused(format!(
+        if responses
+            .iter()
+            .all(|(name, page)| page.is_err() || self.auxiliary_servers.contains(name))
+        {
+            let no_servers_error = CommandError::refused(format!(
                 "there is no server in a group {}; to list the groups: baton group list",
                 self.source.group
             ));
-            return Err(responses.drain(..).find_map(|(_, page)| page.err()).unwrap_or(none));
+            return Err(responses
+                .drain(..)
+                .find_map(|(_, page)| page.err())
+                .unwrap_or(no_servers_error));
         }
         for (name, page) in
             responses.iter().filter_map(|(name, page)| Some((name, page.as_ref().ok()?)))
@@ -176,45 +185,48 @@ impl LogReader {
     /// Prints new lines until standard output is closed.
     pub async fn follow(&mut self, format: OutputFormat) {
         let mut requests = FuturesUnordered::from_iter(
-            self.servers.keys().map(|name| self.request_lines(name.clone(), POLL_INTERVAL)),
+            self.cursors.keys().map(|name| self.request_lines(name.clone(), POLL_INTERVAL)),
         );
-        let (mut names, mut listed) =
-            (Vec::from_iter(self.servers.keys().cloned()), Instant::now());
+        let (mut server_names, mut listed_at) =
+            (Vec::from_iter(self.cursors.keys().cloned()), Instant::now());
         loop {
             let responses: Vec<_> = (&mut requests)
                 .chain(stream::pending())
                 .take_until(tokio::time::sleep(SORT_WINDOW))
                 .collect()
                 .await;
-            let pause = |page: &Result<OutputPage, CommandError>| {
+            // A partial page has more lines waiting, so fetch those at once.
+            let delay_after = |page: &Result<OutputPage, CommandError>| {
                 if page.as_ref().is_ok_and(|it| it.partial) {
                     Duration::ZERO
                 } else {
                     POLL_INTERVAL
                 }
             };
-            let mut next =
-                Vec::from_iter(responses.iter().map(|(name, page)| (name.clone(), pause(page))));
+            let mut next_requests = Vec::from_iter(
+                responses.iter().map(|(name, page)| (name.clone(), delay_after(page))),
+            );
             let lines = self.merge_responses(responses);
             if !self.print(format, &lines) {
                 return;
             }
-            if listed.elapsed() >= SERVER_REFRESH_INTERVAL {
-                (names, listed) = (self.list_servers().await.unwrap_or(names), Instant::now());
-                for name in names
+            if listed_at.elapsed() >= SERVER_REFRESH_INTERVAL {
+                (server_names, listed_at) =
+                    (self.list_servers().await.unwrap_or(server_names), Instant::now());
+                for name in server_names
                     .iter()
-                    .filter(|it| !self.servers.contains_key(*it))
+                    .filter(|it| !self.cursors.contains_key(*it))
                     .cloned()
                     .collect::<Vec<_>>()
                 {
-                    self.servers.insert(name.clone(), ServerCursor::default());
-                    next.push((name, Duration::ZERO));
+                    self.cursors.insert(name.clone(), ServerCursor::default());
+                    next_requests.push((name, Duration::ZERO));
                 }
             }
-            for (name, pause) in next {
-                match names.contains(&name) {
+            for (name, pause) in next_requests {
+                match server_names.contains(&name) {
                     true => requests.push(self.request_lines(name, pause)),
-                    false => drop(self.servers.remove(&name)),
+                    false => drop(self.cursors.remove(&name)),
                 }
             }
         }
@@ -227,13 +239,16 @@ impl LogReader {
         pause: Duration,
     ) -> impl Future<Output = (String, Result<OutputPage, CommandError>)> + use<> {
         let (source, query) = (self.source.clone(), self.query.clone());
-        let after = self.servers.get(&name).and_then(|it| it.last.clone());
+        let position = self.cursors.get(&name).and_then(|it| it.position.clone());
         async move {
             tokio::time::sleep(pause).await;
-            let page = match after {
+            let page = match position {
                 Some(_) => {
                     source
-                        .fetch_page(&name, OutputQuery { after, lines: Some(LINES_MAX), ..query })
+                        .fetch_page(
+                            &name,
+                            OutputQuery { after: position, lines: Some(LINES_MAX), ..query },
+                        )
                         .await
                 }
                 None => fetch_tail(&source, &name, query).await,
@@ -242,24 +257,26 @@ impl LogReader {
         }
     }
 
+    /// Advances the cursors, reports servers that fail or recover, and returns the lines sorted by
+    /// time.
     fn merge_responses(
         &mut self,
         responses: Vec<(String, Result<OutputPage, CommandError>)>,
     ) -> Vec<ServerLogLine> {
         let mut lines = Vec::new();
         for (name, page) in responses {
-            let server = self.servers.entry(name.clone()).or_default();
-            let before = std::mem::replace(
-                &mut server.failure,
+            let cursor = self.cursors.entry(name.clone()).or_default();
+            let previous_error = std::mem::replace(
+                &mut cursor.last_error,
                 page.as_ref().err().map(|it| it.message.clone()),
             );
             match page {
                 Ok(page) => {
-                    before.inspect(|_| eprint_line(&format!("{name} answers again")));
-                    server.last = Some(page.last);
+                    previous_error.inspect(|_| eprint_line(&format!("{name} answers again")));
+                    cursor.position = Some(page.last);
                     lines.extend(page.lines.into_iter().map(|line| (name.clone(), line)));
                 }
-                Err(failed) if before != server.failure => {
+                Err(failed) if previous_error != cursor.last_error => {
                     eprint_line(&format!("warning: no lines of {name}: {}", failed.message))
                 }
                 Err(_) => {}
@@ -271,12 +288,16 @@ impl LogReader {
 
     /// Formats a log entry, which may have several lines. Each line gets the prefix, so that a
     /// service cannot fake a line of another server.
-    pub fn format_entry(&self, (server, line): &ServerLogLine, form: LineFormat) -> Vec<String> {
-        let width = self.servers.keys().map(String::len).max().unwrap_or_default();
+    pub fn format_entry(
+        &self,
+        (server, line): &ServerLogLine,
+        line_format: LineFormat,
+    ) -> Vec<String> {
+        let width = self.cursors.keys().map(String::len).max().unwrap_or_default();
         let time = time_of(line).map(|timestamp| {
             timestamp.to_zoned(TimeZone::system()).strftime("%b %d %T ").to_string()
         });
-        let prefix = match form {
+        let prefix = match line_format {
             LineFormat::Bare => single_line(&label(line)).into_owned(),
             LineFormat::Prefixed => format!(
                 "{}{server:width$} {}: ",
@@ -312,12 +333,20 @@ async fn fetch_tail(
     mut query: OutputQuery,
 ) -> Result<OutputPage, CommandError> {
     let limit = query.lines.unwrap_or(DEFAULT_LINES) as usize;
-    let mut all = source.fetch_page(server, query.clone()).await?;
-    while all.partial && all.lines.len() < limit && query.before.as_ref() != Some(&all.first) {
+    let mut joined_page = source.fetch_page(server, query.clone()).await?;
+    // Also stop if a page brings no progress.
+    while joined_page.partial
+        && joined_page.lines.len() < limit
+        && query.before.as_ref() != Some(&joined_page.first)
+    {
         (query.before, query.lines) =
-            (Some(all.first), u32::try_from(limit - all.lines.len()).ok());
-        let older = source.fetch_page(server, query.clone()).await?;
-        all = OutputPage { lines: [older.lines, all.lines].concat(), last: all.last, ..older };
+            (Some(joined_page.first), u32::try_from(limit - joined_page.lines.len()).ok());
+        let older_page = source.fetch_page(server, query.clone()).await?;
+        joined_page = OutputPage {
+            lines: [older_page.lines, joined_page.lines].concat(),
+            last: joined_page.last,
+            ..older_page
+        };
     }
-    Ok(OutputPage { partial: false, ..all })
+    Ok(OutputPage { partial: false, ..joined_page })
 }

@@ -14,34 +14,36 @@ pub fn parse(text: &str) -> Result<u64, String> {
 }
 
 fn parse_relative_to(now: &Zoned, text: &str) -> Option<Timestamp> {
-    let (lower, zone) = (text.to_lowercase(), now.time_zone().clone());
-    let ago = lower.trim_end_matches("ago").trim();
-    let local = match ago {
+    let (lowercase, zone) = (text.to_lowercase(), now.time_zone().clone());
+    let value = lowercase.trim_end_matches("ago").trim();
+    let local_time = match value {
         "today" => now.start_of_day().ok()?,
         "yesterday" => now.yesterday().ok()?.start_of_day().ok()?,
-        _ if ago.starts_with('@') => {
-            return Timestamp::from_second(ago.trim_start_matches('@').parse().ok()?).ok();
+        _ if value.starts_with('@') => {
+            return Timestamp::from_second(value.trim_start_matches('@').parse().ok()?).ok();
         }
-        _ if ago.contains([':', '-']) => {
+        _ if value.contains([':', '-']) => {
             match (text.parse::<Timestamp>(), text.parse::<DateTime>()) {
-                (Ok(exact), _) => return Some(exact),
-                (_, Ok(local)) => local.to_zoned(zone).ok()?,
+                (Ok(timestamp), _) => return Some(timestamp),
+                (_, Ok(date_time)) => date_time.to_zoned(zone).ok()?,
                 _ => {
-                    let today = now
+                    // A time of day means its last occurrence. The padding turns `9:30` into
+                    // `09:30`.
+                    let time_today = now
                         .with()
                         .time(format!("{text:0>5}").parse::<Time>().ok()?)
                         .build()
                         .ok()?;
-                    if today > *now { today.yesterday().ok()? } else { today }
+                    if time_today > *now { time_today.yesterday().ok()? } else { time_today }
                 }
             }
         }
-        _ => match parse_duration(ago) {
+        _ => match parse_duration(value) {
             Ok(duration) => now.checked_sub(duration).ok()?,
-            Err(_) => now.checked_sub(ago.parse::<Span>().ok()?).ok()?,
+            Err(_) => now.checked_sub(value.parse::<Span>().ok()?).ok()?,
         },
     };
-    Some(local.timestamp())
+    Some(local_time.timestamp())
 }
 
 #[cfg(test)]

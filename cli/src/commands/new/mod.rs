@@ -56,22 +56,22 @@ pub async fn run(
     proposal.service =
         service.map_or_else(|| context.choose_service_name(&proposal.service), |it| it.to_string());
     let path = (!dry_run).then(|| project::write(&directory, &proposal)).transpose()?;
-    let (found, text, setup) =
+    let (description, toml_text, setup) =
         (proposal.description(), proposal.to_toml(), proposal.setup(&directory, &context.mesh));
     let findings = proposal.notes(&setup);
 
     let mut lines = vec![match &path {
-        Some(path) => format!("found {found}; wrote {}", path.display()),
-        None => format!("found {found}"),
+        Some(path) => format!("found {description}; wrote {}", path.display()),
+        None => format!("found {description}"),
     }];
     lines.extend(findings.iter().map(|finding| format!("  - {finding}")));
-    let indented = |text: &str| Vec::from_iter(text.lines().map(|line| format!("    {line}")));
+    let indent = |text: &str| Vec::from_iter(text.lines().map(|line| format!("    {line}")));
     lines.extend(context.hint.clone());
     if setup.commands.is_empty() && !setup.has_group {
         lines.push(
             "In /etc/baton/node.toml of each server, followed by `baton config reload`:".to_owned(),
         );
-        lines.extend(indented(&setup.node_toml));
+        lines.extend(indent(&setup.node_toml));
     }
     lines.push(match setup.commands.iter().any(|command| command.ends_with(DOMAIN_PLACEHOLDER)) {
         true => {
@@ -79,15 +79,15 @@ pub async fn run(
         }
         false => "Next, in the project's directory:".to_owned(),
     });
-    let commands = context.connect.iter().chain(&setup.commands).chain([&setup.deploy]);
-    lines.extend(commands.flat_map(|command| indented(command)));
-    lines.extend(dry_run.then(|| format!("\n{text}")));
+    let commands = context.connect_command.iter().chain(&setup.commands).chain([&setup.deploy]);
+    lines.extend(commands.flat_map(|command| indent(command)));
+    lines.extend(dry_run.then(|| format!("\n{toml_text}")));
 
     let json = serde_json::json!({
-        "found": found, "path": path, "text": text, "probe": proposal.probe_summary(), "dockerfile": proposal.dockerfile(),
+        "found": description, "path": path, "text": toml_text, "probe": proposal.probe_summary(), "dockerfile": proposal.dockerfile(),
         "findings": findings, "guesses": proposal.assumptions(), "unknown": proposal.unknown(), "warnings": proposal.warnings(),
-        "unused": proposal.unused, "variables": proposal.variables,
-        "node_toml": setup.node_toml, "connect": context.connect, "commands": setup.commands, "deploy": setup.deploy,
+        "unused": proposal.unused_declarations, "variables": proposal.variables,
+        "node_toml": setup.node_toml, "connect": context.connect_command, "commands": setup.commands, "deploy": setup.deploy,
     });
     print_done(globals.output, json, &lines.join("\n"));
     Ok(Exit::Done)

@@ -21,7 +21,7 @@ pub struct ProjectContext {
     pub mesh: setup::MeshOverview,
     /// The `baton connect` command for the project's directory, unless the directory is connected
     /// already.
-    pub connect: Option<String>,
+    pub connect_command: Option<String>,
     /// A hint for the user if the mesh is unknown, unreachable or only guessed.
     pub hint: Option<String>,
     directory: PathBuf,
@@ -30,8 +30,8 @@ pub struct ProjectContext {
 }
 
 impl ProjectContext {
-    /// Queries the mesh. A failure only sets `remark`, because `baton.toml` can be written without
-    /// a mesh.
+    /// Queries the mesh. A failure only sets `hint`, because `baton.toml` can be written without a
+    /// mesh.
     pub async fn discover(globals: &GlobalOptions, directory: &Path) -> Self {
         let mut context =
             Self { directory: directory.canonicalize().unwrap_or_default(), ..Self::default() };
@@ -53,10 +53,11 @@ impl ProjectContext {
     pub fn choose_service_name(&self, preferred: &str) -> String {
         let is_taken = |name: &str| {
             self.other_services.contains(name)
-                || ((self.connect.is_some() || name != preferred) && self.mesh.has_name(name))
+                || ((self.connect_command.is_some() || name != preferred)
+                    && self.mesh.has_name(name))
         };
         service_of(&self.directory)
-            .map_or_else(|| free_name(preferred, is_taken), |own| own.to_string())
+            .map_or_else(|| free_name(preferred, is_taken), |service| service.to_string())
     }
 
     async fn query_mesh(&mut self, globals: &GlobalOptions) -> Result<(), CommandError> {
@@ -74,7 +75,7 @@ impl ProjectContext {
         };
         let (status, mut nodes) = (mesh.status().await?, mesh.nodes().await?);
         nodes.sort_by_key(|node| node.id != status.id);
-        let as_root = |name: &str| match &laptop {
+        let root_prefix = |name: &str| match &laptop {
             Some(laptop) => {
                 format!("{} sudo", laptop.login_for(name).command().replacen("ssh", "ssh -t", 1))
             }
@@ -84,7 +85,7 @@ impl ProjectContext {
         self.mesh = setup::MeshOverview {
             root_prefixes: nodes
                 .iter()
-                .map(|node| (node.name.clone(), as_root(&node.name)))
+                .map(|node| (node.name.clone(), root_prefix(&node.name)))
                 .collect_map(),
             // An older baton does not support this step. Then only the ports of the groups are
             // known.
@@ -99,34 +100,34 @@ impl ProjectContext {
     /// Returns the servers to query: those from the command line, or those that the directory is
     /// connected to. Otherwise, if this machine knows only one mesh, returns its servers.
     fn find_laptop(&mut self, globals: &GlobalOptions) -> Result<Option<Laptop>, CommandError> {
-        let is_named = globals.ssh_servers().next().is_some();
-        if !is_named && globals.targets_local_node() {
+        let has_ssh_option = globals.ssh_servers().next().is_some();
+        if !has_ssh_option && globals.targets_local_node() {
             return Ok(None);
         }
-        let (own, all) =
+        let (own_project, all_projects) =
             (projects::find_for(&self.directory, globals.mesh.as_ref())?, projects::all()?);
-        let is_known = own.is_some();
-        let meshes = all.values().map(|project| &project.name).collect_set();
+        let is_connected = own_project.is_some();
+        let meshes = all_projects.values().map(|project| &project.name).collect_set();
         let is_server = globals.socket_path().exists();
-        let only = all.values().next().filter(|candidate| {
+        let project_of_only_mesh = all_projects.values().next().filter(|candidate| {
             meshes.len() == 1
                 && !is_server
                 && (globals.mesh.is_none() || globals.mesh == candidate.name)
         });
-        let project = own.map(|(_, project)| project).or(only.cloned());
-        let others = all.iter().filter(|(directory, other)| {
+        let project = own_project.map(|(_, project)| project).or(project_of_only_mesh.cloned());
+        let projects_in_same_mesh = all_projects.iter().filter(|(directory, other)| {
             !self.directory.starts_with(directory)
                 && project.as_ref().is_some_and(|it| it.name == other.name)
         });
-        self.other_services = others
+        self.other_services = projects_in_same_mesh
             .filter_map(|(directory, _)| Some(service_of(directory)?.to_string()))
             .collect_set();
-        let name = project.as_ref().and_then(|project| project.name.clone());
+        let mesh_name = project.as_ref().and_then(|project| project.name.clone());
         let laptop =
-            if is_named { Laptop::find(globals)? } else { project.map(Laptop::from_project) };
-        if let Some(laptop) = laptop.as_ref().filter(|_| !is_known) {
-            self.connect = Some(format!("baton connect {}", laptop.hosts().join(",")));
-            self.hint = name.filter(|_| !is_named).map(|name| {
+            if has_ssh_option { Laptop::find(globals)? } else { project.map(Laptop::from_project) };
+        if let Some(laptop) = laptop.as_ref().filter(|_| !is_connected) {
+            self.connect_command = Some(format!("baton connect {}", laptop.hosts().join(",")));
+            self.hint = mesh_name.filter(|_| !has_ssh_option).map(|name| {
                 format!("These lines are for the mesh {name} of your other projects. For other servers, run baton init first. {RERUN_HINT}")
             });
         }

@@ -44,33 +44,38 @@ pub struct Arguments {
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let to = std::path::absolute(&arguments.to).map_err(CommandError::error)?;
+    let destination = std::path::absolute(&arguments.to).map_err(CommandError::error)?;
     // Check the destination before the long transfer. The real temporary directory is created only
     // once signals are caught, so that it is always removed.
-    drop(temp_dir_next_to(&to)?);
+    drop(temp_dir_next_to(&destination)?);
     if let Some(laptop) = &globals.laptop {
-        return download(globals, &laptop.connect()?, &arguments, &to);
+        return download(globals, &laptop.connect()?, &arguments, &destination);
     }
     let request = FetchRequest { release: arguments.release };
     let (transfer, tree) = fetch(globals, &request, arguments.timeout).await?;
-    let (signals, copy) = (Signals::catch()?, temp_dir_next_to(&to)?);
+    let (signals, temp_dir) = (Signals::catch()?, temp_dir_next_to(&destination)?);
     let release = transfer.release.parse().map_err(CommandError::error)?;
-    let (stop, path) = (Arc::new(AtomicBool::new(false)), copy.path().to_owned());
-    let stopped = Arc::clone(&stop);
-    let copying = spawn_blocking(move || copy_release(release, &tree, &path, &stopped));
-    let copied = tokio::select! {
-        copied = copying => copied.map_err(CommandError::error)?,
+    let (stop, path) = (Arc::new(AtomicBool::new(false)), temp_dir.path().to_owned());
+    let stop_flag = Arc::clone(&stop);
+    let copy_task = spawn_blocking(move || copy_release(release, &tree, &path, &stop_flag));
+    let copy_result = tokio::select! {
+        copied = copy_task => copied.map_err(CommandError::error)?,
         never = keep_alive(globals, &request) => match never {},
         never = stop_at_signal(signals, &stop) => match never {},
     };
-    copied.map_err(|error| match error {
+    copy_result.map_err(|error| match error {
         StoreError::Corrupted { .. } => {
             CommandError::error(format!("{error}. To repair the release: baton release scrub"))
         }
         _ => CommandError::error(error),
     })?;
     let ReleaseTransferView { release, service, version, .. } = transfer;
-    move_into_place(globals, copy.path(), &to, FetchedRelease { release, service, version })
+    move_into_place(
+        globals,
+        temp_dir.path(),
+        &destination,
+        FetchedRelease { release, service, version },
+    )
 }
 
 #[derive(Deserialize)]
@@ -85,10 +90,10 @@ fn download(
     globals: &GlobalOptions,
     server: &SshSession,
     arguments: &Arguments,
-    to: &Path,
+    destination: &Path,
 ) -> CommandResult {
     let timeout = format!("--timeout={}ms", arguments.timeout.as_millis());
-    let get = RelayedCommand::new([
+    let get_command = RelayedCommand::new([
         "release",
         "get",
         "--to=files",
@@ -99,11 +104,11 @@ fn download(
     ])
     .shell_command();
     let script = format!(
-        r#"set -e; own=$(mktemp -d -p /var/tmp); trap 'rm -rf "$own"' EXIT; cd "$own"; {get} >&2; tar -c -C files ."#
+        r#"set -e; own=$(mktemp -d -p /var/tmp); trap 'rm -rf "$own"' EXIT; cd "$own"; {get_command} >&2; tar -c -C files ."#
     );
-    let (copy, archive) = (temp_dir_next_to(to)?, temp_dir_next_to(to)?);
+    let (temp_dir, archive) = (temp_dir_next_to(destination)?, temp_dir_next_to(destination)?);
     let archive = archive.path().join("files.tar");
-    let fetched = transfer::download(
+    let fetched_json = transfer::download(
         server,
         &script,
         FileAccess::Private.create_file(&archive).map_err(CommandError::error)?,
@@ -112,31 +117,35 @@ fn download(
     // On a case-insensitive file system, `Readme` would silently overwrite `README`.
     archive.set_overwrite(false);
     archive
-        .unpack(copy.path())
+        .unpack(temp_dir.path())
         .map_err(|error| CommandError::error(format!("{:#}", anyhow::Error::from(error))))?;
     move_into_place(
         globals,
-        copy.path(),
-        to,
-        serde_json::from_value(fetched).map_err(CommandError::error)?,
+        temp_dir.path(),
+        destination,
+        serde_json::from_value(fetched_json).map_err(CommandError::error)?,
     )
 }
 
 /// Renames the complete copy to its destination, and prints the result.
 fn move_into_place(
     globals: &GlobalOptions,
-    copy: &Path,
-    to: &Path,
+    temp_dir: &Path,
+    destination: &Path,
     FetchedRelease { release, service, version }: FetchedRelease,
 ) -> CommandResult {
-    let moved = FileAccess::Public.set_on_directory(copy).and_then(|()| std::fs::rename(copy, to));
-    moved.map_err(|error| {
-        CommandError::error(format!("cannot move the files to {}: {error}", to.display()))
+    let move_result = FileAccess::Public
+        .set_on_directory(temp_dir)
+        .and_then(|()| std::fs::rename(temp_dir, destination));
+    move_result.map_err(|error| {
+        CommandError::error(format!("cannot move the files to {}: {error}", destination.display()))
     })?;
-    let message =
-        format!("{service} {} is in {}", version.as_deref().unwrap_or_default(), to.display());
-    let result =
-        json!({ "release": release, "service": service, "version": version, "directory": to });
+    let message = format!(
+        "{service} {} is in {}",
+        version.as_deref().unwrap_or_default(),
+        destination.display()
+    );
+    let result = json!({ "release": release, "service": service, "version": version, "directory": destination });
     print_done(globals.output, result, &message);
     Ok(Exit::Done)
 }
@@ -150,19 +159,20 @@ async fn stop_at_signal(mut signals: Signals, stop: &AtomicBool) -> Infallible {
     }
 }
 
-/// Creates a temporary directory next to `to`, so that it can be renamed to `to`. Fails if `to`
-/// exists and is not an empty directory.
-fn temp_dir_next_to(to: &Path) -> Result<tempfile::TempDir, CommandError> {
-    let is_free = !to.exists() || to.read_dir().is_ok_and(|mut entries| entries.next().is_none());
-    let Some(parent) = to.parent().filter(|_| is_free) else {
+/// Creates a temporary directory next to `destination`, so that it can be renamed to `destination`.
+/// Fails if `destination` exists and is not an empty directory.
+fn temp_dir_next_to(destination: &Path) -> Result<tempfile::TempDir, CommandError> {
+    let is_free = !destination.exists()
+        || destination.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    let Some(parent) = destination.parent().filter(|_| is_free) else {
         return Err(CommandError::refused(format!(
             "{} is not an empty directory: name a new one",
-            to.display()
+            destination.display()
         )));
     };
-    let made = FileAccess::Public.ensure_directory(parent);
-    let made = made.and_then(|()| access::temporary_directory(parent, ".baton-get-"));
-    made.map_err(|error| {
+    let parent_result = FileAccess::Public.ensure_directory(parent);
+    let temp_dir = parent_result.and_then(|()| access::temporary_directory(parent, ".baton-get-"));
+    temp_dir.map_err(|error| {
         CommandError::error(format!("cannot write to {}: {error}", parent.display()))
     })
 }

@@ -53,7 +53,7 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
             ]
         };
         let rows: Vec<_> = releases.iter().map(row).collect();
-        let head = [
+        let headings = [
             "SERVICE",
             "VERSION",
             "SEQUENCE",
@@ -64,7 +64,7 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
             "COMMIT",
             "ID",
         ];
-        table(&head, &rows)
+        table(&headings, &rows)
     });
     Ok(Exit::Done)
 }

@@ -26,22 +26,26 @@ pub struct Arguments {
 /// Starts the checks, and waits for them and the repairs.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let mut releases = globals.client().scrub().await?;
+    // A staged release (one that is complete on this server) may still be waiting for the disk, to
+    // be checked.
     while releases.iter().any(|release| release.staged && release.waits_for_disk) {
         releases = poll_transfers(globals).await?;
     }
     let is_damaged = |release: &&ReleaseTransferView| release.damage.is_some() && !release.staged;
-    let mut view = TransferDisplay::new(globals.output);
-    while releases.iter().any(|it| is_damaged(&it)) && view.idle() <= arguments.timeout {
-        view.show(&combined_transfer(releases.iter().filter(|release| release.damage.is_some())));
+    let mut display = TransferDisplay::new(globals.output);
+    while releases.iter().any(|it| is_damaged(&it)) && display.idle() <= arguments.timeout {
+        display
+            .show(&combined_transfer(releases.iter().filter(|release| release.damage.is_some())));
         releases = poll_transfers(globals).await?;
     }
-    drop(view);
+    drop(display);
     releases.sort_by(|a, b| (&a.service, &a.version).cmp(&(&b.service, &b.version)));
     show(globals.output, &releases, |releases| {
         table(&["SERVICE", "VERSION", "RESULT"], &releases.iter().map(row).collect::<Vec<_>>())
     });
-    let Some(lost) = releases.iter().find(is_damaged) else { return Ok(Exit::Done) };
-    let (service, version) = (&lost.service, lost.version.as_deref().unwrap_or_default());
+    let Some(unrepaired_release) = releases.iter().find(is_damaged) else { return Ok(Exit::Done) };
+    let (service, version) =
+        (&unrepaired_release.service, unrepaired_release.version.as_deref().unwrap_or_default());
     let message = format!(
         "no server has sent a sound copy of {service} {version}. If you still have its directory: baton release seed DIR --version {version}"
     );
@@ -57,17 +61,17 @@ async fn poll_transfers(globals: &GlobalOptions) -> Result<Vec<ReleaseTransferVi
 fn combined_transfer<'a>(
     repairs: impl Iterator<Item = &'a ReleaseTransferView>,
 ) -> ReleaseTransferView {
-    let mut all = ReleaseTransferView::default();
+    let mut total = ReleaseTransferView::default();
     for repair in repairs {
-        all.waits_for_disk |= repair.waits_for_disk;
-        all.bytes_total += repair.bytes_total;
-        all.bytes_have += repair.bytes_have;
-        all.bytes_received += repair.bytes_received;
+        total.waits_for_disk |= repair.waits_for_disk;
+        total.bytes_total += repair.bytes_total;
+        total.bytes_have += repair.bytes_have;
+        total.bytes_received += repair.bytes_received;
         for (name, bytes) in &repair.senders {
-            *all.senders.entry(name.clone()).or_default() += bytes;
+            *total.senders.entry(name.clone()).or_default() += bytes;
         }
     }
-    all
+    total
 }
 
 fn row(release: &ReleaseTransferView) -> Vec<String> {

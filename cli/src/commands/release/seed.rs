@@ -57,9 +57,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         }
     };
     build::reject_if_build_needed(&source)?;
-    let seeded = seeding::seed(&context, &source, service, version).await?;
-    show(globals.output, &seeded, seeding::describe);
-    match seeded.obstacle {
+    let seed_result = seeding::seed(&context, &source, service, version).await?;
+    show(globals.output, &seed_result, seeding::describe);
+    match seed_result.obstacle {
         None => Ok(Exit::Done),
         Some(blocker) => {
             let text = format!(

@@ -68,24 +68,24 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         .with_image(&context, &image.into(), None)
         .await?;
     source.check(&context, Some(&version))?;
-    source.warn_of_macos(&context);
+    source.warn_about_macos_files(&context);
     let (directory, origin) = (source.path.clone(), source.origin.clone());
     check_outside_source(&directory, output_dir)?;
-    let new = NewRelease { directory, service, version, origin };
-    let release = SignedRelease::make(&signer, new, output_dir)?;
+    let new_release = NewRelease { directory, service, version, origin };
+    let release = SignedRelease::make(&signer, new_release, output_dir)?;
     let header = release.header();
     let name = format!("{}-{}.release", header.service, header.version);
     let file = to.unwrap_or_else(|| name.into());
     release.write(None, &file)?;
-    let signed = SignResult {
+    let sign_result = SignResult {
         release: release.id().to_string(),
         service: header.service.to_string(),
         version: header.version.to_string(),
         size_bytes: header.size_bytes,
-        files: header.files,
+        files: header.file_count,
         file,
     };
-    show(globals.output, &signed, |result| {
+    show(globals.output, &sign_result, |result| {
         let size = format_bytes(result.size_bytes);
         let file = result.file.display();
         format!(

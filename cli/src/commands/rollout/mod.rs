@@ -74,10 +74,10 @@ pub async fn run(globals: &GlobalOptions, command: RolloutSubcommand) -> Command
             let group = on.resolve(&context.client).await?;
             // Right after a push, the rollout that the user expects may not have started yet, so
             // say that this one is over.
-            if let Ok(RolloutView { version, ended_at: Some(at), .. }) =
+            if let Ok(RolloutView { version, ended_at: Some(end_time), .. }) =
                 latest_rollout(globals, &group).await
             {
-                let ago = format_duration(unix_time().as_secs().saturating_sub(at));
+                let ago = format_duration(unix_time().as_secs().saturating_sub(end_time));
                 eprint_line(&format!(
                     "no rollout is under way; the last one, of {version}, ended {ago} ago"
                 ));
@@ -201,7 +201,7 @@ fn format_rollout(view: &RolloutView) -> String {
         ]
     };
     let rows: Vec<_> = view.nodes.iter().map(row).collect();
-    let stale = view
+    let stale_warning = view
         .leader
         .is_none()
         .then_some("this server reaches no leader, so this state may be old: baton doctor");
@@ -209,10 +209,10 @@ fn format_rollout(view: &RolloutView) -> String {
         .reason
         .as_deref()
         .into_iter()
-        .chain(stale)
+        .chain(stale_warning)
         .map(|it| format!("\n{}", adapt_to_user(it)))
         .collect();
-    let task = |task: &TaskView| {
+    let task_line = |task: &TaskView| {
         let node = task.node.as_ref().map(|node| format!(" on {node}"));
         format!(
             "\ntask {} ({} the rollout): {}{}",
@@ -222,16 +222,16 @@ fn format_rollout(view: &RolloutView) -> String {
             node.unwrap_or_default()
         )
     };
-    let gate = |gate: &GateView| format!("\n{}", format_gate(gate));
-    let tasks: String = view
+    let gate_line = |gate: &GateView| format!("\n{}", format_gate(gate));
+    let detail_lines: String = view
         .tasks
         .iter()
-        .map(task)
-        .chain(view.gates.iter().map(gate))
+        .map(task_line)
+        .chain(view.gates.iter().map(gate_line))
         .chain(traffic(view).map(|it| format!("\n{it}")))
         .collect();
     format!(
-        "{} of {} on {}: {}{}, {}, permits {} of {}{}{tasks}\n\n{}",
+        "{} of {} on {}: {}{}, {}, permits {} of {}{}{detail_lines}\n\n{}",
         view.id,
         view.version,
         view.group,
@@ -246,7 +246,8 @@ fn format_rollout(view: &RolloutView) -> String {
     )
 }
 
-/// Lists the instances of the servers that have two slots.
+/// Lists the instances of the servers that have two slots (one for the active release, and one
+/// spare).
 fn instances_table(view: &RolloutView) -> String {
     let row = |node: &RolloutNode, (role, instance): (&str, &InstanceView)| {
         let (slot, port) = (instance.slot.pick(["1", "2"]), or_dash(instance.port.as_ref()));
@@ -258,6 +259,6 @@ fn instances_table(view: &RolloutView) -> String {
         ["active", "spare"].into_iter().zip(&node.instances).map(|it| row(node, it))
     });
     let rows: Vec<_> = rows.collect();
-    let head = ["NODE", "SLOT", "PORT", "VERSION", "ROLE", "CONDITION"];
-    if rows.is_empty() { String::new() } else { format!("\n\n{}", table(&head, &rows)) }
+    let headings = ["NODE", "SLOT", "PORT", "VERSION", "ROLE", "CONDITION"];
+    if rows.is_empty() { String::new() } else { format!("\n\n{}", table(&headings, &rows)) }
 }

@@ -61,8 +61,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     ])?;
     let context = globals.client_context();
     let group = group.resolve_strict(&context.client).await?;
-    let last = latest_rollout(globals, &group).await?;
-    if last.leader.is_none() {
+    let last_rollout = latest_rollout(globals, &group).await?;
+    if last_rollout.leader.is_none() {
         eprint_line(
             "this server reaches no leader, and waits for one. If it is cut off, use another server",
         );
@@ -81,48 +81,54 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         })
     };
     // A leader that runs baton 0.5.0 does not set `ordered_back`, so infer it from `goes_back`.
-    let is_rollback_rollout =
-        last.ordered_back || (last.goes_back && !last.back && last.previous.is_some());
-    let target = last.previous.as_ref().filter(|_| !is_rollback_rollout).unwrap_or(&last.version);
-    let has_target = to.as_ref().is_none_or(|to| to == target);
+    let is_rollback_rollout = last_rollout.ordered_back
+        || (last_rollout.goes_back && !last_rollout.back && last_rollout.previous.is_some());
+    let target = last_rollout
+        .previous
+        .as_ref()
+        .filter(|_| !is_rollback_rollout)
+        .unwrap_or(&last_rollout.version);
+    let is_requested_target = to.as_ref().is_none_or(|to| to == target);
     // If the rollback is under way already, a second command would reverse it and restore the
     // release that the group is leaving.
-    let is_under_way =
-        has_target && (is_rollback_rollout || (last.goes_back && (last.back || has_limits)));
+    let is_under_way = is_requested_target
+        && (is_rollback_rollout || (last_rollout.goes_back && (last_rollout.back || has_limits)));
     // A catch-up rollout does not change the release, so the rollout before it is the one to undo.
-    if is_under_way || (to.is_none() && !last.over && !last.catches_up) {
+    if is_under_way || (to.is_none() && !last_rollout.over && !last_rollout.catches_up) {
         if is_under_way {
-            globals.print_progress(|| format!("the {} is under way already", last.title()));
+            globals.print_progress(|| format!("the {} is under way already", last_rollout.title()));
         } else {
-            warn_about_side_effects(globals, &group, last.previous.as_deref()).await;
+            warn_about_side_effects(globals, &group, last_rollout.previous.as_deref()).await;
             submit_operation(globals, &group, RolloutOperation::Rollback).await?;
         }
         set_limits().await?;
         if no_wait && !is_rollback_rollout {
             return print_accepted(globals, &group, RolloutOperation::Rollback).await;
         }
-        let under_way = Accepted { rollout: Some(last.id), ..Accepted::default() };
-        return match follow(&context, globals.output, &group, under_way, no_wait, timeout).await? {
+        let active_rollout = Accepted { rollout: Some(last_rollout.id), ..Accepted::default() };
+        return match follow(&context, globals.output, &group, active_rollout, no_wait, timeout)
+            .await?
+        {
             // Here a rollback is the requested result, not a failure.
             Exit::RolledBack if !is_rollback_rollout => Ok(Exit::Done),
             other => Ok(other),
         };
     }
     if to.is_none()
-        && last.phase == RolloutState::Aborted
+        && last_rollout.phase == RolloutState::Aborted
         && fetch_group(globals, &group).await.is_ok_and(|view| view.has_aborted_change())
     {
         return Err(CommandError::refused(format!(
             "the {} was aborted. To take it back: baton env undo -g {group}. For an earlier release, add --to VERSION",
-            last.title()
+            last_rollout.title()
         )));
     }
     let version = match to {
         Some(version) => version,
-        None => rollback_target(&last, &past_rollouts(globals, &group).await?)?,
+        None => rollback_target(&last_rollout, &past_rollouts(globals, &group).await?)?,
     };
     warn_about_side_effects(globals, &group, Some(&version)).await;
-    let started = baton_deploy::start_rollout(
+    let started_rollout = baton_deploy::start_rollout(
         &context,
         group.clone(),
         version.clone(),
@@ -132,7 +138,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     .await?;
     globals.print_progress(|| format!("{group} goes back to {version}"));
     set_limits().await?;
-    follow(&context, globals.output, &group, started, no_wait, timeout).await
+    follow(&context, globals.output, &group, started_rollout, no_wait, timeout).await
 }
 
 /// Warns about the tasks that have run since `version`, and about the data that a restart discards.
@@ -156,13 +162,16 @@ async fn warn_about_side_effects(
 
 /// Returns the version that was in service before the last, finished rollout. Fails if that rollout
 /// was a rollback, because repeating the command must not bring back the bad release.
-fn rollback_target(last: &RolloutView, past: &[PastRolloutView]) -> Result<String, CommandError> {
-    if let Some(version) = &last.returns_to {
+fn rollback_target(
+    last_rollout: &RolloutView,
+    history: &[PastRolloutView],
+) -> Result<String, CommandError> {
+    if let Some(version) = &last_rollout.returns_to {
         return Ok(version.clone());
     }
-    if last.previous.is_some() && !last.back && !last.restart {
-        let RolloutView { group, version, .. } = last;
-        let state = match last.phase {
+    if last_rollout.previous.is_some() && !last_rollout.back && !last_rollout.restart {
+        let RolloutView { group, version, .. } = last_rollout;
+        let state = match last_rollout.phase {
             RolloutState::Aborted => format!("the rollback of {group} to {version} was aborted"),
             _ => format!("{group} has gone back to {version} already"),
         };
@@ -170,18 +179,22 @@ fn rollback_target(last: &RolloutView, past: &[PastRolloutView]) -> Result<Strin
             "{state}. To choose another version: baton rollback -g {group} --to VERSION"
         )));
     }
-    let (group, current) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
+    let (group, current_version) =
+        (&last_rollout.group, last_rollout.previous.as_ref().unwrap_or(&last_rollout.version));
     // Suggest only a version from before the first rollout of the current one. The group has rolled
     // back from the later ones.
-    let served =
-        past.iter().rev().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
-    let earlier = served.take_while(|it| *it != current).last();
-    Err(CommandError::refused(match earlier {
-        Some(earlier) => format!(
-            "{group} is back on {current} already. To go back further: baton rollback -g {group} --to {earlier}"
+    let served_versions = history
+        .iter()
+        .rev()
+        .filter(|it| it.phase == Some(RolloutState::Done))
+        .map(|it| &it.version);
+    let earlier_version = served_versions.take_while(|it| *it != current_version).last();
+    Err(CommandError::refused(match earlier_version {
+        Some(version) => format!(
+            "{group} is back on {current_version} already. To go back further: baton rollback -g {group} --to {version}"
         ),
         None => format!(
-            "{group} has had no release before {current}. To choose one of baton release list: baton rollback -g {group} --to VERSION"
+            "{group} has had no release before {current_version}. To choose one of baton release list: baton rollback -g {group} --to VERSION"
         ),
     }))
 }

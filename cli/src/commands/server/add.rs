@@ -70,12 +70,12 @@ pub async fn run(
     let group = &group.select(&status.groups)?;
     let view = find_group(status.groups.clone(), group)?;
     let settings = view.settings.clone();
-    let like = match like {
+    let model = match like {
         Some(server) => Some(servers::fetch_model(globals, group, &server).await?),
         None => None,
     };
     let port =
-        like.as_ref().and_then(|it| it.port).or(model_port).filter(|_| settings.port.is_none());
+        model.as_ref().and_then(|it| it.port).or(model_port).filter(|_| settings.port.is_none());
     if !settings.defined && port.is_none() {
         return Err(CommandError::refused(format!(
             "only the node.toml of each server describes {group}, so a new one would not know how to run it. To copy that from a server, \
@@ -89,69 +89,74 @@ pub async fn run(
     };
     // If the command is relayed, the laptop has already printed this warning.
     if !separate_files && !relay::is_relayed() && !hosts.iter().all(serves_already) {
-        let holds_back =
+        // From level (feature version) 7 on, a server that lacks the group's files gets no traffic.
+        let withholds_traffic =
             !as_is && status.level.as_ref().is_some_and(|level| level.mesh >= Level::SEVENTH.0);
-        warn_of_local_data(&mesh, group, holds_back).await;
+        warn_of_local_data(&mesh, group, withholds_traffic).await;
     }
-    let (members, new): (Vec<_>, Vec<_>) =
+    let (member_hosts, new_hosts): (Vec<_>, Vec<_>) =
         hosts.into_iter().partition(|host| nodes.iter().any(|it| it.name == *host));
-    let mut servers = members
+    let mut servers = member_hosts
         .iter()
         .map(|it| it.parse())
         .collect::<Result<Vec<NodeName>, _>>()
         .map_err(CommandError::refused)?;
-    let (role, mut agreement) =
+    let (role, mut confirmation) =
         (GroupRole { serves: true, ..GroupRole::default() }, consent.given.confirmation(None));
     let mut blueprint =
-        GroupBlueprint { settings: settings.clone(), like, ..GroupBlueprint::default() };
+        GroupBlueprint { settings: settings.clone(), template: model, ..GroupBlueprint::default() };
     blueprint.settings.port = settings.port.or(port);
     if consent.should_provision() {
-        let source = GroupSnippets { shared: globals, mesh: &mesh, status: &status, group };
+        let group_snippets = GroupSnippets { globals, mesh: &mesh, status: &status, group };
         blueprint.snippets =
-            source.for_new_servers(&blueprint.snippet_targets(role), &agreement).await?;
+            group_snippets.for_new_servers(&blueprint.snippet_targets(role), &confirmation).await?;
     }
     let request = blueprint.request(group, role);
     let needs_provisioning = consent.should_provision() && request.needs_provisioning();
-    let mut logged_in = if needs_provisioning {
+    let mut targets = if needs_provisioning {
         servers::connect_members(globals, &mesh, group, &servers).await?
     } else {
         Vec::new()
     };
-    if let Some(first) = new.first().cloned() {
-        let new = SetupOptions::connect_and_check(globals, &mesh, new, package).await?;
+    if let Some(first_new_host) = new_hosts.first().cloned() {
+        let setup = SetupOptions::connect_and_check(globals, &mesh, new_hosts, package).await?;
         if needs_provisioning {
-            let members =
-                logged_in.iter().map(|server| (server.clone(), request.clone())).collect();
-            agreement
-                .confirm_in_advance(members, (&new, std::slice::from_ref(&request)), None)
+            let members = targets.iter().map(|server| (server.clone(), request.clone())).collect();
+            confirmation
+                .confirm_in_advance(members, (&setup, std::slice::from_ref(&request)), None)
                 .await?;
         }
         let gives_key = crate::provision::deployers::confirm_new_key(
             globals,
             &mesh,
-            &first,
+            &first_new_host,
             None,
             consent.given.yes,
         )
         .await;
-        let mut joined = Vec::new();
-        for (name, access) in new.add(globals, &mesh).await? {
-            let reloads = settings.servers.contains(name.as_str());
-            joined.push(ProvisionTarget { name: name.to_string(), access, needs_reload: reloads });
+        let mut new_targets = Vec::new();
+        for (name, access) in setup.add(globals, &mesh).await? {
+            let is_in_group = settings.servers.contains(name.as_str());
+            new_targets.push(ProvisionTarget {
+                name: name.to_string(),
+                access,
+                needs_reload: is_in_group,
+            });
             servers.push(name);
         }
-        crate::provision::deployers::grant_key_or_hint(globals, &mesh, &joined, gives_key).await?;
-        logged_in.extend(joined);
+        crate::provision::deployers::grant_key_or_hint(globals, &mesh, &new_targets, gives_key)
+            .await?;
+        targets.extend(new_targets);
     }
     if needs_provisioning {
-        servers::provision(globals, logged_in, |_| request.clone(), agreement).await?;
+        servers::provision(globals, targets, |_| request.clone(), confirmation).await?;
     }
     if let MeshHandle::Ssh(server) = &mesh {
         let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
         let args = ["server", "add", &names, "-g", group.as_str(), globals.output.as_flag()]
             .map(str::to_owned);
-        let switches = [as_is.then_some("--as-is"), separate_files.then_some("--separate-files")];
-        let args = args.into_iter().chain(switches.into_iter().flatten().map(str::to_owned));
+        let flags = [as_is.then_some("--as-is"), separate_files.then_some("--separate-files")];
+        let args = args.into_iter().chain(flags.into_iter().flatten().map(str::to_owned));
         return RelayedCommand::new(args.chain(port.map(|it| format!("--model-port={it}"))))
             .run(server)
             .await;
@@ -184,7 +189,7 @@ pub async fn run(
 }
 
 /// Warns that a new server will not have the files that are stored on the group's only server.
-async fn warn_of_local_data(mesh: &MeshHandle, group: &GroupName, holds_back: bool) {
+async fn warn_of_local_data(mesh: &MeshHandle, group: &GroupName, withholds_traffic: bool) {
     // An older daemon does not support this step. The warning at the end of the command then covers
     // the separate files.
     let effects = mesh
@@ -194,7 +199,7 @@ async fn warn_of_local_data(mesh: &MeshHandle, group: &GroupName, holds_back: bo
     if effects.local_data.is_empty() {
         return;
     }
-    let consequence = match holds_back {
+    let consequence = match withholds_traffic {
         true => "A new server gets no users until it shares that storage",
         false => "Users will miss these files on a new server, unless it shares that storage",
     };
@@ -213,12 +218,12 @@ async fn check_requirements(
     servers: &[NodeName],
 ) -> Result<(), CommandError> {
     let request = RequirementsRequest { servers: servers.to_vec(), demands: None };
-    let missing = globals.client().needs(&group, &request).await?;
-    missing
+    let unmet_requirements = globals.client().needs(&group, &request).await?;
+    unmet_requirements
         .doubts
         .iter()
         .for_each(|warning| globals.client_context().console.warn(&format!("warning: {warning}")));
-    missing.rejection_message().map_or(Ok(()), |reason| {
+    unmet_requirements.rejection_message().map_or(Ok(()), |reason| {
         Err(CommandError::refused(format!(
             "{reason}\nNo server was added to {group}. Then repeat this command"
         )))

@@ -99,13 +99,13 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let client = globals.client();
     match arguments.command {
         Some(ServerSubcommand::Show { node }) => {
-            let found = client.nodes().await?.into_iter().find(|it| it.name == node.as_str());
-            let unknown = || {
+            let server = client.nodes().await?.into_iter().find(|it| it.name == node.as_str());
+            let unknown_server_error = || {
                 CommandError::refused(format!(
                     "there is no server {node}; to list them: baton server list"
                 ))
             };
-            show(globals.output, &found.ok_or_else(unknown)?, |view| {
+            show(globals.output, &server.ok_or_else(unknown_server_error)?, |view| {
                 servers_table(std::slice::from_ref(view))
             });
         }
@@ -114,19 +114,19 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             show(globals.output, &nodes, |nodes| servers_table(nodes));
         }
         Some(ServerSubcommand::Remove { node, keep_token: true }) => {
-            let (paths, data) = user_data_on(&client, &node).await;
+            let (paths, data_warning) = user_data_on(&client, &node).await;
             client.dismiss_node(&node, &AdminRequest { person: user_name() }).await?;
             let result = json!({"removed": node, "waits_for_quorum": false, "token_withdrawn": false, "data": paths});
             print_done(
                 globals.output,
                 result,
-                &format!("removed {node}; its join token stays valid{data}"),
+                &format!("removed {node}; its join token stays valid{data_warning}"),
             );
         }
         Some(ServerSubcommand::Remove { node, keep_token: false }) => {
-            let (paths, data) = user_data_on(&client, &node).await;
-            let waits = remove(&client, &node).await?;
-            let text = match waits {
+            let (paths, data_warning) = user_data_on(&client, &node).await;
+            let waits_for_quorum = remove(&client, &node).await?;
+            let text = match waits_for_quorum {
                 false => format!(
                     "removed {node}\nIts join token is withdrawn, so no further server can join with it. To keep a token that others share, remove a server with --keep-token"
                 ),
@@ -137,8 +137,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             };
             print_done(
                 globals.output,
-                json!({"removed": node, "waits_for_quorum": waits, "token_withdrawn": true, "data": paths}),
-                &(text + &data),
+                json!({"removed": node, "waits_for_quorum": waits_for_quorum, "token_withdrawn": true, "data": paths}),
+                &(text + &data_warning),
             );
         }
         Some(ServerSubcommand::Add(arguments)) => return add::run(globals, arguments).await,
@@ -150,12 +150,14 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         }
         Some(ServerSubcommand::Off { node }) => {
             let status = client.status().await?;
+            // Workers with `once` run on the one server that holds their lease. They are stranded
+            // if that server is unreachable.
             let mut leases = status.groups.iter().filter_map(|group| group.once.as_ref());
-            let holds_lease = leases.any(|once| {
-                once.placement == Placement::Stranded
-                    && once.server.as_deref() == Some(node.as_str())
+            let holds_lease = leases.any(|lease| {
+                lease.placement == Placement::Stranded
+                    && lease.server.as_deref() == Some(node.as_str())
             });
-            let balances =
+            let is_balancer =
                 status.groups.iter().any(|group| group.watchers.contains(&node.to_string()));
             // If the server is reachable, its daemon would revoke the statement within a second.
             if !holds_lease
@@ -170,10 +172,12 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             let balancer_message = format!(
                 "rollouts go on without the balancer on {node}, until {node} is back. For a new machine: baton server replace USER@{node}"
             );
-            let moved = holds_lease
+            let workers_message = holds_lease
                 .then(|| format!("the workers with once move from {node} to another server"));
             let message = Vec::from_iter(
-                moved.into_iter().chain((balances || !holds_lease).then_some(balancer_message)),
+                workers_message
+                    .into_iter()
+                    .chain((is_balancer || !holds_lease).then_some(balancer_message)),
             )
             .join("\n");
             print_done(globals.output, json!({"node": node, "off": true}), &message);
@@ -192,9 +196,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             let group = group.resolve(&globals.client()).await?;
             let request = QuarantineRequest { group: group.clone(), on: !end, person: user_name() };
             client.quarantine(&node, &request).await?;
-            let word = if end { "counts again in" } else { "is out of the count of" };
+            let verb = if end { "counts again in" } else { "is out of the count of" };
             let result = json!({"node": node, "group": group, "quarantined": !end});
-            print_done(globals.output, result, &format!("{node} {word} {group}"));
+            print_done(globals.output, result, &format!("{node} {verb} {group}"));
         }
     }
     Ok(Exit::Done)
@@ -231,7 +235,7 @@ fn servers_table(nodes: &[NodeView]) -> String {
         ]
     };
     let rows: Vec<_> = nodes.iter().map(row).collect();
-    let head = [
+    let headings = [
         "NODE",
         "ROLE",
         "GROUPS",
@@ -245,5 +249,5 @@ fn servers_table(nodes: &[NodeView]) -> String {
     let maintenance =
         nodes.iter().filter_map(|node| Some((&node.name, node.maintenance.as_ref()?)));
     let maintenance = maintenance.map(|(name, state)| format!("\n{name} is {state}"));
-    table(&head, &rows) + &maintenance.collect::<String>()
+    table(&headings, &rows) + &maintenance.collect::<String>()
 }

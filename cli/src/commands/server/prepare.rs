@@ -114,14 +114,15 @@ pub async fn run(
                 "{warning}. To delete its sites, add --yes"
             )));
         }
-        let kept = removal::undo_local(globals, &group, Default::default()).await?;
+        let kept_items = removal::undo_local(globals, &group, Default::default()).await?;
         print_done(
             globals.output,
-            json!({"group": group, "kept": kept}),
-            &removal::describe_kept("this server", &kept),
+            json!({"group": group, "kept": kept_items}),
+            &removal::describe_kept("this server", &kept_items),
         );
         return Ok(Exit::Done);
     }
+    // Query the mesh only if the options do not describe the group fully.
     let (mut settings, mut role) = match kind {
         Some(kind) if port.is_some() || !kind.is_site() => Default::default(),
         None if site.is_any_set() || outer.is_any_set() => Default::default(),
@@ -130,37 +131,39 @@ pub async fn run(
     let given_snippets = site.files.lines.read()?;
     let snippets = match given_snippets.clone() {
         None if !settings.lines.is_empty() => {
-            let stored: Option<_> = MeshHandle::Local(globals.clone())
+            let stored_snippets: Option<_> = MeshHandle::Local(globals.clone())
                 .run_step(SetupStep::StoredLines(group.clone()))
                 .await?;
-            if stored.is_none() {
+            if stored_snippets.is_none() {
                 eprint_line(&format!(
                     "warning: this server cannot read the own lines of {group} before it is in the group. Add --lines, or repeat this command then"
                 ));
             }
-            stored
+            stored_snippets
         }
-        given => given,
+        snippets => snippets,
     };
-    let (granted, behind) = SiteGrant::load(&group)
+    // The grant records which domains or external balancer root has allowed for the group on this
+    // server.
+    let (granted_domains, granted_balancer) = SiteGrant::load(&group)
         .map_err(CommandError::error)?
-        .map(|it| (it.domains, it.behind))
+        .map(|it| (it.domains, it.external_balancer))
         .unwrap_or_default();
-    let outer = match outer.is_any_set() {
+    let external_balancer = match outer.is_any_set() {
         true if site.is_any_set() => {
             return Err(CommandError::refused(
                 "a server has either --domain or --behind for a group",
             ));
         }
-        true => Some(outer.apply_to(behind.as_ref())?),
+        true => Some(outer.apply_to(granted_balancer.as_ref())?),
         false => None,
     };
-    let domains = site.apply_to(&granted, DomainMerge::Replace)?;
-    role.serves |= kind.is_some() || outer.is_some();
+    let domains = site.apply_to(&granted_domains, DomainMerge::Replace)?;
+    role.serves |= kind.is_some() || external_balancer.is_some();
     role.has_domains |= domains.is_some();
     (settings.port, settings.kind) = (port.or(settings.port), kind.or(settings.kind));
     (settings.domains, settings.behind) =
-        (domains.unwrap_or(settings.domains), outer.clone().unwrap_or(settings.behind));
+        (domains.unwrap_or(settings.domains), external_balancer.clone().unwrap_or(settings.behind));
     let mut request = GroupBlueprint {
         settings,
         snippets,
@@ -168,21 +171,22 @@ pub async fn run(
         ..GroupBlueprint::default()
     }
     .request(&group, role);
-    request.outer =
-        outer.map(|behind| ExternalBalancerSite { behind, groups: None }).or(request.outer);
+    request.external_site = external_balancer
+        .map(|behind| ExternalBalancerSite { balancer: behind, groups: None })
+        .or(request.external_site);
     if !request.needs_provisioning() {
         return Err(CommandError::refused(format!(
             "{group} has no kind, and a plain process needs no preparation. Otherwise add --kind"
         )));
     }
-    let here = ProvisionTarget {
+    let local_target = ProvisionTarget {
         name: "this server".to_owned(),
         access: MeshHandle::Local(globals.clone()),
         needs_reload: true,
     };
     let changed = servers::provision(
         globals,
-        vec![here],
+        vec![local_target],
         |_| request.clone(),
         consent.confirmation(given_snippets.as_ref()),
     )
@@ -192,7 +196,7 @@ pub async fn run(
         json!({"group": group, "changed": changed}),
         &format!(
             "this server can {} {group}",
-            if request.kind.is_some() || request.outer.is_some() {
+            if request.kind.is_some() || request.external_site.is_some() {
                 "run"
             } else {
                 "be a balancer of"

@@ -35,25 +35,27 @@ impl PrepareFromFile {
         site.check_matches_document(document)?;
         // The same Ansible run may have just restarted the daemon.
         await_joined(globals, group, &[]).await?;
-        let (status, current) =
+        let (status, current_roles) =
             (globals.client().status().await?, local_roles(globals, group).await?);
         let local_name: NodeName =
             status.node.as_deref().unwrap_or_default().parse().map_err(CommandError::error)?;
         let role = GroupRole {
             serves: document.servers.contains(&local_name)
-                || current.is_some_and(|roles| roles.service),
+                || current_roles.is_some_and(|roles| roles.service),
             has_domains: document.balancers.contains(&local_name),
             builds: document.builder.as_ref() == Some(&local_name),
         };
-        let (grant, lines) =
+        // The grant records which domains or external balancer root has allowed for the group on
+        // this server.
+        let (grant, snippets) =
             (SiteGrant::load(group).map_err(CommandError::error)?, site.files.lines.read()?);
         self.check_removal(grant.as_ref(), role)?;
         self.check_change(globals).await?;
-        let (agreement, here) =
-            (self.consent.confirmation(lines.as_ref()), MeshHandle::Local(globals.clone()));
+        let (confirmation, local_mesh) =
+            (self.consent.confirmation(snippets.as_ref()), MeshHandle::Local(globals.clone()));
         let blueprint = GroupBlueprint {
             settings: SettingsView::for_provisioning(document),
-            snippets: lines,
+            snippets,
             certificate: site.read_certificate()?,
             takes_domains: self.allow_removal
                 && status.group(group).is_some_and(|view| view.version.is_some()),
@@ -68,23 +70,27 @@ impl PrepareFromFile {
                 "warning: {group} has lines of your own, which this command writes only with --lines DIRECTORY. For servers that lack them: baton doctor"
             ));
         }
-        let desired = RemainingRoles {
+        let desired_roles = RemainingRoles {
             service: role.serves,
             frontend: role.has_domains || (role.serves && !document.behind.is_empty()),
             builds: role.builds,
         };
         let has_site = baton_host::site::include_path(group, "rules").exists()
             && baton_host::site::nginx_file(group).exists();
-        let is_left_over = current.is_some_and(|roles| {
-            (grant.is_some() && !desired.frontend && !roles.frontend)
-                || (has_site && !desired.service)
+        // Whether this server still has a site for a role that it has lost.
+        let has_leftovers = current_roles.is_some_and(|roles| {
+            (grant.is_some() && !desired_roles.frontend && !roles.frontend)
+                || (has_site && !desired_roles.service)
         });
-        let request =
-            ProvisionRequest { keeps_config: self.keep_config, ..blueprint.request(group, role) };
+        let request = ProvisionRequest {
+            is_config_read_only: self.keep_config,
+            ..blueprint.request(group, role)
+        };
         if self.dry_run {
-            let mut plan: PlanSummary = here.run_step(SetupStep::Plan(Box::new(request))).await?;
+            let mut plan: PlanSummary =
+                local_mesh.run_step(SetupStep::Plan(Box::new(request))).await?;
             plan.changes.extend(
-                is_left_over.then(|| format!("remove the site that {group} no longer has here")),
+                has_leftovers.then(|| format!("remove the site that {group} no longer has here")),
             );
             let message =
                 [plan.changes.as_slice(), &["nothing was changed".to_owned()]].concat().join("\n");
@@ -99,15 +105,15 @@ impl PrepareFromFile {
         // that yet: it joins when the group change that names it is submitted.
         let server = ProvisionTarget {
             name: local_name.to_string(),
-            access: here,
-            needs_reload: current.is_some_and(|roles| roles.service) || role.builds,
+            access: local_mesh,
+            needs_reload: current_roles.is_some_and(|roles| roles.service) || role.builds,
         };
         let changed =
-            servers::provision(globals, vec![server], |_| request.clone(), agreement).await?;
-        if is_left_over {
+            servers::provision(globals, vec![server], |_| request.clone(), confirmation).await?;
+        if has_leftovers {
             eprint_line(&describe_kept(
                 local_name.as_str(),
-                &undo_local(globals, group, desired).await?,
+                &undo_local(globals, group, desired_roles).await?,
             ));
         }
         let state = if role.serves || role.has_domains || role.builds {
@@ -117,7 +123,7 @@ impl PrepareFromFile {
         };
         print_done(
             globals.output,
-            json!({"group": group, "changed": changed || is_left_over}),
+            json!({"group": group, "changed": changed || has_leftovers}),
             &format!("{local_name} {state} {group}"),
         );
         Ok(Exit::Done)
@@ -132,10 +138,10 @@ impl PrepareFromFile {
         let has_joined = |name: &NodeName| nodes.iter().any(|node| node.name == name.as_str());
         // Puppet and Chef set up the servers in any order, so some may not have joined the mesh
         // yet.
-        let is_complete =
+        let have_all_joined =
             after.servers.union(&after.balancers).chain(&after.builder).all(has_joined);
         after.own_certificate &= !after.domains.is_empty();
-        if !exists || !is_complete || before.differences(&after).is_empty() {
+        if !exists || !have_all_joined || before.differences(&after).is_empty() {
             return Ok(());
         }
         let request = DocumentRequest {
@@ -150,6 +156,8 @@ impl PrepareFromFile {
         Ok(())
     }
 
+    /// With `--yes`, rejects a file that would close a domain or a port here, unless
+    /// `--allow-removal` is given.
     fn check_removal(
         &self,
         grant: Option<&SiteGrant>,
@@ -160,20 +168,22 @@ impl PrepareFromFile {
         else {
             return Ok(());
         };
-        let domain = grant
+        let removed_domain = grant
             .domains
             .names
             .iter()
             .find(|name| role.has_domains && !self.document.domains.contains(name));
-        let ports = grant
-            .behind
+        let changed_port = grant
+            .external_balancer
             .as_ref()
             .zip(self.document.external_balancer())
             .filter(|(old, new)| role.serves && old.port != new.port);
-        match domain.map(ToString::to_string).or(ports.map(|(old, _)| format!("port {}", old.port)))
+        match removed_domain
+            .map(ToString::to_string)
+            .or(changed_port.map(|(old, _)| format!("port {}", old.port)))
         {
-            Some(lost) => Err(CommandError::refused(format!(
-                "the file would close {lost} here, and --yes alone takes nothing away. If that is right, add --allow-removal"
+            Some(removed_item) => Err(CommandError::refused(format!(
+                "the file would close {removed_item} here, and --yes alone takes nothing away. If that is right, add --allow-removal"
             ))),
             None => Ok(()),
         }

@@ -74,24 +74,26 @@ async fn replace_over_ssh(
 ) -> Result<(), CommandError> {
     let (mesh, host) = (MeshHandle::connect(globals)?, machine.unwrap_or(node));
     let (status, nodes) = (mesh.status().await?, mesh.nodes().await?);
-    let existing = nodes.iter().find(|it| it.name == name.as_str());
+    let existing_node = nodes.iter().find(|it| it.name == name.as_str());
     let roles = mesh.run_step::<ServerRoles>(SetupStep::Roles(name.clone())).await;
-    let roles = roles.map_err(|failed| match existing.map(|it| check_dead(&status, it)) {
-        Some(Err(alive)) => alive,
+    let roles = roles.map_err(|failed| match existing_node.map(|it| check_dead(&status, it)) {
+        Some(Err(alive_error)) => alive_error,
+        // An unknown name that looks like an address is probably the new machine, given without the
+        // dead server.
         None if !name.as_str().starts_with(|it: char| it.is_ascii_alphabetic()) || name.as_str().contains('.') => {
             CommandError::refused(format!("name the dead server first, as baton server list has it: baton server replace SERVER {host}"))
         }
         _ => failed,
     })?;
-    let new = SetupOptions::connect_to_admit(
+    let setup = SetupOptions::connect_to_admit(
         globals,
         &mesh,
         SetupOptions::for_host(host.clone(), roles.role, package),
     )
     .await?;
-    let mut lines = Vec::new();
+    let mut hints = Vec::new();
     // If the name already belongs to the new machine, an earlier attempt has completed this step.
-    let is_repeated = match (existing, new.member_id(&mesh).await?) {
+    let is_repeated = match (existing_node, setup.member_id(&mesh).await?) {
         (Some(old), Some(id)) if old.id == id && !old.connected => {
             return Err(CommandError::refused(format!(
                 "{host} is the old {name}, whose baton runs again now; nothing was changed. If it stays silent: baton doctor"
@@ -100,36 +102,40 @@ async fn replace_over_ssh(
         (Some(old), id) => id.as_ref() == Some(&old.id),
         (None, _) => true,
     };
-    let old = existing.filter(|_| !is_repeated);
-    old.map_or(Ok(()), |old| check_dead(&status, old))?;
-    let (mut groups, mut agreement, yes) = (Vec::new(), consent.confirmation(None), consent.yes);
+    let dead_node = existing_node.filter(|_| !is_repeated);
+    dead_node.map_or(Ok(()), |old| check_dead(&status, old))?;
+    let (mut group_requests, mut confirmation, yes) =
+        (Vec::new(), consent.confirmation(None), consent.yes);
     for group in &(&roles.serves | &roles.balances) | &roles.builds {
-        let source = GroupSnippets { shared: globals, mesh: &mesh, status: &status, group: &group };
+        let source = GroupSnippets { globals, mesh: &mesh, status: &status, group: &group };
         let request =
-            provisioning_request(source, &RoleAssignment::new(&roles, &group, name), &agreement)
+            provisioning_request(source, &RoleAssignment::new(&roles, &group, name), &confirmation)
                 .await?;
-        groups.push((group, request));
+        group_requests.push((group, request));
     }
-    let requests = Vec::from_iter(groups.iter().filter_map(|(_, request)| request.clone()));
-    agreement.confirm_in_advance(Vec::new(), (&new, &requests), old.map(|_| name)).await?;
+    let requests = Vec::from_iter(group_requests.iter().filter_map(|(_, request)| request.clone()));
+    confirmation
+        .confirm_in_advance(Vec::new(), (&setup, &requests), dead_node.map(|_| name))
+        .await?;
     let lacks_key = roles.role == MemberRole::Member
         && roles.key.as_ref().is_none_or(|rights| rights.services.is_empty());
-    let dead = old.map(|_| name.as_str());
+    let dead_name = dead_node.map(|_| name.as_str());
     let gives_key = lacks_key
-        && crate::provision::deployers::confirm_new_key(globals, &mesh, &host, dead, yes).await;
-    if old.is_some() {
+        && crate::provision::deployers::confirm_new_key(globals, &mesh, &host, dead_name, yes)
+            .await;
+    if dead_node.is_some() {
         let permit: Option<String> = mesh.run_step(SetupStep::MakeRoom(name.clone())).await?;
         globals.print_progress(|| format!("the old {name} is out of the mesh"));
-        lines.extend(permit.map(|it| open_permit_hint(name, &it)));
+        hints.extend(permit.map(|it| open_permit_hint(name, &it)));
     }
-    let added = new.with_keys(roles.key.is_none()).add(globals, &mesh).await?.pop();
-    let (successor, access) =
-        added.ok_or_else(|| CommandError::error(format!("{host} has not joined the mesh")))?;
+    let added_server = setup.with_keys(roles.key.is_none()).add(globals, &mesh).await?.pop();
+    let (successor, access) = added_server
+        .ok_or_else(|| CommandError::error(format!("{host} has not joined the mesh")))?;
     if let (Some(rights), MeshHandle::Ssh(server)) = (&roles.key, &access) {
         if access.run_step::<Option<serde_json::Value>>(SetupStep::OwnKey).await?.is_none() {
             replace_key(&mesh, server, rights.clone()).await?;
         }
-        lines.push(format!("the key of the old {name} is still valid. If others may have its disk, read: baton key remove --help"));
+        hints.push(format!("the key of the old {name} is still valid. If others may have its disk, read: baton key remove --help"));
     }
     if let Some(laptop) = globals.laptop.as_ref().filter(|_| successor != *name) {
         laptop.update_project(|project| project.forget(name.as_str()))?;
@@ -142,7 +148,7 @@ async fn replace_over_ssh(
         gives_key,
     )
     .await?;
-    if let Some(setup) = old.and(status.local_setups.get(name.as_str())) {
+    if let Some(setup) = dead_node.and(status.local_setups.get(name.as_str())) {
         // Print this now: a later step may fail, and the mesh forgets the old server's setup when
         // it is removed.
         lost_setup_warnings(&mesh, (name, &successor), setup)
@@ -151,30 +157,30 @@ async fn replace_over_ssh(
             .for_each(|line| eprint_line(&printable(line)));
     }
     let mut messages = Vec::new();
-    for (group, request) in groups {
-        let succession = RoleAssignment::new(&roles, &group, &successor);
+    for (group, request) in group_requests {
+        let assignment = RoleAssignment::new(&roles, &group, &successor);
         match request {
             Some(request) => {
                 _ = servers::provision(
                     globals,
                     vec![server.clone()],
                     |_| request.clone(),
-                    agreement.clone(),
+                    confirmation.clone(),
                 )
                 .await?
             }
             None => {
-                lines.push(manual_step_hint(&group, &succession));
+                hints.push(manual_step_hint(&group, &assignment));
                 continue;
             }
         }
-        messages.extend(mesh.run_step::<Vec<String>>(SetupStep::Succeed(succession)).await?);
+        messages.extend(mesh.run_step::<Vec<String>>(SetupStep::Succeed(assignment)).await?);
     }
     messages.push(format!("{successor} has replaced the old {name}"));
     print_done(
         globals.output,
         json!({"replaced": name, "server": successor, "roles": roles}),
-        &[messages, lines].concat().join("\n"),
+        &[messages, hints].concat().join("\n"),
     );
     Ok(())
 }
@@ -183,26 +189,30 @@ async fn replace_over_ssh(
 /// defined only in the `node.toml` of its servers.
 async fn provisioning_request(
     source: GroupSnippets<'_>,
-    old: &RoleAssignment,
-    agreement: &ProvisionConfirmation,
+    old_roles: &RoleAssignment,
+    confirmation: &ProvisionConfirmation,
 ) -> Result<Option<ProvisionRequest>, CommandError> {
-    let Some(view) = source.status.group(&old.group).filter(|view| view.settings.defined) else {
+    let Some(view) = source.status.group(&old_roles.group).filter(|view| view.settings.defined)
+    else {
         return Ok(None);
     };
     let settings = view.settings.clone();
     let role = GroupRole {
-        serves: old.serves,
-        builds: old.builds,
-        has_domains: old.balances && settings.has_balancer_site(),
+        serves: old_roles.serves,
+        builds: old_roles.builds,
+        has_domains: old_roles.balances && settings.has_balancer_site(),
     };
-    let others = settings.balancers.iter().filter(|name| {
-        *name != old.server.as_str() && role.has_domains && settings.domains.has_own_certificate
+    let certificate_sources = settings.balancers.iter().filter(|name| {
+        *name != old_roles.server.as_str()
+            && role.has_domains
+            && settings.domains.has_own_certificate
     });
-    let certificate = fetch_certificate(source.shared, &old.group, others).await;
+    let certificate =
+        fetch_certificate(source.globals, &old_roles.group, certificate_sources).await;
     let mut blueprint = GroupBlueprint { settings, certificate, ..GroupBlueprint::default() };
     blueprint.snippets =
-        source.for_new_servers(&blueprint.snippet_targets(role), agreement).await?;
-    Ok(Some(blueprint.request(&old.group, role)))
+        source.for_new_servers(&blueprint.snippet_targets(role), confirmation).await?;
+    Ok(Some(blueprint.request(&old_roles.group, role)))
 }
 
 /// Returns warnings about the followers and notifications of the old server. They cannot be
@@ -212,14 +222,16 @@ async fn lost_setup_warnings(
     (old, new): (&NodeName, &NodeName),
     setup: &LocalSetup,
 ) -> Vec<String> {
-    let with_key = mesh
+    let servers_with_key = mesh
         .run_step::<Deployers>(SetupStep::Deployers)
         .await
         .map(|deployers| deployers.with_key)
         .unwrap_or_default();
-    let deployer =
-        with_key.get(new.as_str()).or(with_key.first()).map_or(new.as_str(), String::as_str);
-    let follows = setup.follows.iter().map(|(group, args)| {
+    let deployer = servers_with_key
+        .get(new.as_str())
+        .or(servers_with_key.first())
+        .map_or(new.as_str(), String::as_str);
+    let follow_warnings = setup.follows.iter().map(|(group, args)| {
         let fix = Fix::follow(group, args.first().map_or("SOURCE", String::as_str))
             .with_options(args.iter().skip(1).cloned());
         format!(
@@ -227,10 +239,10 @@ async fn lost_setup_warnings(
             fix.on(deployer).hint("to go on").to_text(relay::shell_context())
         )
     });
-    let notifications = setup.notifications.iter().map(|name| {
+    let notification_warnings = setup.notifications.iter().map(|name| {
         format!("warning: the old {old} has sent notifications to {name}, and {new} does not. Add [notifications.{name}] to its /etc/baton/node.toml, and try it there: baton notify")
     });
-    follows.chain(notifications).collect()
+    follow_warnings.chain(notification_warnings).collect()
 }
 
 fn manual_step_hint(
@@ -252,7 +264,8 @@ struct ReplaceResult {
     replaced: NodeName,
     /// Absent if this node does not hold the mesh's key.
     token: Option<String>,
-    /// Open permit of the dead node. It still counts against the cap.
+    /// Open permit (permission to be out of service) of the dead node. It still counts against the
+    /// limit on unavailable servers.
     permit: Option<String>,
 }
 
@@ -267,8 +280,8 @@ async fn replace_with_token(globals: &GlobalOptions, name: &NodeName) -> Result<
     // Issue the token before the removal, so that a failure here changes nothing.
     let token = match token::can_issue(&globals.client_context()) {
         true => {
-            let new = token::JoinTokenOptions::for_one(node.role, &node.rights);
-            Some(token::issue(&globals.client_context(), new).await?.to_string())
+            let token_options = token::JoinTokenOptions::for_one(node.role, &node.rights);
+            Some(token::issue(&globals.client_context(), token_options).await?.to_string())
         }
         false => None,
     };
@@ -299,7 +312,7 @@ fn check_dead(status: &MeshStatus, node: &NodeView) -> Result<(), CommandError> 
 
 fn next_steps(result: &ReplaceResult) -> String {
     let name = &result.replaced;
-    let join = result.token.as_ref().map_or_else(
+    let join_instructions = result.token.as_ref().map_or_else(
         || {
             format!(
                 "baton join\nIt needs a token, and this server cannot make one. Run baton token on the server that founded the mesh. \
@@ -311,7 +324,7 @@ fn next_steps(result: &ReplaceResult) -> String {
     let permit =
         result.permit.as_ref().map(|permit| format!("\n{}", open_permit_hint(name, permit)));
     format!(
-        "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
+        "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join_instructions}{}\n\
          A signing key of the old {name} is still valid. If others may have its disk, read: baton key remove --help\n\
          To set up the new machine over ssh instead, with the groups and sites of the old one: baton server replace USER@{name}",
         permit.unwrap_or_default()

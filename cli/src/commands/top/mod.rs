@@ -41,13 +41,13 @@ const ACTION_KEYS: [(char, RolloutOperation); 5] = [
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-fn with_worded_problems(mut overview: Overview) -> Overview {
+fn with_rendered_problems(mut overview: Overview) -> Overview {
     overview.status.render_problems(crate::laptop::relay::shell_context());
     overview
 }
 
 pub async fn run(globals: &GlobalOptions) -> CommandResult {
-    let overview = with_worded_problems(globals.client().overview().await?);
+    let overview = with_rendered_problems(globals.client().overview().await?);
     if globals.output == OutputFormat::Json || !Terminal::is_available() {
         show(globals.output, &overview, |snapshot| {
             View::Overview.render(snapshot, None, 100).join("\n")
@@ -61,7 +61,7 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     let (sender, mut updates) = tokio::sync::mpsc::channel(1);
     let client = globals.client();
     tokio::spawn(async move {
-        while sender.send(client.overview().await.map(with_worded_problems)).await.is_ok() {
+        while sender.send(client.overview().await.map(with_rendered_problems)).await.is_ok() {
             tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     });
@@ -99,9 +99,9 @@ enum Footer {
 impl TopState {
     fn new(overview: Overview) -> Self {
         let groups = &overview.status.groups;
-        let busy =
+        let group_in_rollout =
             groups.iter().find(|group| group.last_rollout.as_ref().is_some_and(|it| !it.over));
-        let group = busy.or(groups.first()).map(|group| group.name.clone());
+        let group = group_in_rollout.or(groups.first()).map(|group| group.name.clone());
         Self {
             overview,
             refresh_error: None,
@@ -151,9 +151,9 @@ impl TopState {
     }
 
     fn confirmation_for(&self, key: char) -> Option<Footer> {
-        let ((_, order), rollout) =
+        let ((_, operation), rollout) =
             (ACTION_KEYS.into_iter().find(|(it, _)| *it == key)?, self.rollout()?);
-        let action = rollout.actions.iter().find(|action| action.order == order)?.clone();
+        let action = rollout.actions.iter().find(|action| action.order == operation)?.clone();
         Some(Footer::Confirmation { group: rollout.group.clone(), title: rollout.title(), action })
     }
 
@@ -172,10 +172,13 @@ impl TopState {
         lines.push(String::new());
         let (body, footer) =
             (self.view.render(&self.overview, self.group.as_deref(), width), self.footer(width));
-        let room = height.saturating_sub(lines.len() + footer.len());
-        self.scroll = self.scroll.min(body.len().saturating_sub(room));
+        let body_height = height.saturating_sub(lines.len() + footer.len());
+        self.scroll = self.scroll.min(body.len().saturating_sub(body_height));
         lines.extend(
-            body.into_iter().skip(self.scroll).chain(std::iter::repeat(String::new())).take(room),
+            body.into_iter()
+                .skip(self.scroll)
+                .chain(std::iter::repeat(String::new()))
+                .take(body_height),
         );
         lines.extend(footer);
         lines
@@ -193,11 +196,11 @@ impl TopState {
             }
             Footer::KeyHelp => {
                 let actions = self.rollout().map(|it| it.actions.as_slice()).unwrap_or_default();
-                let key = |(key, order)| {
-                    let action = actions.iter().find(|action| action.order == order)?;
+                let key_help = |(key, operation)| {
+                    let action = actions.iter().find(|action| action.order == operation)?;
                     Some(format!(", {key} {}", action.label().to_lowercase()))
                 };
-                let action_help: String = ACTION_KEYS.into_iter().filter_map(key).collect();
+                let action_help: String = ACTION_KEYS.into_iter().filter_map(key_help).collect();
                 format!(
                     "q quit, ↑↓ scroll, ←→ group {}{action_help}",
                     self.group.as_deref().unwrap_or_default()

@@ -23,20 +23,20 @@ impl Terminal {
     }
 
     pub(super) fn open() -> io::Result<Self> {
-        let (term, before) = (Term::stdout(), tcgetattr(io::stdin())?);
+        let (term, saved_mode) = (Term::stdout(), tcgetattr(io::stdin())?);
         let (reader, (sender, keys)) = (term.clone(), mpsc::channel(16));
         std::thread::spawn(move || {
             // Stop after a quit key, because another read would put the terminal into raw mode
             // again.
             while let Ok(key) = reader.read_key_raw() {
-                let is_last = matches!(key, Key::Char('q') | Key::CtrlC);
-                if sender.blocking_send(key).is_err() || is_last {
+                let is_quit_key = matches!(key, Key::Char('q') | Key::CtrlC);
+                if sender.blocking_send(key).is_err() || is_quit_key {
                     break;
                 }
             }
         });
         term.write_str(ENTER_ALTERNATE_SCREEN)?;
-        Ok(Self { term, original_mode: before, keys })
+        Ok(Self { term, original_mode: saved_mode, keys })
     }
 
     /// Returns the height and the width.

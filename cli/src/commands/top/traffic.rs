@@ -16,8 +16,8 @@ const SPARKLINES_WIDTH: usize = 2 * CELLS_MAX + "  requests   failed ".len();
 
 /// Renders the traffic of the active rollout, or of the last minute if there is none.
 pub(super) fn render(group: &GroupView, width: usize) -> Vec<String> {
-    let under_way = group.last_rollout.as_ref().filter(|it| !it.over);
-    let (versions, period) = match under_way.and_then(|it| it.traffic.as_ref()) {
+    let active_rollout = group.last_rollout.as_ref().filter(|it| !it.over);
+    let (versions, period) = match active_rollout.and_then(|it| it.traffic.as_ref()) {
         Some(traffic) => (&traffic.versions, "requests during the rollout:"),
         None => (&group.traffic, "requests of the last minute:"),
     };
@@ -25,35 +25,35 @@ pub(super) fn render(group: &GroupView, width: usize) -> Vec<String> {
     if versions.iter().any(|it| it.requests.is_some()) {
         lines.extend(wrap(period, width));
     }
-    let steps = versions.iter().map(|it| it.steps.len()).max().unwrap_or(0);
+    let step_count = versions.iter().map(|it| it.steps.len()).max().unwrap_or(0);
     for version in versions {
         lines.extend(wrap(&version.to_string(), width));
-        lines.extend(sparklines(version, steps).filter(|_| width >= SPARKLINES_WIDTH));
+        lines.extend(sparklines(version, step_count).filter(|_| width >= SPARKLINES_WIDTH));
     }
-    if let Some(guard) = under_way.and_then(|it| it.error_guard.as_ref()) {
+    if let Some(guard) = active_rollout.and_then(|it| it.error_guard.as_ref()) {
         lines.extend(wrap(&format!("error guard: {}", guard.text), width));
     }
-    if let Some(suspicion) = under_way.and_then(|it| it.suspicion.as_ref()) {
+    if let Some(suspicion) = active_rollout.and_then(|it| it.suspicion.as_ref()) {
         lines.extend(wrap(&format!("waits for more requests: {suspicion}"), width));
     }
     lines
 }
 
-/// Draws the total and the failed requests of a version on the same scale, over `steps` time steps.
-/// Returns `None` if there are no requests.
-fn sparklines(traffic: &VersionTraffic, steps: usize) -> Option<String> {
-    let steps_per_cell = steps.div_ceil(CELLS_MAX).max(1);
+/// Draws the total and the failed requests of a version on the same scale, over `step_count` time
+/// steps. Returns `None` if there are no requests.
+fn sparklines(traffic: &VersionTraffic, step_count: usize) -> Option<String> {
+    let steps_per_cell = step_count.div_ceil(CELLS_MAX).max(1);
     let mut cells: Vec<RequestCount> =
         traffic.steps.chunks(steps_per_cell).map(|it| it.iter().copied().sum()).collect();
-    cells.resize(steps.div_ceil(steps_per_cell), RequestCount::default());
-    let most = cells.iter().map(|it| it.total()).max().filter(|most| *most > 0)?;
+    cells.resize(step_count.div_ceil(steps_per_cell), RequestCount::default());
+    let max_count = cells.iter().map(|it| it.total()).max().filter(|most| *most > 0)?;
     let symbol = |count: u64| {
-        let height = count.saturating_mul(HEIGHTS.len() as u64).div_ceil(most) as usize;
+        let height = count.saturating_mul(HEIGHTS.len() as u64).div_ceil(max_count) as usize;
         height.checked_sub(1).and_then(|it| HEIGHTS.get(it)).copied().unwrap_or('·')
     };
-    let all: String = cells.iter().map(|it| symbol(it.total())).collect();
-    let failed: String = cells.iter().map(|it| symbol(it.failed)).collect();
-    Some(format!("  requests {all}  failed {failed}"))
+    let total_line: String = cells.iter().map(|it| symbol(it.total())).collect();
+    let failed_line: String = cells.iter().map(|it| symbol(it.failed)).collect();
+    Some(format!("  requests {total_line}  failed {failed_line}"))
 }
 
 #[cfg(test)]

@@ -66,17 +66,17 @@ pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
 
 /// Puts as many pieces into each line as fit.
 fn fill(pieces: impl Iterator<Item = String>, gap: &str, width: usize) -> Vec<String> {
-    let (mut lines, mut used) = (Vec::<String>::new(), 0);
+    let (mut lines, mut used_width) = (Vec::<String>::new(), 0);
     for piece in pieces {
         let length = measure_text_width(&piece);
-        match lines.last_mut().filter(|_| used + gap.len() + length <= width) {
+        match lines.last_mut().filter(|_| used_width + gap.len() + length <= width) {
             Some(line) => {
                 line.extend([gap, &piece]);
-                used += gap.len() + length;
+                used_width += gap.len() + length;
             }
             None => {
                 lines.push(piece);
-                used = length;
+                used_width = length;
             }
         }
     }
@@ -104,16 +104,16 @@ fn render_overview(overview: &Overview, selected: Option<&str>, width: usize) ->
     lines.extend(notices(MessageLevel::Problem));
     for group in &status.groups {
         let serving = group.serving.map_or("?".to_owned(), |count| count.to_string());
-        let mark = if selected == Some(&group.name) { "▶ " } else { "" };
-        let name = style(format!("{mark}{}", single_line(&group.name))).bold();
+        let selection_marker = if selected == Some(&group.name) { "▶ " } else { "" };
+        let name = style(format!("{selection_marker}{}", single_line(&group.name))).bold();
         let facts = format!(
             "{}, {serving} of {} in service",
             or_dash(group.version.as_ref()),
             group.members
         );
         lines.extend([String::new(), format!("{name}  {}", single_line(&facts))]);
-        let under_way = group.last_rollout.iter().filter(|it| !it.over);
-        lines.extend(under_way.flat_map(|it| indented(render_rollout(it, width))));
+        let active_rollout = group.last_rollout.iter().filter(|it| !it.over);
+        lines.extend(active_rollout.flat_map(|it| indented(render_rollout(it, width))));
         lines.extend(indented(traffic::render(group, width)));
         lines.extend(indented(render_zones(overview, group, width)));
     }
@@ -143,11 +143,12 @@ fn summary_color(status: &MeshStatus) -> Option<Color> {
 }
 
 fn render_rollout(view: &RolloutView, width: usize) -> Vec<String> {
-    let full = (PROGRESS_BAR_WIDTH * view.arrived)
+    let filled_cells = (PROGRESS_BAR_WIDTH * view.arrived)
         .checked_div(view.total)
         .unwrap_or_default()
         .min(PROGRESS_BAR_WIDTH);
-    let bar = format!("{}{}", "█".repeat(full), "░".repeat(PROGRESS_BAR_WIDTH - full));
+    let bar =
+        format!("{}{}", "█".repeat(filled_cells), "░".repeat(PROGRESS_BAR_WIDTH - filled_cells));
     let permits = format!("permits {} of {}", view.permits, or_dash(view.limit.as_ref()));
     let phase =
         if view.awaits_approval { "approval due".to_owned() } else { view.phase.to_string() };
@@ -164,17 +165,19 @@ fn render_zones(overview: &Overview, group: &GroupView, width: usize) -> Vec<Str
     let (mut zones, mut counts) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, usize>::new());
     for (server, service) in overview.members(&group.name) {
         let (symbol, label) = (state_symbol(group, service), state_label(service));
-        let fetched =
+        let fetch_progress =
             service.fetched_percent.map(|percent| format!(" +{percent} %")).unwrap_or_default();
-        let named =
-            format!("{symbol} {}", single_line(&format!("{} {label}{fetched}", server.name)));
+        let symbol_with_name = format!(
+            "{symbol} {}",
+            single_line(&format!("{} {label}{fetch_progress}", server.name))
+        );
         *counts
             .entry((service.state, single_line(&label).into_owned(), symbol.clone()))
             .or_default() += 1;
         zones.entry(server.zone.as_deref()).or_default().push(if is_large {
             symbol
         } else {
-            named
+            symbol_with_name
         });
     }
     let mut lines = Vec::new();
@@ -215,14 +218,17 @@ fn state_symbol(group: &GroupView, service: &ServiceView) -> String {
 
 fn servers_table(overview: &Overview) -> String {
     let row = |server: &ServerView, service: Option<&ServiceView>| {
-        let is_silent = overview.status.silent.iter().flatten().any(|name| *name == server.name);
+        let is_unreachable =
+            overview.status.silent.iter().flatten().any(|name| *name == server.name);
         vec![
             server.name.clone(),
             or_dash(server.zone.as_ref()),
             overview.describe_role(server),
             or_dash(service.map(|it| &it.group)),
             or_dash(service.and_then(|it| it.version.as_ref())),
-            or_dash(service.map(|it| &it.state).or(is_silent.then_some(&ServiceState::Silent))),
+            or_dash(
+                service.map(|it| &it.state).or(is_unreachable.then_some(&ServiceState::Silent)),
+            ),
             service.and_then(|it| it.detail.clone()).unwrap_or_default(),
         ]
     };

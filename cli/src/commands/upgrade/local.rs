@@ -1,4 +1,5 @@
-//! `baton upgrade --here`: upgrades the local server under a permit.
+//! `baton upgrade --here`: upgrades the local server under a permit (the mesh's permission to take
+//! it out of service).
 //!
 //! The old package is kept, and is installed again if the new daemon does not come up.
 
@@ -26,9 +27,9 @@ use crate::terminal::signals::Signals;
 ///
 /// Without dpkg, the backup is the binary: rpm cannot rebuild an installed package, but the binary
 /// can install itself.
-fn backup_path(globals: &GlobalOptions, system: &ServerPlatform, name: &str) -> PathBuf {
-    let ending = if system.manager == PackageManager::Dpkg { ".deb" } else { "-baton" };
-    globals.data_dir.join(format!("{name}{ending}"))
+fn backup_path(globals: &GlobalOptions, platform: &ServerPlatform, name: &str) -> PathBuf {
+    let suffix = if platform.manager == PackageManager::Dpkg { ".deb" } else { "-baton" };
+    globals.data_dir.join(format!("{name}{suffix}"))
 }
 
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -41,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Installs the package, unless its binary is installed already. Resumes an interrupted upgrade.
 pub(super) async fn run(
     globals: &GlobalOptions,
-    system: &ServerPlatform,
+    platform: &ServerPlatform,
     package: &Package,
 ) -> CommandResult {
     let version = &package.version;
@@ -51,20 +52,23 @@ pub(super) async fn run(
     let server = status
         .node
         .ok_or_else(|| CommandError::refused("this server is in no mesh, and needs no permit: install the new baton like the first one"))?;
-    let [old, previous] = ["replaced", "previous"].map(|name| backup_path(globals, system, name));
-    let mut open = status.maintenance.iter().filter(|it| it.node == server && it.is_upgrade());
-    let interrupted = open.next();
-    // If this is the only server of a group, no cap could ever allow a permit. An upgrade stops no
-    // service, so it proceeds without one.
-    let is_alone =
+    let [replaced_backup, previous_backup] =
+        ["replaced", "previous"].map(|name| backup_path(globals, platform, name));
+    let mut open_upgrades =
+        status.maintenance.iter().filter(|it| it.node == server && it.is_upgrade());
+    let interrupted = open_upgrades.next();
+    // The only server of a group could never get a permit. An upgrade stops no service, so it
+    // proceeds without one.
+    let is_only_server =
         interrupted.is_none() && group_relying_on(&globals.client(), &server).await?.is_some();
-    let was_begun = interrupted.is_some() || (is_alone && old.exists());
-    if was_begun && system.manager == PackageManager::Dpkg {
+    let was_started_earlier = interrupted.is_some() || (is_only_server && replaced_backup.exists());
+    if was_started_earlier && platform.manager == PackageManager::Dpkg {
         // After a power cut, apt refuses to work until dpkg has run.
         run_local("dpkg --configure baton", Input::Empty)?;
     }
-    let holds_permit =
-        |maintenance: &&MaintenanceView| maintenance.state == MaintenanceState::Out && old.exists();
+    let holds_permit = |maintenance: &&MaintenanceView| {
+        maintenance.state == MaintenanceState::Out && replaced_backup.exists()
+    };
     let is_usable = |maintenance: &&MaintenanceView| {
         !matches!(maintenance.state, MaintenanceState::Failed | MaintenanceState::Returning)
     };
@@ -73,12 +77,12 @@ pub(super) async fn run(
     // Otherwise the installed baton is intact, and a leftover backup may be of an even older
     // version.
     let is_half_installed = is_up_to_date.is_err()
-        && (interrupted.filter(holds_permit).is_some() || (is_alone && was_begun));
+        && (interrupted.filter(holds_permit).is_some() || (is_only_server && was_started_earlier));
     let is_up_to_date = !is_half_installed && is_up_to_date?;
-    let id = match (is_up_to_date, interrupted) {
+    let permit_id = match (is_up_to_date, interrupted) {
         (true, None) => {
-            if old.exists() {
-                rotate_backup(globals, &server, (&old, &previous))?;
+            if replaced_backup.exists() {
+                rotate_backup(globals, &server, (&replaced_backup, &previous_backup))?;
             }
             eprint_line(&format!("{server} has this binary already, and is skipped"));
             return Ok(Exit::Done);
@@ -86,32 +90,38 @@ pub(super) async fn run(
         (true, Some(interrupted)) => Some(interrupted.id),
         (false, Some(interrupted)) if holds_permit(&interrupted) => {
             if let Err(reason) = install(globals, package).await {
-                return roll_back(globals, (&server, Some(interrupted.id)), &old, &reason).await;
+                return roll_back(
+                    globals,
+                    (&server, Some(interrupted.id)),
+                    &replaced_backup,
+                    &reason,
+                )
+                .await;
             }
             Some(interrupted.id)
         }
-        (false, _) if is_alone && is_half_installed => {
+        (false, _) if is_only_server && is_half_installed => {
             if let Err(reason) = install(globals, package).await {
-                return roll_back(globals, (&server, None), &old, &reason).await;
+                return roll_back(globals, (&server, None), &replaced_backup, &reason).await;
             }
             None
         }
         (false, _) => {
             // Finish the backup before anything changes. It replaces the backup of an earlier
             // attempt only once the permit is granted.
-            let copy = copy_installed(&globals.data_dir, system)?;
-            let id = match interrupted.filter(is_usable) {
-                Some(it) => Some(
+            let new_backup = copy_installed(&globals.data_dir, platform)?;
+            let permit_id = match interrupted.filter(is_usable) {
+                Some(maintenance) => Some(
                     await_permit(
                         globals,
                         &mut signals,
-                        (&server, it.id),
+                        (&server, maintenance.id),
                         "nothing was installed",
                         PERMIT_TIMEOUT,
                     )
                     .await?,
                 ),
-                None if is_alone => {
+                None if is_only_server => {
                     check_safe_without_permit(&globals.client().status().await?).map(|()| None)?
                 }
                 None => {
@@ -120,25 +130,30 @@ pub(super) async fn run(
                 }
             };
             // Close the file, because a binary that is open for writing cannot be executed.
-            let kept = copy.persist(&old).map(drop).map_err(|it| it.error);
-            let installed = match kept.and_then(|()| File::open(&globals.data_dir)?.sync_all()) {
-                Ok(()) => install(globals, package).await,
-                Err(error) => Err(error.to_string()),
-            };
-            if let Err(reason) = installed {
-                return roll_back(globals, (&server, id), &old, &reason).await;
+            let persist_result =
+                new_backup.persist(&replaced_backup).map(drop).map_err(|it| it.error);
+            let install_result =
+                match persist_result.and_then(|()| File::open(&globals.data_dir)?.sync_all()) {
+                    Ok(()) => install(globals, package).await,
+                    Err(error) => Err(error.to_string()),
+                };
+            if let Err(reason) = install_result {
+                return roll_back(globals, (&server, permit_id), &replaced_backup, &reason).await;
             }
-            id
+            permit_id
         }
     };
-    if let Some(id) = id {
-        finish(globals, &mut signals, id, &server).await?;
+    if let Some(permit_id) = permit_id {
+        finish(globals, &mut signals, permit_id, &server).await?;
     }
-    let which =
-        if rotate_backup(globals, &server, (&old, &previous))? { "the old" } else { "this" };
+    let kept_package = if rotate_backup(globals, &server, (&replaced_backup, &previous_backup))? {
+        "the old"
+    } else {
+        "this"
+    };
     eprint_line(&format!(
-        "{server} runs baton {version}, and keeps {which} package as {}",
-        previous.display()
+        "{server} runs baton {version}, and keeps {kept_package} package as {}",
+        previous_backup.display()
     ));
     // The baton that has started this command may be too old to print the level.
     let level = globals.client().status().await?.level;
@@ -149,9 +164,9 @@ pub(super) async fn run(
 /// Checks what a permit would guarantee: all servers are reachable, and no rollout or maintenance
 /// is under way.
 fn check_safe_without_permit(status: &MeshStatus) -> Result<(), CommandError> {
-    let moving =
+    let group_in_rollout =
         status.groups.iter().find(|group| group.rollout.is_some_and(|state| !state.is_finished()));
-    let (message, exit) = match (moving, status.maintenance.first()) {
+    let (message, exit) = match (group_in_rollout, status.maintenance.first()) {
         (Some(group), _) => (format!("{} has a rollout", group.name), Exit::Conflict),
         (_, Some(work)) => (format!("{} is in maintenance", work.node), Exit::Conflict),
         _ if status.silent.as_ref().is_none_or(|silent| !silent.is_empty()) => {
@@ -169,64 +184,73 @@ fn check_safe_without_permit(status: &MeshStatus) -> Result<(), CommandError> {
 /// upgrade would look interrupted, and the package would be installed twice.
 fn lock_upgrade(globals: &GlobalOptions) -> Result<File, CommandError> {
     let path = globals.data_dir.join("upgrade.lock");
-    let failed = |error| CommandError::error(format!("{}: {error}", path.display()));
-    let lock = access::FileAccess::Private.create_file(&path).map_err(failed)?;
+    let file_error = |error| CommandError::error(format!("{}: {error}", path.display()));
+    let lock = access::FileAccess::Private.create_file(&path).map_err(file_error)?;
     if lock.try_lock().is_err() {
         eprint_line("waits for an upgrade that is under way on this server");
-        lock.lock().map_err(failed)?;
+        lock.lock().map_err(file_error)?;
     }
     Ok(lock)
 }
 
-/// Renames the backup `old` to `previous`, and returns whether it did. After a downgrade,
-/// `previous` is left unchanged: otherwise repeating the command would reinstall the version that
-/// the admin has just left.
+/// Renames the backup `replaced_backup` to `previous_backup`, and returns whether it did. After a
+/// downgrade, `previous_backup` is left unchanged: otherwise repeating the command would reinstall
+/// the version that the admin has just left.
 fn rotate_backup(
     globals: &GlobalOptions,
     server: &str,
-    (old, previous): (&Path, &Path),
+    (replaced_backup, previous_backup): (&Path, &Path),
 ) -> Result<bool, CommandError> {
-    let has_gone_back = Package::read(previous)
+    let is_downgrade = Package::read(previous_backup)
         .is_ok_and(|package| is_installed(globals, &package).unwrap_or(false));
-    let kept =
-        if has_gone_back { std::fs::remove_file(old) } else { std::fs::rename(old, previous) };
-    kept.and_then(|()| File::open(&globals.data_dir)?.sync_all()).map(|()| !has_gone_back).map_err(
-        |error| {
-            CommandError::error(format!("{server} is upgraded, but {}: {error}", old.display()))
-        },
-    )
+    let rotate_result = if is_downgrade {
+        std::fs::remove_file(replaced_backup)
+    } else {
+        std::fs::rename(replaced_backup, previous_backup)
+    };
+    rotate_result
+        .and_then(|()| File::open(&globals.data_dir)?.sync_all())
+        .map(|()| !is_downgrade)
+        .map_err(|error| {
+            CommandError::error(format!(
+                "{server} is upgraded, but {}: {error}",
+                replaced_backup.display()
+            ))
+        })
 }
 
 /// Compares the binaries too, because two builds may have the same version.
 fn is_installed(globals: &GlobalOptions, package: &Package) -> Result<bool, CommandError> {
-    let system = ServerPlatform::detect_local()?;
-    if system.installed_version.is_none() {
+    let platform = ServerPlatform::detect_local()?;
+    if platform.installed_version.is_none() {
         return Err(CommandError::refused(
             "baton was copied to this server, and not installed: run the new binary's `baton install`, or replace the binary by hand \
              and restart the daemon",
         ));
     }
     // Not every system has cmp.
-    let compare = format!(r#"[ "$(sha256sum <"$program")" = "$(sha256sum <{INSTALLED_PATH})" ]"#);
-    let script =
-        package.kind.unpack_script(&shell_quote(&globals.data_dir.to_string_lossy()), &compare);
-    Ok(package.is_installed_on(&system)
+    let compare_command =
+        format!(r#"[ "$(sha256sum <"$program")" = "$(sha256sum <{INSTALLED_PATH})" ]"#);
+    let script = package
+        .kind
+        .unpack_script(&shell_quote(&globals.data_dir.to_string_lossy()), &compare_command);
+    Ok(package.is_installed_on(&platform)
         && run_local(&script, Input::File(package.open()?))?.succeeded)
 }
 
 /// Writes the installed baton to a new file in `directory`.
 fn copy_installed(
     directory: &Path,
-    system: &ServerPlatform,
+    platform: &ServerPlatform,
 ) -> Result<NamedTempFile, CommandError> {
-    let written = access::temporary_file(directory, ".baton-").and_then(|file| {
-        match system.manager {
+    let copy_result = access::temporary_file(directory, ".baton-").and_then(|file| {
+        match platform.manager {
             PackageManager::Dpkg => package::repack(file.path()).map_err(std::io::Error::other)?,
             PackageManager::Rpm | PackageManager::None => _ = std::fs::copy(INSTALLED_PATH, &file)?,
         }
         file.as_file().sync_all().map(|()| file)
     });
-    written.map_err(|error| {
+    copy_result.map_err(|error| {
         CommandError::error(format!(
             "cannot keep the old package in {}: {error}",
             directory.display()
@@ -262,38 +286,40 @@ async fn install(globals: &GlobalOptions, package: &Package) -> Result<(), Strin
 /// Returns whether a leader has responded and has a report from this node. With older versions,
 /// only the first can be checked.
 fn is_seen_by_leader(status: &MeshStatus) -> bool {
-    let is_silent = status.silent.iter().flatten().any(|name| Some(name) == status.node.as_ref());
-    status.there_twice.is_some() && !is_silent
+    let is_unreachable =
+        status.silent.iter().flatten().any(|name| Some(name) == status.node.as_ref());
+    // `there_twice` is set only in a status that a leader has answered.
+    status.there_twice.is_some() && !is_unreachable
 }
 
 /// Installs the old package again, and ends the maintenance.
 async fn roll_back(
     globals: &GlobalOptions,
-    (server, id): (&str, Option<MaintenanceId>),
-    old: &Path,
+    (server, permit_id): (&str, Option<MaintenanceId>),
+    replaced_backup: &Path,
     reason: &str,
 ) -> CommandResult {
     eprint_line(&format!("the upgrade of {server} has failed: {reason}"));
-    let installed = match Package::read(old) {
-        _ if !old.exists() => Ok(()),
+    let install_result = match Package::read(replaced_backup) {
+        _ if !replaced_backup.exists() => Ok(()),
         // The old package may still be installed, for example if another package manager held the
         // lock.
         Ok(package) if is_installed(globals, &package).unwrap_or(false) => Ok(()),
         Ok(package) => install(globals, &package).await,
         Err(failed) => Err(failed.message),
     };
-    if let Err(rollback_error) = installed {
-        let next = id
+    if let Err(rollback_error) = install_result {
+        let return_hint = permit_id
             .map(|_| format!(". When the daemon runs again: baton return {server}"))
             .unwrap_or_default();
         let message = format!(
-            "the old package fails, too: {rollback_error}\nThe services keep running. The old package is {}{next}",
-            old.display()
+            "the old package fails, too: {rollback_error}\nThe services keep running. The old package is {}{return_hint}",
+            replaced_backup.display()
         );
         return Err(CommandError { message, exit: Exit::RollbackIncomplete });
     }
-    let _ = std::fs::remove_file(old);
-    if let Some(id) = id {
+    let _ = std::fs::remove_file(replaced_backup);
+    if let Some(id) = permit_id {
         report_with_retry(globals, id, WorkState::Returned, server).await?;
     }
     Err(CommandError { message: format!("{server} runs the old version"), exit: Exit::RolledBack })

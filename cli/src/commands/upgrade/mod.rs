@@ -70,7 +70,7 @@ fn parse_login(text: &str) -> Result<(String, String), String> {
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let offer = PackageSet::load(&arguments.package)?;
+    let package_set = PackageSet::load(&arguments.package)?;
     if arguments.here && globals.laptop.is_some() {
         return Err(CommandError::refused(
             "from a laptop, name the server: baton upgrade FILE --server SERVER",
@@ -80,10 +80,10 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let status = mesh.status().await?;
     check_idle(&status)?;
     if arguments.here {
-        let system = ServerPlatform::detect_local()?;
-        let package = offer.choose("this server", &system)?;
+        let platform = ServerPlatform::detect_local()?;
+        let package = package_set.choose("this server", &platform)?;
         check_level(globals, &status, package, None)?;
-        return local::run(globals, &system, package).await;
+        return local::run(globals, &platform, package).await;
     }
     let servers = connect_all(
         globals,
@@ -93,12 +93,13 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     )?;
     let mut packages: Vec<&Package> = Vec::new();
     for (name, remote) in &servers {
-        let package = offer.choose(
+        let package = package_set.choose(
             name,
             &remote
                 .as_deref()
                 .map_or_else(ServerPlatform::detect_local, ServerPlatform::detect_remote)?,
         )?;
+        // Check each distinct package only once.
         if !packages.iter().any(|it| std::ptr::eq(*it, package)) {
             check_level(globals, &status, package, remote.as_deref())?;
         }
@@ -117,12 +118,12 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
     let names: Vec<_> = servers.into_iter().map(|(name, _)| name).collect();
     let level = mesh.status().await?.level;
-    let outlook =
+    let next_raise_hint =
         level.as_ref().and_then(LevelView::describe_next_raise).map(|it| format!("\n{it}"));
     let message = format!(
         "done: {count} of {} servers run baton {version}{}",
         status.members,
-        outlook.unwrap_or_default()
+        next_raise_hint.unwrap_or_default()
     );
     print_done(
         globals.output,
@@ -132,15 +133,16 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(Exit::Done)
 }
 
-/// Rejects a package that is too old for the level of the mesh, which would reject its daemon.
+/// Rejects a package that is too old for the level (feature version) of the mesh, which would
+/// reject its daemon.
 fn check_level(
     globals: &GlobalOptions,
     status: &MeshStatus,
     package: &Package,
     server: Option<&SshSession>,
 ) -> Result<(), CommandError> {
-    let needed = status.level.as_ref().map_or(Level::LOWEST, |level| Level(level.mesh));
-    if needed == Level::LOWEST {
+    let mesh_level = status.level.as_ref().map_or(Level::LOWEST, |level| Level(level.mesh));
+    if mesh_level == Level::LOWEST {
         return Ok(());
     }
     // Avoid the temporary directory, which may be mounted `noexec`.
@@ -160,8 +162,8 @@ fn check_level(
     // If the binary does not run at all, the upgrade of the first server reports that with a better
     // error.
     match output.stdout.trim().parse::<Level>() {
-        Ok(highest) if highest < needed => Err(CommandError::refused(format!(
-            "this package is too old: it understands level {highest}, and the mesh has risen to level {needed}. Nothing was changed"
+        Ok(highest) if highest < mesh_level => Err(CommandError::refused(format!(
+            "this package is too old: it understands level {highest}, and the mesh has risen to level {mesh_level}. Nothing was changed"
         ))),
         _ => Ok(()),
     }
@@ -189,15 +191,17 @@ fn check_idle(status: &MeshStatus) -> Result<(), CommandError> {
 async fn upgrade_order(
     mesh: &MeshHandle,
     status: &MeshStatus,
-    only: &[String],
+    selected_servers: &[String],
 ) -> Result<Vec<String>, CommandError> {
     let mut nodes = mesh.nodes().await?;
-    if let Some(name) = only.iter().find(|name| nodes.iter().all(|node| node.name != **name)) {
+    if let Some(name) =
+        selected_servers.iter().find(|name| nodes.iter().all(|node| node.name != **name))
+    {
         return Err(CommandError::refused(format!(
             "there is no server {name}; to list them: baton server list"
         )));
     }
-    nodes.retain(|node| only.is_empty() || only.contains(&node.name));
+    nodes.retain(|node| selected_servers.is_empty() || selected_servers.contains(&node.name));
     nodes.sort_by_key(|node| (Some(&node.name) == status.leader.as_ref(), node.votes));
     Ok(nodes.into_iter().map(|node| node.name).collect())
 }
@@ -213,7 +217,7 @@ fn connect_all(
     arguments: &Arguments,
 ) -> Result<Vec<UpgradeTarget>, CommandError> {
     let connect = |name: String| {
-        let named = arguments
+        let explicit_login = arguments
             .login
             .iter()
             .find(|(server, _)| *server == name)
@@ -224,10 +228,14 @@ fn connect_all(
                 Some(Ok(Arc::clone(server)))
             }
             (_, Some(laptop)) => Some(
-                SshSession::open(named.map_or_else(|| laptop.login_for(&name), Into::into))
-                    .map(Arc::new),
+                SshSession::open(
+                    explicit_login.map_or_else(|| laptop.login_for(&name), Into::into),
+                )
+                .map(Arc::new),
             ),
-            (_, None) => Some(SshSession::connect_unattended(named.unwrap_or(&name)).map(Arc::new)),
+            (_, None) => {
+                Some(SshSession::connect_unattended(explicit_login.unwrap_or(&name)).map(Arc::new))
+            }
         };
         let remote = remote.transpose().map_err(|failed| CommandError {
             message: format!(

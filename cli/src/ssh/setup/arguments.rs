@@ -49,20 +49,20 @@ impl SetupOptions {
         hosts: Vec<String>,
         package: Vec<PathBuf>,
     ) -> Result<ServerSetup, CommandError> {
-        let taken = Vec::from_iter(mesh.nodes().await?.into_iter().map(|it| it.name));
-        let new = Self::connect_to_admit(globals, mesh, Self::for_members(hosts, package))
+        let taken_names = Vec::from_iter(mesh.nodes().await?.into_iter().map(|it| it.name));
+        let setup = Self::connect_to_admit(globals, mesh, Self::for_members(hosts, package))
             .await?
-            .check(&taken)?;
-        new.check_names_are_free(mesh).await?;
-        Ok(new)
+            .check(&taken_names)?;
+        setup.check_names_are_free(mesh).await?;
+        Ok(setup)
     }
 
-    /// Checks that `mesh` can admit new members, and logs in to the `new` machines. Changes
+    /// Checks that `mesh` can admit new members, and logs in to the `options` machines. Changes
     /// nothing.
     pub async fn connect_to_admit(
         globals: &GlobalOptions,
         mesh: &MeshHandle,
-        new: Self,
+        options: Self,
     ) -> Result<ServerSetup, CommandError> {
         if !mesh.run_step::<bool>(SetupStep::CanAdmit).await? {
             return Err(CommandError::refused(
@@ -72,7 +72,11 @@ impl SetupOptions {
                 },
             ));
         }
-        if globals.laptop.is_some() { new.connect_from_laptop() } else { new.connect().await }
+        if globals.laptop.is_some() {
+            options.connect_from_laptop()
+        } else {
+            options.connect().await
+        }
     }
 
     /// Returns the options for one host with this role.
@@ -133,21 +137,21 @@ impl SetupOptions {
     pub async fn connect(self) -> Result<ServerSetup, CommandError> {
         let hosts = self.hosts()?;
         let packages = Arc::new(PackageSet::load(&self.package)?);
-        let (reached, mut failures) = run_all(hosts.into_iter().map(connect).collect()).await;
-        let (mut local, mut servers) = (Vec::new(), Vec::new());
-        for (host, remote) in reached {
+        let (connections, mut failures) = run_all(hosts.into_iter().map(connect).collect()).await;
+        let (mut this_machine, mut servers) = (Vec::new(), Vec::new());
+        for (host, remote) in connections {
             match remote {
                 Some(remote) => servers.push((host, Arc::new(remote))),
                 None => {
                     failures.extend(check_founder(&host).err());
-                    local.push(host);
+                    this_machine.push(host);
                 }
             }
         }
         if failures.is_empty() {
             return Ok(ServerSetup {
                 packages,
-                local_hosts: local,
+                local_hosts: this_machine,
                 servers,
                 founder: None,
                 gives_keys: true,
@@ -158,7 +162,7 @@ impl SetupOptions {
         if lines.iter().filter(|line| line.contains(UNKNOWN_HOST_KEY)).count() > 1 {
             lines.push(known_hosts_advice());
         }
-        if self.inventory.is_some() && self.limit.is_empty() && local.is_empty() {
+        if self.inventory.is_some() && self.limit.is_empty() && this_machine.is_empty() {
             lines.push(
                 "No host of the inventory has the name or an address of this server. If one is this server, leave it \
                  out: --limit '!HOST'"
@@ -170,14 +174,17 @@ impl SetupOptions {
 
     /// Returns the servers from the options or the inventory, without duplicates.
     fn hosts(&self) -> Result<Vec<SetupHost>, CommandError> {
-        let named = |names: &[String], role| {
+        let hosts_with_role = |names: &[String], role| {
             names.iter().map(|name| SetupHost::from_destination(name, role)).collect::<Vec<_>>()
         };
         let mut hosts = match &self.inventory {
             Some(path) => Inventory::read(path)?.hosts(&self.limit, &self.witnesses)?,
             None => {
-                let members = named(&self.members, MemberRole::Member);
-                members.into_iter().chain(named(&self.witnesses, MemberRole::Witness)).collect()
+                let members = hosts_with_role(&self.members, MemberRole::Member);
+                members
+                    .into_iter()
+                    .chain(hosts_with_role(&self.witnesses, MemberRole::Witness))
+                    .collect()
             }
         };
         let mut seen = BTreeSet::new();
@@ -218,10 +225,10 @@ fn check_founder(host: &SetupHost) -> Result<(), CommandError> {
 /// server.
 fn known_hosts_advice() -> String {
     let system = rustix::system::uname();
-    let (user, local) = (sudo_user(), system.nodename().to_string_lossy());
+    let (user, local_name) = (sudo_user(), system.nodename().to_string_lossy());
     let user = user.as_deref().unwrap_or("root");
     format!(
-        "To accept all host keys that your own machine knows, run there: ssh {user}@{local} 'cat >>.ssh/known_hosts' \
+        "To accept all host keys that your own machine knows, run there: ssh {user}@{local_name} 'cat >>.ssh/known_hosts' \
          <~/.ssh/known_hosts"
     )
 }

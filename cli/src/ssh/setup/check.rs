@@ -30,12 +30,14 @@ echo written"#;
 
 impl ServerSetup {
     /// Rejects servers for which there is no package. A server whose host name clashes with another
-    /// new server, or with a name in `taken`, is named after the destination that the admin typed.
-    pub fn check(mut self, taken: &[String]) -> Result<Self, CommandError> {
+    /// new server, or with a name in `taken_names`, is named after the destination that the admin
+    /// typed.
+    pub fn check(mut self, taken_names: &[String]) -> Result<Self, CommandError> {
         let (mut failures, mut by_host_name) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
-        let mut taken = taken.to_vec();
+        let mut taken_names = taken_names.to_vec();
         if !self.is_from_laptop {
-            taken.push(run_local(HOST_NAME_SCRIPT, Input::Empty)?.stdout.trim().to_lowercase());
+            taken_names
+                .push(run_local(HOST_NAME_SCRIPT, Input::Empty)?.stdout.trim().to_lowercase());
         }
         for (host, remote) in &mut self.servers {
             failures.extend(
@@ -49,15 +51,16 @@ impl ServerSetup {
                 .or_default()
                 .push(host);
         }
-        let (clashing, single): (Vec<_>, Vec<_>) =
-            by_host_name.into_iter().partition(|(name, all)| all.len() > 1 || taken.contains(name));
-        let mut assigned = Vec::from_iter(single.into_iter().map(|(name, _)| name));
-        for (host_name, hosts) in clashing {
+        let (clashing_hosts, unique_hosts): (Vec<_>, Vec<_>) = by_host_name
+            .into_iter()
+            .partition(|(name, hosts)| hosts.len() > 1 || taken_names.contains(name));
+        let mut assigned_names = Vec::from_iter(unique_hosts.into_iter().map(|(name, _)| name));
+        for (host_name, hosts) in clashing_hosts {
             for host in hosts {
                 host.name = name_from_destination(&host.login.host)
-                    .filter(|it| !assigned.contains(&it.to_string()));
+                    .filter(|it| !assigned_names.contains(&it.to_string()));
                 match &host.name {
-                    Some(name) => assigned.push(name.to_string()),
+                    Some(name) => assigned_names.push(name.to_string()),
                     None => failures.push(format!("{}: another server has its host name, {host_name}. Give it its own, there: hostnamectl set-hostname NAME", host.login.host)),
                 }
             }
@@ -86,8 +89,8 @@ impl ServerSetup {
             let name = name
                 .or_else(|| host.name.as_ref().map(NodeName::to_string))
                 .unwrap_or_else(|| host_name.clone());
-            let (nodes, typed) = (mesh.nodes().await?, &host.login.host);
-            let replace = |name: &str| {
+            let (nodes, host_argument) = (mesh.nodes().await?, &host.login.host);
+            let replace_hint = |name: &str| {
                 format!(
                     "If this machine is to take its place: baton server replace {name} {}",
                     host.login.destination
@@ -95,12 +98,12 @@ impl ServerSetup {
             };
             match nodes.iter().find(|node| node.name == name) {
                 Some(node) if node.connected => failures.push(format!(
-                    "{typed}: another server of the mesh is called {name}. Give this one its own name, there: hostnamectl set-hostname NAME"
+                    "{host_argument}: another server of the mesh is called {name}. Give this one its own name, there: hostnamectl set-hostname NAME"
                 )),
-                Some(_) => failures.push(format!("{typed}: the mesh still has a server {name}, which does not answer. {}", replace(&name))),
+                Some(_) => failures.push(format!("{host_argument}: the mesh still has a server {name}, which does not answer. {}", replace_hint(&name))),
                 None if nodes.iter().any(|node| node.name == host_name && !node.connected) => eprint_line(&format!(
-                    "warning: {typed} has the host name of {host_name}, which does not answer, and joins beside it as {name}. {}",
-                    replace(&host_name)
+                    "warning: {host_argument} has the host name of {host_name}, which does not answer, and joins beside it as {name}. {}",
+                    replace_hint(&host_name)
                 )),
                 None => {}
             }

@@ -44,9 +44,9 @@ pub fn to_toml(variable: &Value) -> Result<String, String> {
     let mut file = access::temporary_file(std::env::temp_dir(), "baton-")
         .map_err(|error| error.to_string())?;
     file.write_all(text.as_bytes()).map_err(|error| error.to_string())?;
-    let checked = Config::load(Some(file.path()), |_| None, |_| None);
+    let load_result = Config::load(Some(file.path()), |_| None, |_| None);
     let path = file.path().display().to_string();
-    checked.map_err(|error| error.to_string().replace(&path, "node.toml"))?;
+    load_result.map_err(|error| error.to_string().replace(&path, "node.toml"))?;
     Ok(text)
 }
 

@@ -23,14 +23,14 @@ impl ServerSetup {
         globals: &GlobalOptions,
         name: &MeshName,
     ) -> Result<MeshHandle, CommandError> {
-        if let Some(other) = globals.mesh.as_ref().filter(|it| *it != name) {
+        if let Some(mesh_option) = globals.mesh.as_ref().filter(|it| *it != name) {
             return Err(CommandError::refused(format!(
-                "--mesh names {other}, and this command {name}. Give both the same name"
+                "--mesh names {mesh_option}, and this command {name}. Give both the same name"
             )));
         }
-        let known = self.prepend_saved_servers(name, globals.mesh.as_ref())?;
+        let saved_identity = self.prepend_saved_servers(name, globals.mesh.as_ref())?;
         let (host, remote) = self.servers.remove(self.find_founder()?);
-        if known.is_some() && MeshIdentity::read(&remote)? != known {
+        if saved_identity.is_some() && MeshIdentity::read(&remote)? != saved_identity {
             return Err(saved_mesh::mesh_conflict_error(&format!(
                 "{} has founded another mesh than the one that this directory knows",
                 remote.host
@@ -38,13 +38,13 @@ impl ServerSetup {
         }
         let installed = install(globals, &self.packages, &host, &remote)?;
         let current_mesh = server::status(&remote)?.and_then(|it| it.mesh);
-        if let Some(other) = current_mesh.as_ref().filter(|it| *it != name.as_str()) {
+        if let Some(other_mesh) = current_mesh.as_ref().filter(|it| *it != name.as_str()) {
             return Err(CommandError::refused(format!(
-                "{}: the server is in mesh {other} already, and not in {name}",
+                "{}: the server is in mesh {other_mesh} already, and not in {name}",
                 remote.host
             )));
         }
-        let configured = configure(globals, &host, Some(&remote))?;
+        let has_new_config = configure(globals, &host, Some(&remote))?;
         if current_mesh.is_none() {
             let output = remote.run(&format!("exec baton init {name} -o json"), Input::Empty)?;
             // Print the recovery key even if the daemon then fails to start, because it is never
@@ -71,29 +71,30 @@ impl ServerSetup {
         // Save the founder right away, so that `baton doctor` can explain why another server fails
         // to join.
         projects::update((&projects::current_directory()?, globals.mesh.as_ref()), |project| {
-            if known.is_none() {
+            if saved_identity.is_none() {
                 *project = Project::new(name, host.login.clone());
             }
         })?;
         self.founder = Some(JoinedServer {
             host,
             remote,
-            is_changed: installed || configured || current_mesh.is_none(),
+            is_changed: installed || has_new_config || current_mesh.is_none(),
         });
         Ok(mesh)
     }
 
+    /// Returns the index of the member that has the mesh's root key, or else of the first member.
     fn find_founder(&self) -> Result<usize, CommandError> {
-        let mut first = None;
+        let mut first_member = None;
         for (index, (_, remote)) in
             self.servers.iter().enumerate().filter(|(_, (host, _))| host.role == MemberRole::Member)
         {
             if remote.run("test -e /var/lib/baton/root.key", Input::Empty)?.succeeded {
                 return Ok(index);
             }
-            first.get_or_insert(index);
+            first_member.get_or_insert(index);
         }
-        first.ok_or_else(|| {
+        first_member.ok_or_else(|| {
             CommandError::refused("a witness cannot found the mesh: name a server with --with")
         })
     }

@@ -112,12 +112,12 @@ impl ServerSetup {
     /// Writes the inventory's configuration for this machine. Returns whether the daemon must
     /// reload it.
     pub fn configure_local(&self, globals: &GlobalOptions) -> Result<bool, CommandError> {
-        let mut is_new = false;
+        let mut has_new_config = false;
         for host in &self.local_hosts {
             print_host_status(globals, host, "this server");
-            is_new |= configure(globals, host, None)?;
+            has_new_config |= configure(globals, host, None)?;
         }
-        Ok(is_new)
+        Ok(has_new_config)
     }
 
     /// Installs baton on each server, and joins it to the mesh.
@@ -126,9 +126,9 @@ impl ServerSetup {
         globals: &GlobalOptions,
         mesh: &MeshHandle,
     ) -> Result<(Vec<JoinedServer>, MeshStatus), CommandError> {
-        let Self { packages: offer, servers, founder, gives_keys, .. } = self;
+        let Self { packages: package_set, servers, founder, gives_keys, .. } = self;
         let set_up = |(host, remote)| {
-            set_up((globals.clone(), mesh.clone()), Arc::clone(&offer), host, remote)
+            set_up((globals.clone(), mesh.clone()), Arc::clone(&package_set), host, remote)
         };
         let (mut servers, failures) = run_all(servers.into_iter().map(set_up).collect()).await;
         if let Some(exit) = failures.first().map(|failed| failed.exit) {
@@ -138,7 +138,7 @@ impl ServerSetup {
         }
         // A laptop deploys through whichever of the first members responds, so they all need deploy
         // keys.
-        let deployers = if founder.is_some() { ENTRY_SERVERS_MAX } else { 0 };
+        let deployer_count = if founder.is_some() { ENTRY_SERVERS_MAX } else { 0 };
         servers.splice(..0, founder);
         let mut unreachable_servers = mesh.status().await?.silent.unwrap_or_default();
         if !unreachable_servers.is_empty() {
@@ -148,19 +148,22 @@ impl ServerSetup {
         }
         // Ignore servers that were unreachable before: a server is often added because another one
         // has died.
-        let complete = || {
+        let completion_step = || {
             if unreachable_servers.is_empty() {
                 SetupStep::Complete
             } else {
                 SetupStep::CompleteWithout(unreachable_servers.clone())
             }
         };
-        let completed = mesh.run_step(complete()).await;
+        let completion_result = mesh.run_step(completion_step()).await;
         // Hand out the keys even if some servers cannot reach each other. The admin can fix that
         // without repeating this command.
-        let keyed = if gives_keys { servers.as_slice() } else { &[] };
-        let status = match (give_keys(globals, mesh, keyed, deployers).await, completed) {
-            (Ok(true), _) => mesh.run_step(complete()).await?,
+        let key_recipients = if gives_keys { servers.as_slice() } else { &[] };
+        let status = match (
+            give_keys(globals, mesh, key_recipients, deployer_count).await,
+            completion_result,
+        ) {
+            (Ok(true), _) => mesh.run_step(completion_step()).await?,
             (Ok(false), completed) => completed?,
             // The first failure explains the second one.
             (Err(_), Err(failed)) | (Err(failed), Ok(_)) => return Err(failed),
@@ -174,7 +177,7 @@ impl ServerSetup {
         globals: &GlobalOptions,
         mesh: &MeshHandle,
     ) -> Result<Vec<(NodeName, MeshHandle)>, CommandError> {
-        let has_this_one = !self.local_hosts.is_empty();
+        let includes_local_server = !self.local_hosts.is_empty();
         let (servers, status) = self.join_all(globals, mesh).await?;
         let logins = logins(&servers)?;
         let members = Vec::from_iter(
@@ -183,15 +186,17 @@ impl ServerSetup {
                 .filter(|it| it.host.role == MemberRole::Member)
                 .map(|it| it.host.login.clone()),
         );
-        let here =
-            status.node.filter(|_| has_this_one).map(|it| (it, MeshHandle::Local(globals.clone())));
-        let others = logins
+        let local_server = status
+            .node
+            .filter(|_| includes_local_server)
+            .map(|it| (it, MeshHandle::Local(globals.clone())));
+        let remote_servers = logins
             .iter()
             .zip(servers)
-            .map(|((name, _), it)| (name.clone(), MeshHandle::Ssh(it.remote)));
-        let names = here
+            .map(|((name, _), server)| (name.clone(), MeshHandle::Ssh(server.remote)));
+        let added_servers = local_server
             .into_iter()
-            .chain(others)
+            .chain(remote_servers)
             .map(|(name, access)| Ok((name.parse().map_err(CommandError::error)?, access)))
             .collect();
         if let Some(laptop) = &globals.laptop {
@@ -200,7 +205,7 @@ impl ServerSetup {
                 members.into_iter().for_each(|it| project.add_entry(it));
             })?;
         }
-        names
+        added_servers
     }
 
     /// Joins the servers to the mesh, and prints a summary with the next step.
@@ -211,8 +216,8 @@ impl ServerSetup {
         }
         let changed = servers.into_iter().filter(|server| server.is_changed);
         let changed = changed.map(|server| server.host.login.host).collect();
-        let spare = status.describe_fault_tolerance();
-        let reach = match status.silent.as_deref().unwrap_or_default() {
+        let fault_tolerance = status.describe_fault_tolerance();
+        let reachability = match status.silent.as_deref().unwrap_or_default() {
             [] if status.members == 1 => "the mesh has one server".to_owned(),
             [] => format!("all {} servers reach each other", status.members),
             unreachable_servers => {
@@ -223,13 +228,16 @@ impl ServerSetup {
             }
         };
         let MeshStatus { mesh: name, members, voters, voters_to_spare, groups, id, .. } = status;
-        let next = match groups.first() {
+        let next_step_hint = match groups.first() {
             Some(group) => next_step(group, &ungrouped_members(mesh, &id).await?.join(", ")),
             None => NO_GROUP_HINT.to_owned(),
         };
-        let completed = SetupSummary { mesh: name, members, voters, voters_to_spare, changed };
-        show(globals.output, &completed, |summary| {
-            format!("{reach}\nvoters: {} ({spare})\n{next}", summary.voters.join(", "))
+        let setup_summary = SetupSummary { mesh: name, members, voters, voters_to_spare, changed };
+        show(globals.output, &setup_summary, |summary| {
+            format!(
+                "{reachability}\nvoters: {} ({fault_tolerance})\n{next_step_hint}",
+                summary.voters.join(", ")
+            )
         });
         Ok(Exit::Done)
     }
@@ -253,18 +261,18 @@ async fn ungrouped_members(mesh: &MeshHandle, founder: &str) -> Result<Vec<Strin
 
 fn next_step(
     GroupView { name, version, settings, watchers, .. }: &GroupView,
-    idle: &str,
+    ungrouped_names: &str,
 ) -> String {
-    if !idle.is_empty() && settings.defined {
+    if !ungrouped_names.is_empty() && settings.defined {
         return format!(
-            "in no group yet: {idle}\nnext: baton server add {} -g {name}",
-            idle.replace(", ", " ")
+            "in no group yet: {ungrouped_names}\nnext: baton server add {} -g {name}",
+            ungrouped_names.replace(", ", " ")
         );
     }
-    if !idle.is_empty() {
+    if !ungrouped_names.is_empty() {
         return format!(
-            "in no group yet: {idle}\nnext: baton server add {} -g {name} --like SERVER",
-            idle.replace(", ", " ")
+            "in no group yet: {ungrouped_names}\nnext: baton server add {} -g {name} --like SERVER",
+            ungrouped_names.replace(", ", " ")
         );
     }
     match version {
@@ -300,9 +308,9 @@ fn install(
     host: &SetupHost,
     remote: &SshSession,
 ) -> Result<bool, CommandError> {
-    let system = ServerPlatform::detect_remote(remote)?;
-    let package = packages.choose(&remote.host, &system)?;
-    let installed = server::install(remote, &system, package)?;
+    let platform = ServerPlatform::detect_remote(remote)?;
+    let package = packages.choose(&remote.host, &platform)?;
+    let installed = server::install(remote, &platform, package)?;
     let state = if installed { "installed" } else { "was installed already" };
     print_host_status(globals, host, &format!("baton {} {state}", package.version));
     Ok(installed)
@@ -319,18 +327,18 @@ async fn set_up(
     // Check this first: it fails for a server of another mesh, whose configuration must not be
     // changed.
     let was_member = server::is_member(&mesh, &remote).await?;
-    let configured = configure(&globals, &host, Some(&remote))?;
+    let has_new_config = configure(&globals, &host, Some(&remote))?;
     if was_member {
         print_host_status(&globals, &host, "was in the mesh already");
     } else {
         server::join(&mesh, &remote, host.role).await?;
         print_host_status(&globals, &host, &format!("joined as a {}", host.role));
     }
-    Ok(JoinedServer { host, remote, is_changed: configured || installed || !was_member })
+    Ok(JoinedServer { host, remote, is_changed: has_new_config || installed || !was_member })
 }
 
-/// Gives each member a key for operator commands. The keys of the first `deployers` members can
-/// also sign releases. Returns whether any server got a key.
+/// Gives each member a key for operator commands. The keys of the first `deployer_count` members
+/// can also sign releases. Returns whether any server got a key.
 ///
 /// A new key restarts the daemon, so call this after the voters are chosen. If a server restarts
 /// while it is becoming a voter, the next attempt comes half a minute later.
@@ -338,13 +346,13 @@ async fn give_keys(
     globals: &GlobalOptions,
     mesh: &MeshHandle,
     servers: &[JoinedServer],
-    deployers: usize,
+    deployer_count: usize,
 ) -> Result<bool, CommandError> {
-    let mut is_new = false;
+    let mut has_given_key = false;
     for (number, JoinedServer { host, remote, .. }) in
         servers.iter().filter(|it| it.host.role == MemberRole::Member).enumerate()
     {
-        let (rights, message) = match number < deployers {
+        let (rights, message) = match number < deployer_count {
             true => {
                 (Rights::all(), "may deploy and manage all groups, in place of the first server")
             }
@@ -354,10 +362,10 @@ async fn give_keys(
         };
         if server::give_key(mesh, remote, rights).await? {
             print_host_status(globals, host, message);
-            is_new = true;
+            has_given_key = true;
         }
     }
-    Ok(is_new)
+    Ok(has_given_key)
 }
 
 /// Writes the inventory's configuration for a server, and its new name if it needs one. Returns
@@ -367,7 +375,7 @@ fn configure(
     host: &SetupHost,
     server: Option<&SshSession>,
 ) -> Result<bool, CommandError> {
-    let written = host
+    let write_result = host
         .config
         .as_ref()
         .map_or(Ok(ConfigWriteResult::Same), |text| config::write(server, text))?;
@@ -380,7 +388,7 @@ fn configure(
             &format!("is called {name}, because another server has its host name"),
         );
     }
-    match written {
+    match write_result {
         ConfigWriteResult::New => {
             print_host_status(globals, host, "configured as in the inventory")
         }
@@ -393,7 +401,7 @@ fn configure(
         }
         ConfigWriteResult::Same => {}
     }
-    Ok(written == ConfigWriteResult::New)
+    Ok(write_result == ConfigWriteResult::New)
 }
 
 fn print_host_status(globals: &GlobalOptions, host: &SetupHost, message: &str) {

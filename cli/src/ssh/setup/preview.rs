@@ -29,11 +29,11 @@ impl ServerSetup {
             }
         };
         let (plans, failures) = run_all(self.servers.iter().map(plan).collect()).await;
-        let Some(first) = failures.first() else { return Ok(plans) };
+        let Some(first_failure) = failures.first() else { return Ok(plans) };
         let lines = Vec::from_iter(failures.iter().map(|failed| failed.message.as_str()));
         Err(CommandError {
             message: format!("{}\nNothing was changed", lines.join("\n")),
-            exit: first.exit,
+            exit: first_failure.exit,
         })
     }
 }
@@ -44,38 +44,40 @@ fn plan(
     remote: &SshSession,
     mut requests: Vec<ProvisionRequest>,
 ) -> Result<PlanSummary, CommandError> {
-    let mut all = PlanSummary::default();
+    let mut combined_plan = PlanSummary::default();
     requests.retain(ProvisionRequest::needs_provisioning);
     if requests.is_empty() {
-        return Ok(all);
+        return Ok(combined_plan);
     }
     // A request may hold secrets. It is sent on standard input ahead of the package, so it reaches
     // neither the disk nor the process list.
-    let (mut lines, mut reads, mut steps) = (String::new(), String::new(), String::new());
+    let (mut json_lines, mut read_commands, mut step_commands) =
+        (String::new(), String::new(), String::new());
     for (number, request) in requests.into_iter().enumerate() {
-        lines += &format!("{}\n", json!(SetupStep::Plan(Box::new(request))));
-        reads += &format!("IFS= read -r step{number}\n");
-        steps +=
+        json_lines += &format!("{}\n", json!(SetupStep::Plan(Box::new(request))));
+        read_commands += &format!("IFS= read -r step{number}\n");
+        step_commands +=
             &format!("printf %s \"$step{number}\" | \"$program\" setup-step -o json || exit\n");
     }
     let package = packages.choose(&remote.host, &ServerPlatform::detect_remote(remote)?)?;
     let (mut input, (reader, mut writer)) =
-        (Cursor::new(lines).chain(package.open()?), io::pipe().map_err(CommandError::error)?);
+        (Cursor::new(json_lines).chain(package.open()?), io::pipe().map_err(CommandError::error)?);
     std::thread::spawn(move || io::copy(&mut input, &mut writer));
     // `/tmp` may be mounted with `noexec`.
-    let script = reads + &package.kind.unpack_script("/var/lib", &steps);
+    let script = read_commands + &package.kind.unpack_script("/var/lib", &step_commands);
     let output = remote.run(&script, Input::File(File::from(OwnedFd::from(reader))))?;
     if !output.succeeded {
         return Err(output.to_error(&remote.host));
     }
-    for shown in serde_json::Deserializer::from_str(&output.stdout).into_iter::<PlanSummary>() {
-        let mut shown = shown.map_err(|error| {
+    for parsed_plan in serde_json::Deserializer::from_str(&output.stdout).into_iter::<PlanSummary>()
+    {
+        let mut request_plan = parsed_plan.map_err(|error| {
             CommandError::error(format!("{}: its plan cannot be read: {error}", remote.host))
         })?;
-        shown.changes.retain(|change| !all.changes.contains(change));
-        all.changes.extend(shown.changes);
-        all.lines.extend(shown.lines);
-        all.notes.extend(shown.notes);
+        request_plan.changes.retain(|change| !combined_plan.changes.contains(change));
+        combined_plan.changes.extend(request_plan.changes);
+        combined_plan.snippet_hashes.extend(request_plan.snippet_hashes);
+        combined_plan.notes.extend(request_plan.notes);
     }
-    Ok(all)
+    Ok(combined_plan)
 }

@@ -25,8 +25,8 @@ impl MeshIdentity {
     pub fn read(server: &SshSession) -> Result<Option<Self>, CommandError> {
         let lines =
             server.run("grep -sE '^(mesh|name) = ' /var/lib/baton/mesh", Input::Empty)?.stdout;
-        let read = (!lines.is_empty()).then(|| toml::from_str(&lines)).transpose();
-        read.map_err(|error| {
+        let parsed = (!lines.is_empty()).then(|| toml::from_str(&lines)).transpose();
+        parsed.map_err(|error| {
             CommandError::error(format!("{}: /var/lib/baton/mesh: {error}", server.host))
         })
     }
@@ -45,58 +45,60 @@ impl ServerSetup {
     pub(super) fn prepend_saved_servers(
         &mut self,
         name: &MeshName,
-        chosen: Option<&MeshName>,
+        selected_mesh: Option<&MeshName>,
     ) -> Result<Option<MeshIdentity>, CommandError> {
-        let Some((directory, project)) = projects::find(chosen)? else { return Ok(None) };
-        let (mut known, mut saved_servers, mut unreachable_servers) =
+        let Some((directory, project)) = projects::find(selected_mesh)? else { return Ok(None) };
+        let (mut saved_identity, mut saved_servers, mut unreachable_servers) =
             (None, Vec::new(), Vec::new());
         for login in &project.entries {
-            let named = self
+            let open_session = self
                 .servers
                 .iter()
                 .find(|(host, _)| host.login.destination == login.destination)
                 .map(|(_, it)| Arc::clone(it));
-            let remote =
-                match named.map_or_else(|| SshSession::open(login.clone()).map(Arc::new), Ok) {
-                    Ok(remote) => remote,
-                    Err(failed) => {
-                        unreachable_servers.push(failed.message);
-                        continue;
-                    }
-                };
-            if let Some(mesh) = MeshIdentity::read(&remote)?
-                .filter(|candidate| known.as_ref().is_none_or(|known| known == candidate))
+            let remote = match open_session
+                .map_or_else(|| SshSession::open(login.clone()).map(Arc::new), Ok)
             {
-                known = Some(mesh);
+                Ok(remote) => remote,
+                Err(failed) => {
+                    unreachable_servers.push(failed.message);
+                    continue;
+                }
+            };
+            if let Some(mesh) = MeshIdentity::read(&remote)?
+                .filter(|candidate| saved_identity.as_ref().is_none_or(|known| known == candidate))
+            {
+                saved_identity = Some(mesh);
                 saved_servers.push((login, remote));
             }
         }
-        let hosts = project.describe(&directory);
-        match &known {
+        let project_description = project.describe(&directory);
+        match &saved_identity {
             // A subdirectory of a project may have its own mesh. The project keeps the one that it
             // has.
-            Some(other)
-                if other.name != name.as_str() && directory != projects::current_directory()? =>
+            Some(identity)
+                if identity.name != name.as_str()
+                    && directory != projects::current_directory()? =>
             {
                 return Ok(None);
             }
-            Some(other) if other.name != name.as_str() => {
+            Some(identity) if identity.name != name.as_str() => {
                 return Err(mesh_conflict_error(&format!(
-                    "{hosts}, in the mesh {0}. To add servers to it: baton init {0} …",
-                    other.name
+                    "{project_description}, in the mesh {0}. To add servers to it: baton init {0} …",
+                    identity.name
                 )));
             }
             None if !unreachable_servers.is_empty() => {
                 return Err(mesh_conflict_error(&format!(
-                    "{}\n{hosts}, and that mesh may still exist",
+                    "{}\n{project_description}, and that mesh may still exist",
                     unreachable_servers.join("\n")
                 )));
             }
             _ => {}
         }
         for (login, remote) in saved_servers.into_iter().rev() {
-            let named = self.servers.iter().position(|(_, it)| Arc::ptr_eq(it, &remote));
-            let unnamed = || {
+            let existing_index = self.servers.iter().position(|(_, it)| Arc::ptr_eq(it, &remote));
+            let new_entry = || {
                 (
                     SetupHost {
                         login: login.clone(),
@@ -107,9 +109,9 @@ impl ServerSetup {
                     remote,
                 )
             };
-            let server = named.map_or_else(unnamed, |at| self.servers.remove(at));
+            let server = existing_index.map_or_else(new_entry, |index| self.servers.remove(index));
             self.servers.insert(0, server);
         }
-        Ok(known)
+        Ok(saved_identity)
     }
 }

@@ -31,10 +31,10 @@ exit 1"#;
 /// Refuses to downgrade.
 pub fn install(
     server: &SshSession,
-    system: &ServerPlatform,
+    platform: &ServerPlatform,
     package: &Package,
 ) -> Result<bool, CommandError> {
-    if let Some(newer) = package.newer_version_on(system) {
+    if let Some(newer) = package.newer_version_on(platform) {
         return Err(CommandError::refused(format!(
             "{}: the server has baton {newer}, and this would take it back to {}. Use baton {newer} for this command",
             server.host, package.version
@@ -42,7 +42,8 @@ pub fn install(
     }
     // Three early releases all report version 0.1.0. Only the last of them has levels, which tells
     // it from the others.
-    if package.is_installed_on(system) && server.run("baton level highest", Input::Empty)?.succeeded
+    if package.is_installed_on(platform)
+        && server.run("baton level highest", Input::Empty)?.succeeded
     {
         return Ok(false);
     }
@@ -58,12 +59,12 @@ pub fn install(
 /// Fails if its daemon does not start, or if it is in a different mesh. The mesh from which this
 /// one was imported is not an error.
 pub async fn is_member(mesh: &MeshHandle, server: &SshSession) -> Result<bool, CommandError> {
-    if let Some(old) = mesh.run_step::<Option<String>>(SetupStep::Predecessor).await?
+    if let Some(predecessor_id) = mesh.run_step::<Option<String>>(SetupStep::Predecessor).await?
         && server
             .run(
                 &format!(
                     "grep -qs {} /var/lib/baton/mesh",
-                    shell_quote(&format!("^mesh = .{old}"))
+                    shell_quote(&format!("^mesh = .{predecessor_id}"))
                 ),
                 Input::Empty,
             )?
@@ -115,13 +116,13 @@ pub fn status(server: &SshSession) -> Result<Option<MeshStatus>, CommandError> {
 
 /// Returns the name that a server has in its mesh.
 pub fn name(server: &SshSession) -> Result<String, CommandError> {
-    let unknown = || {
+    let no_name_error = || {
         CommandError::error(format!(
             "{}: its daemon does not say its name. Repeat this command",
             server.host
         ))
     };
-    status(server)?.and_then(|it| it.node).ok_or_else(unknown)
+    status(server)?.and_then(|it| it.node).ok_or_else(no_name_error)
 }
 
 /// Joins the server to the mesh with a new token.
@@ -134,12 +135,12 @@ pub async fn join(
     // With `--instead-of`, a server that has left sets its old key and state aside.
     let mesh_id = token.parse::<JoinToken>().ok().map(|it| it.mesh.to_string());
     let has_left = MeshIdentity::read(server)?.is_some_and(|it| Some(it.mesh) == mesh_id);
-    let instead = mesh_id
+    let instead_of_option = mesh_id
         .filter(|_| has_left)
         .or(mesh.run_step::<Option<String>>(SetupStep::Predecessor).await?)
         .map(|old| format!(" --instead-of {}", shell_quote(&old)));
     let output = server.run(
-        &format!("baton join --no-retry{}", instead.unwrap_or_default()),
+        &format!("baton join --no-retry{}", instead_of_option.unwrap_or_default()),
         Input::Text(&token),
     )?;
     if !output.succeeded {
@@ -173,7 +174,7 @@ pub async fn replace_key(
     rights: Rights,
 ) -> Result<(), CommandError> {
     let host = &server.host;
-    let failed = |reason: &str| {
+    let key_error = |reason: &str| {
         CommandError::error(format!("{host}: it gets no key: {reason}\nThen repeat this command"))
     };
     // An IPv6 address is not a valid key name.
@@ -182,5 +183,5 @@ pub async fn replace_key(
     let key: String = mesh.run_step(SetupStep::Key(name, rights)).await?;
     // An older baton knows `baton key use` only by this name.
     let output = server.run("baton credential use", Input::Text(&key))?;
-    output.succeeded.then_some(()).ok_or_else(|| failed(last_line(&output.stderr)))
+    output.succeeded.then_some(()).ok_or_else(|| key_error(last_line(&output.stderr)))
 }

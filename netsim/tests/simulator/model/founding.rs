@@ -57,7 +57,7 @@ pub(crate) fn apply_command(
     let author =
         CommandAuthor { mesh: MeshId(root.public()), key: &key, operator: Some(&operator) };
     let signed = SignedCommand::sign(author, 0, cluster.applied(), command);
-    let command = LogCommand { signed, at: UnixTime(50), refusal: None };
+    let command = LogCommand { signed, at: UnixTime(50), rejection: None };
     let entry = CommittedEntry::Command(codec::encode(&command));
     cluster.apply(cluster.applied().next(), &entry).outcome.is_ok()
 }
@@ -89,7 +89,7 @@ pub(crate) fn found_mesh() -> (ClusterState, RolloutIds) {
     let mut ok = |by, command| assert!(apply_command(&mut cluster, by, command));
     let (name, expires) = ("model".parse().unwrap(), UnixTime(100));
     let terms =
-        TokenTerms { expires, uses: 9, role: MemberRole::Member, rights: ServerRights::all() };
+        TokenTerms { expires, uses_max: 9, role: MemberRole::Member, rights: ServerRights::all() };
     let token = JoinToken::issue(&root, name, [8; 32], terms, MeshContacts::default());
     for holder in 1..HOLDERS {
         let certificate = token.certify(node(holder), MemberRole::Member).unwrap();
@@ -101,14 +101,14 @@ pub(crate) fn found_mesh() -> (ClusterState, RolloutIds) {
             version: format!("v{sequence}").parse().unwrap(),
             sequence: Sequence(sequence),
             expires: None,
-            manifest: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 10 }],
+            manifest_pieces: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 10 }],
             size_bytes: 0,
-            files: 0,
+            file_count: 0,
             ready_path: None,
             is_grpc: false,
-            has_once: false,
-            closed: Vec::new(),
-            intended: Default::default(),
+            has_once_worker: false,
+            blocked_paths: Vec::new(),
+            intended_responses: Default::default(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,
@@ -143,10 +143,10 @@ pub(crate) fn roll_out(cluster: &mut ClusterState, ids: &mut RolloutIds) {
     let new = NewRollout {
         group,
         release,
-        expected,
+        expected_generation: expected,
         direction: RolloutDirection::Forward,
         person: String::new(),
-        skips_guard: false,
+        skips_error_guard: false,
         allow_downtime: false,
     };
     assert!(apply_command(cluster, 0, ClusterCommand::CreateRollout(new)));
@@ -157,14 +157,14 @@ impl RolloutIds {
     pub(crate) fn decision(&self, cluster: &ClusterState) -> Decision {
         Decision {
             rollout: self.rollout,
-            expected: cluster.groups()[&self.group].generation,
+            expected_generation: cluster.groups()[&self.group].generation,
             verdict: None,
             judged_at: cluster.applied(),
             unavailable: [(self.group.clone(), BTreeSet::new())].into(),
-            found_on_target: BTreeSet::new(),
+            already_updated: BTreeSet::new(),
             grants: BTreeMap::new(),
-            task: None,
-            findings: Default::default(),
+            task_runner: None,
+            observations: Default::default(),
         }
     }
 }

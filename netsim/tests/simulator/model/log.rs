@@ -85,7 +85,7 @@ impl PermitModel {
             ModelEntry::Serves { by, permit, incarnation: at, begun } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
                 let release = self.ids.release;
-                let proof = CloseProof::Serves { release, begun: Nonce(u64::from(begun)) };
+                let proof = CloseProof::Serves { release, begin_nonce: Nonce(u64::from(begun)) };
                 (by, ClusterCommand::Close { permit, incarnation, proof })
             }
             ModelEntry::Live { by, incarnation: at } => {

@@ -32,8 +32,8 @@ const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Applies to idempotent calls. The daemon restarts, and drops its connections, whenever one of its
-/// groups changes.
+/// Maximum attempts for an idempotent call. Retries are needed because the daemon restarts, and
+/// drops its connections, whenever one of its groups changes.
 const ATTEMPTS_MAX: u32 = 3;
 
 type Body = BoxBody<Bytes, io::Error>;
@@ -87,7 +87,7 @@ impl ApiClient {
                 Self::Local(socket) => socket,
                 Self::Remote(server) => return server.send_with_timeout(request()?).await,
             };
-            let mut attempts = 1..if is_idempotent { ATTEMPTS_MAX } else { 1 };
+            let mut retries = 1..if is_idempotent { ATTEMPTS_MAX } else { 1 };
             loop {
                 let (stream, request) = (connect(socket).await?, request()?);
                 let exchange = async {
@@ -101,7 +101,7 @@ impl ApiClient {
                     .await
                 };
                 match exchange.await {
-                    Err(_) if attempts.next().is_some() => {
+                    Err(_) if retries.next().is_some() => {
                         tokio::time::sleep(CONNECT_RETRY_INTERVAL).await
                     }
                     response => return response,
@@ -170,9 +170,9 @@ async fn connect(socket: &Path) -> Result<UnixStream, CommandError> {
             Ok(stream) => return Ok(stream),
             Err(error) => error,
         };
-        let is_closed =
+        let is_not_listening =
             matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
-        if !is_closed || Instant::now() >= deadline || !runs_daemon_for(socket) {
+        if !is_not_listening || Instant::now() >= deadline || !runs_daemon_for(socket) {
             return Err(unreachable_error(socket, &error));
         }
         tokio::time::sleep(CONNECT_RETRY_INTERVAL).await;

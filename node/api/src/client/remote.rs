@@ -68,13 +68,13 @@ impl RemoteServer {
     /// Sends a request, on a new connection if necessary.
     async fn send(&self, request: Request<Body>) -> Result<BufferedResponse, CommandError> {
         let mut connection = self.connection.lock().await;
-        let mut reusable = connection.take();
-        if let Some(sender) = &mut reusable
+        let mut cached_sender = connection.take();
+        if let Some(sender) = &mut cached_sender
             && sender.ready().await.is_err()
         {
-            reusable = None;
+            cached_sender = None;
         }
-        let mut sender = match reusable {
+        let mut sender = match cached_sender {
             Some(sender) => sender,
             None => self.open().await?,
         };
@@ -102,20 +102,20 @@ impl RemoteServer {
         file: &Path,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<A, CommandError> {
-        let read = File::open(file).await;
-        let opened =
-            read.map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
-        let length = opened.metadata().await.map_err(CommandError::error)?.len();
-        let pieces = stream::try_unfold(opened, async |mut file| {
+        let open_result = File::open(file).await;
+        let open_file = open_result
+            .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
+        let length = open_file.metadata().await.map_err(CommandError::error)?.len();
+        let pieces = stream::try_unfold(open_file, async |mut file| {
             let mut piece = vec![0; UPLOAD_BUFFER_BYTES];
             let count = file.read(&mut piece).await?;
             piece.truncate(count);
             Ok((count > 0).then(|| (Bytes::from(piece), file)))
         });
-        let mut sent = 0;
+        let mut sent_bytes = 0;
         let pieces = pieces.map_ok(move |piece| {
-            sent += piece.len() as u64;
-            progress(sent, length);
+            sent_bytes += piece.len() as u64;
+            progress(sent_bytes, length);
             Frame::data(piece)
         });
         let request = Request::builder()
@@ -165,6 +165,7 @@ impl RemoteServer {
 
 /// Appends the default port unless `server` has a port.
 fn with_default_port(server: &str) -> String {
+    // More than one colon means an IPv6 address, which needs brackets in front of a port.
     match server.matches(':').count() {
         0 => format!("{server}:{REMOTE_PORT}"),
         1 => server.to_owned(),

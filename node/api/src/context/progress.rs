@@ -40,16 +40,18 @@ impl ProgressTimer {
 impl ClientContext {
     /// Runs blocking work. While it takes long, prints its description and the elapsed time.
     pub fn run_step<T>(&self, description: &str, work: impl FnOnce() -> T) -> T {
-        let (working, ended) = mpsc::channel::<Infallible>();
+        let (done_sender, done_receiver) = mpsc::channel::<Infallible>();
         let mut timer = ProgressTimer::new(Instant::now());
         std::thread::scope(|scope| {
             scope.spawn(move || {
-                while ended.recv_timeout(timer.until_next_line()) == Err(RecvTimeoutError::Timeout)
+                while done_receiver.recv_timeout(timer.until_next_line())
+                    == Err(RecvTimeoutError::Timeout)
                 {
                     self.print_if_due(&mut timer, description);
                 }
             });
-            let _working = working;
+            // Dropping the sender when `work` returns ends the thread that prints.
+            let _done_sender = done_sender;
             work()
         })
     }
@@ -59,7 +61,7 @@ impl ClientContext {
         let (mut work, mut timer) = (std::pin::pin!(work), ProgressTimer::new(Instant::now()));
         loop {
             match tokio::time::timeout(timer.until_next_line(), &mut work).await {
-                Ok(done) => return done,
+                Ok(output) => return output,
                 Err(_) => self.print_if_due(&mut timer, description),
             }
         }

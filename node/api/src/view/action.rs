@@ -79,12 +79,12 @@ pub(super) fn available_actions(view: &RolloutView, may_promote: bool) -> Vec<Ro
     let action = |(order, effect): (RolloutOperation, Option<String>)| {
         Some(RolloutAction { order, effect: effect?, state: state.clone() })
     };
-    let all = [
+    let effects = [
         (RolloutOperation::Pause, pause),
         (RolloutOperation::Resume, resume),
         (RolloutOperation::Promote, promote),
         (RolloutOperation::Rollback, rollback),
         (RolloutOperation::Abort, abort),
     ];
-    all.into_iter().filter_map(action).collect()
+    effects.into_iter().filter_map(action).collect()
 }

@@ -32,8 +32,8 @@ pub fn audit(node: &Node) -> Vec<AuditView> {
         node: cluster.node_name(entry.by),
         person: entry.person.clone(),
         key: entry.key.as_ref().map(ToString::to_string),
-        what: entry.what.clone(),
-        refused: entry.refused.as_ref().map(crate::with_current_names),
+        what: entry.description.clone(),
+        refused: entry.rejection.as_ref().map(crate::with_current_names),
     });
     entries.collect()
 }

@@ -15,8 +15,8 @@ use baton_rollout::slot::Slot;
 
 use super::{BalancerServer, BalancerView};
 
-/// Returns `None` if the group does not exist. A server with several addresses keeps the one that
-/// it has in `list`.
+/// Returns `None` if the group does not exist. `list` holds the servers that the balancer has now:
+/// a server with several addresses keeps the one that it has there.
 pub fn balancer(
     local_node: &Node,
     now: Instant,
@@ -27,6 +27,8 @@ pub fn balancer(
     let cluster = local_node.cluster();
     let group = cluster.groups().get(name)?;
     let status = local_node.agent().report(now).balancers.remove(name).map(|sample| sample.status);
+    // Behind an external balancer, each server has its own nginx, which needs only the local
+    // server.
     let members = group
         .members
         .iter()
@@ -39,13 +41,13 @@ pub fn balancer(
         .map(|(member, ports, slot)| server_view((member, list), ports, slot, status.as_ref()))
         .collect();
     servers.sort_by(|a, b| a.name.cmp(&b.name));
-    let release = group.installable().and_then(|release| cluster.releases().get(&release));
+    let release = group.installable_release().and_then(|release| cluster.releases().get(&release));
     let header = release.and_then(|release| release.signed.header().ok());
     Some(BalancerView {
         group: name.to_string(),
         is_http2: header.as_ref().is_some_and(|header| header.is_grpc),
         check_path: header.and_then(|header| header.ready_path),
-        has_process: group.stable.map(|_| !group.switches_files),
+        has_process: group.stable.map(|_| !group.can_switch_files),
         backend: String::new(),
         watched: group.shared_watchers().next().is_some()
             || group.watchers.contains(&local_node.id()),
@@ -66,17 +68,17 @@ fn server_view(
     status: Option<&BalancerStatus>,
 ) -> BalancerServer {
     let hosts = || member.addresses.iter().map(|it| host_of(it.as_str()));
-    let listed = list.get(&member.name).and_then(|entry| hosts().find(|it| *it == entry.host));
-    let observed = match status {
+    let listed_host = list.get(&member.name).and_then(|entry| hosts().find(|it| *it == entry.host));
+    let observed_server = match status {
         Some(BalancerStatus::Seen(servers)) => servers.get(&slot.with_name(&member.name)),
         _ => None,
     };
     BalancerServer {
         name: slot.with_name(&member.name).to_string(),
         slot,
-        host: listed.or_else(|| hosts().next()).map(str::to_owned),
+        host: listed_host.or_else(|| hosts().next()).map(str::to_owned),
         port: ports.for_slot(slot),
         agent_port: ports.agent_check,
-        state: observed.map(|server| server.state.clone()),
+        state: observed_server.map(|server| server.state.clone()),
     }
 }

@@ -57,6 +57,8 @@ pub(super) fn member_blockers(
         };
         Some(MemberBlocker { cause: service.condition.cause()?.to_owned(), outlook })
     };
-    let new = group.members.iter().filter(|(_, it)| it.standing == MemberState::New);
-    new.filter_map(|(node, _)| Some((cluster.node_name(*node), blocker(*node)?))).collect_map()
+    let new_members = group.members.iter().filter(|(_, it)| it.state == MemberState::New);
+    new_members
+        .filter_map(|(node, _)| Some((cluster.node_name(*node), blocker(*node)?)))
+        .collect_map()
 }

@@ -63,6 +63,7 @@ fn progress_from_reports(
     reports: &[&HealthReport],
     release: ReleaseId,
 ) -> Option<DistributionProgress> {
+    // A release is staged on a server once all of it has arrived there.
     let thousandths = |report: &&HealthReport| match report.staged.contains(&release) {
         true => 1_000,
         false => report.fetching.get(&release).map_or(0, |it| usize::from(*it).min(1_000)),
@@ -85,13 +86,13 @@ pub(super) fn active_distributions(local_node: &Node, now: Instant) -> Vec<Relea
         .members()
         .keys()
         .filter_map(|node| leader.reports().fresh_report(now, cluster, *node));
-    let fetched = reports.flat_map(|report| report.fetching.keys()).collect_set();
+    let releases_being_fetched = reports.flat_map(|report| report.fetching.keys()).collect_set();
     let view = |release: &ReleaseId| {
         let header = &cluster.releases().get(release)?.header;
         let needs_release =
             |group: &&Group| group.service.as_ref().is_none_or(|name| *name == header.service);
         let groups = cluster.groups().values().filter(needs_release);
-        let nodes = groups.flat_map(Group::present).collect_set();
+        let nodes = groups.flat_map(Group::present_members).collect_set();
         Some(ReleaseDistribution {
             service: header.service.to_string(),
             version: header.version.to_string(),
@@ -99,7 +100,7 @@ pub(super) fn active_distributions(local_node: &Node, now: Instant) -> Vec<Relea
             spread: distribution_progress(local_node, now, *release, nodes.into_iter())?,
         })
     };
-    fetched.into_iter().filter_map(view).collect()
+    releases_being_fetched.into_iter().filter_map(view).collect()
 }
 
 #[cfg(test)]

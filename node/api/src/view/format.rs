@@ -11,11 +11,11 @@ use jiff::tz::TimeZone;
 use super::{PlannedStage, RolloutState, RolloutView};
 
 /// Compares server names in natural order: web2 comes before web10.
-pub fn compare_names(one: &str, other: &str) -> Ordering {
+pub fn compare_names(left: &str, right: &str) -> Ordering {
     fn key(name: &str) -> (&str, usize, &str) {
         (name.trim_end_matches(|it: char| it.is_ascii_digit()), name.len(), name)
     }
-    key(one).cmp(&key(other))
+    key(left).cmp(&key(right))
 }
 
 /// Formats a duration in a single unit, such as "99 s" or "2 min".
@@ -94,7 +94,8 @@ impl RolloutView {
         }
     }
 
-    /// Describes what a running rollout waits for. `None` if it is paused, blocked or finished.
+    /// Describes what a running rollout waits for. `None` if it is paused, blocked or finished. The
+    /// soak is the wait after a stage, and the watch is the wait after the last server.
     pub fn waits_for(&self) -> Option<String> {
         if !matches!(self.phase, RolloutState::Forward | RolloutState::RollingBack) {
             return None;
@@ -103,7 +104,7 @@ impl RolloutView {
         let task = task.map(|(task, node)| format!("the task {task} on {node}"));
         let soak = || {
             self.soak_left_seconds
-                .map(|left| format!("the end of the soak, in {}", format_duration(left)))
+                .map(|seconds| format!("the end of the soak, in {}", format_duration(seconds)))
         };
         let gates = || (!self.gates.is_empty()).then(|| "the gates".to_owned());
         let servers = || match self.holders.as_slice() {
@@ -111,19 +112,21 @@ impl RolloutView {
             few @ ([_] | [_, _] | [_, _, _]) => Some(few.join(", ")),
             many => Some(format!("{} servers", many.len())),
         };
-        let copies = || self.spread.map(|_| "the release to arrive".to_owned());
+        let distribution = || self.spread.map(|_| "the release to arrive".to_owned());
         let watch = || {
             self.watch_left_seconds
-                .map(|left| format!("the end of the watch, in {}", format_duration(left)))
+                .map(|seconds| format!("the end of the watch, in {}", format_duration(seconds)))
         };
-        task.or_else(servers).or_else(soak).or_else(watch).or_else(gates).or_else(copies)
+        task.or_else(servers).or_else(soak).or_else(watch).or_else(gates).or_else(distribution)
     }
 
     /// Describes the progress in one line.
     pub fn describe_progress(&self) -> String {
-        let waits = self.waits_for().map(|what| format!("waits for {what}"));
-        let left = self.seconds_left.map(|left| format!("about {} left", format_duration(left)));
-        let parts = [Some(self.describe_arrivals()), self.describe_stage(), waits, left];
+        let waiting_text = self.waits_for().map(|what| format!("waits for {what}"));
+        let time_left_text =
+            self.seconds_left.map(|seconds| format!("about {} left", format_duration(seconds)));
+        let parts =
+            [Some(self.describe_arrivals()), self.describe_stage(), waiting_text, time_left_text];
         parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
     }
 }
@@ -152,10 +155,10 @@ pub fn format_bytes(count: u64) -> String {
 }
 
 /// Formats a Unix time, in seconds, in the local time zone.
-pub fn format_local_time(unix: u64) -> String {
-    let moment = i64::try_from(unix).ok().and_then(|it| Timestamp::from_second(it).ok());
-    let local = moment.map(|it| it.to_zoned(TimeZone::system()));
-    local.map_or_else(|| unix.to_string(), |it| it.strftime("%F %T").to_string())
+pub fn format_local_time(unix_seconds: u64) -> String {
+    let moment = i64::try_from(unix_seconds).ok().and_then(|it| Timestamp::from_second(it).ok());
+    let local_time = moment.map(|it| it.to_zoned(TimeZone::system()));
+    local_time.map_or_else(|| unix_seconds.to_string(), |it| it.strftime("%F %T").to_string())
 }
 
 pub fn first_line(text: &str) -> &str {

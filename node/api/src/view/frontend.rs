@@ -61,37 +61,40 @@ impl FrontendView {
         now: Instant,
         (name, group): (&GroupName, &Group),
     ) -> Self {
-        let (cluster, state) = (local_node.cluster(), &group.balancers);
-        let unread =
+        let (cluster, balancers) = (local_node.cluster(), &group.balancers);
+        // A watcher is a node that reads the state of a load balancer.
+        let unreadable_balancers =
             local_node.coordinator().map(|it| it.reports()).into_iter().flat_map(|reports| {
-                let all = reports.unreadable_watchers(now, cluster, (name, group)).into_iter();
-                all.map(move |node| {
+                let watchers = reports.unreadable_watchers(now, cluster, (name, group)).into_iter();
+                watchers.map(move |node| {
                     (cluster.node_name(node), reports.describe_unreadable(now, cluster, name, node))
                 })
             });
         let mut certificates = Vec::new();
         for domain in group.domains() {
-            let named = group.settings.definition.iter().flat_map(|it| &it.balancers);
-            let first = certificates.len();
-            certificates.extend(named.map(|node| {
-                let report = state.certificates.get(node).map(|it| &it.report);
-                let known = report.and_then(|it| it.domains.get(domain));
-                let (urgency, problem) = known.and_then(|it| it.trouble.clone()).unzip();
+            let defined_balancers = group.settings.definition.iter().flat_map(|it| &it.balancers);
+            let domain_start_index = certificates.len();
+            certificates.extend(defined_balancers.map(|node| {
+                let report = balancers.certificates.get(node).map(|it| &it.report);
+                let certificate = report.and_then(|it| it.domains.get(domain));
+                let (urgency, problem) = certificate.and_then(|it| it.problem.clone()).unzip();
                 CertificateView {
                     balancer: cluster.node_name(*node),
                     domain: domain.to_string(),
-                    valid_until: known.and_then(|it| it.valid_until).map(|it| it.0),
+                    valid_until: certificate.and_then(|it| it.valid_until).map(|it| it.0),
                     problem,
                     urgency,
-                    is_current: report.is_some_and(|it| it.answers >= state.asked_at),
+                    is_current: report
+                        .is_some_and(|it| it.responds_to >= balancers.check_requested_at),
                 }
             }));
             certificates
-                .split_at_mut(first)
+                .split_at_mut(domain_start_index)
                 .1
                 .sort_by(|a: &CertificateView, b| a.balancer.cmp(&b.balancer));
         }
-        let report = |node| local_node.coordinator()?.reports().service(now, cluster, name, node);
+        let service_report =
+            |node| local_node.coordinator()?.reports().service(now, cluster, name, node);
         let site = local_node.coordinator().and_then(|leader| leader.reports().site(name, group));
         let missing_proxies =
             group.members_missing_proxies().map(|node| cluster.node_name(node)).collect_set();
@@ -101,21 +104,21 @@ impl FrontendView {
                 .and_then(|leader| leader.reports().fresh_report(now, cluster, **node));
             report.is_some_and(|report| report.old_sites.contains(name))
         };
-        let with_old_site = group.members.keys().chain(&group.watchers).filter(has_old_site);
+        let nodes_with_old_site = group.members.keys().chain(&group.watchers).filter(has_old_site);
         Self {
             old_sites: Vec::from_iter(
-                with_old_site.map(|node| cluster.node_name(*node)).collect_set(),
+                nodes_with_old_site.map(|node| cluster.node_name(*node)).collect_set(),
             ),
             is_https: !group.domains().is_empty() || site.is_some_and(|site| site.is_https),
             lacking_proxies: Vec::from_iter(missing_proxies),
             proxy_restart: group.proxy_restart(),
             checks_whole_servers: group
-                .counted()
-                .filter_map(report)
+                .counted_members()
+                .filter_map(service_report)
                 .any(|it| it.is_checked_as_whole),
-            unread: unread.collect_map(),
-            off: state.off.iter().map(|it| cluster.node_name(*it)).collect(),
-            lost: state.lost.iter().map(ToString::to_string).collect(),
+            unread: unreadable_balancers.collect_map(),
+            off: balancers.off.iter().map(|it| cluster.node_name(*it)).collect(),
+            lost: balancers.lost.iter().map(ToString::to_string).collect(),
             certificates,
         }
     }

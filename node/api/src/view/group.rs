@@ -1,4 +1,8 @@
 //! View of a group: its policy and the state of its servers.
+//!
+//! The cap is the number of members that may be down at once, and the counted members are those to
+//! which it applies. A permit allows one server to go out of service. A watcher is a node that
+//! reads a load balancer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -227,14 +231,14 @@ impl From<&Policy> for PolicyView {
             strategy: policy.strategy,
             stages: policy.stages.clone(),
             soak_ms: milliseconds(policy.soak),
-            keep_ms: milliseconds(policy.keep),
+            keep_ms: milliseconds(policy.keep_blue),
             gates: policy.gates.clone(),
             on_failure: policy.on_failure,
             freeze: policy.freeze.clone(),
             time_zone: policy.time_zone.name.clone(),
             jobs: !policy.jobs_off,
             error_guard: !policy.error_guard_off,
-            watch_ms: milliseconds(policy.watch),
+            watch_ms: milliseconds(policy.watch_period),
             absent_after_ms: policy.absent_after.duration().map_or(0, milliseconds),
             zones: policy.zones,
         }
@@ -242,19 +246,20 @@ impl From<&Policy> for PolicyView {
 }
 
 pub(super) fn is_quarantined(group: &Group, node: NodeId) -> bool {
-    group.members.get(&node).is_some_and(|it| it.standing == MemberState::Quarantined)
+    group.members.get(&node).is_some_and(|it| it.state == MemberState::Quarantined)
 }
 
 pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
     let cluster = local_node.cluster();
     let reports = local_node.coordinator().map(|coordinator| coordinator.reports());
     let view = |(group_name, group): (&GroupName, &Group)| {
-        let (limit, counted) = (group.planned_limit(cluster.level()), group.counted().count());
-        let stable = group.stable.and_then(|release| cluster.releases().get(&release));
+        let (limit, counted_members) =
+            (group.planned_limit(cluster.level()), group.counted_members().count());
+        let stable_release = group.stable.and_then(|release| cluster.releases().get(&release));
         let quarantined = group.members.keys().filter(|node| is_quarantined(group, **node));
         let outdated = group.members.iter().filter_map(|(node, member)| {
-            let changed = member.outdated.as_ref()?;
-            Some(format!("{} ({changed})", cluster.node_name(*node)))
+            let changed_settings = member.outdated_settings.as_ref()?;
+            Some(format!("{} ({changed_settings})", cluster.node_name(*node)))
         });
         let outdated = outdated.collect_set(); // by name, as people expect
         let switched_off = group.members.keys().filter_map(|node| {
@@ -269,18 +274,18 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             Some((cluster.node_name(*node), reason.lines().next()?.to_owned()))
         });
         let worker_failures = failed_workers.collect_map();
-        let balanced = reports.into_iter().flat_map(|reports| {
+        let balancer_entries = reports.into_iter().flat_map(|reports| {
             group.watchers.iter().flat_map(move |watcher| {
                 reports.balancer_entries(now, cluster, (group_name, group), *watcher)
             })
         });
-        let settling = balanced
+        let settling = balancer_entries
             .filter_map(|(id, server, service)| {
                 let is_settling = matches!(
                     service?.0.condition,
                     ServiceCondition::Settling | ServiceCondition::Unseen
                 );
-                (server.sends && is_settling).then_some(id.node)
+                (server.gets_requests && is_settling).then_some(id.node)
             })
             .collect_set();
         let foreign_ports = group.members.keys().filter_map(|node| {
@@ -288,19 +293,19 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                 reports?.service(now, cluster, group_name, *node)?.foreign_port.clone()?;
             Some((cluster.node_name(*node), warning))
         });
-        let half_unadopted = group.members.keys().filter(|node| {
+        let partly_unadopted_members = group.members.keys().filter(|node| {
             reports
                 .and_then(|health_reports| health_reports.service(now, cluster, group_name, **node))
-                .is_some_and(|it| it.is_half_given_back)
+                .is_some_and(|it| it.is_unadopt_interrupted)
         });
         let unavailable = reports.map(|health_reports| {
-            let out = health_reports
+            let unavailable_nodes = health_reports
                 .unavailable(now, cluster, group_name, group)
                 .into_iter()
                 .filter(|node| !health_reports.is_in_use(now, cluster, (group_name, group), *node));
             let reason =
                 |node| health_reports.unavailability_reason(now, cluster, group_name, node);
-            out.map(|node| (cluster.node_name(node), reason(node))).collect_map()
+            unavailable_nodes.map(|node| (cluster.node_name(node), reason(node))).collect_map()
         });
         let mut other_versions = BTreeMap::new();
         for release in group.members.values().filter_map(|member| member.running) {
@@ -310,9 +315,9 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         }
         let failed_transfers = group.members.keys().filter_map(|node| {
             let (report, release) =
-                (reports?.fresh_report(now, cluster, *node)?, group.active()?.target()?);
+                (reports?.fresh_report(now, cluster, *node)?, group.active_rollout()?.target()?);
             let reason =
-                report.troubles.get(&release).filter(|_| !report.staged.contains(&release))?;
+                report.fetch_errors.get(&release).filter(|_| !report.staged.contains(&release))?;
             Some(format!(
                 "{} cannot fetch {}: {reason}",
                 cluster.node_name(*node),
@@ -326,11 +331,11 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         });
         let wall_time = UnixTime(unix_time().as_secs());
         let jobs = group_jobs(cluster, (group_name, group), wall_time);
-        let is_counted = reports.is_none_or(|health_reports| {
+        let are_requests_counted = reports.is_none_or(|health_reports| {
             health_reports.requests(group_name).is_some()
                 || health_reports.read_problem(now, cluster, group_name, group).is_some()
         });
-        let orphaned = cluster.permits_in(group_name).filter(|permit| {
+        let orphaned_permits = cluster.permits_in(group_name).filter(|permit| {
             cluster.removed().contains_key(&permit.node)
                 && cluster.disrupted(group_name, group).contains(&permit.node)
         });
@@ -338,7 +343,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             let names = &reports?.service(now, cluster, group_name, *node)?.settings.overrides;
             (!names.is_empty()).then(|| (cluster.node_name(*node), names.clone()))
         });
-        let unadmitted =
+        let members_without_secrets =
             group.members.keys().filter(|node| cluster.is_denied_secrets(group_name, **node));
         GroupView {
             states: states.collect_map(),
@@ -352,7 +357,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             obstacles: member_blockers(local_node, now, (group_name, group)),
             settings: SettingsView::from_group(cluster, group),
             overrides: overrides.collect_map(),
-            unadmitted: unadmitted.map(|node| cluster.node_name(*node)).collect(),
+            unadmitted: members_without_secrets.map(|node| cluster.node_name(*node)).collect(),
             alarms: group
                 .health
                 .alarms
@@ -364,13 +369,17 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                 .and_then(|health_reports| {
                     health_reports.uncounted_reason(now, cluster, (group_name, group))
                 })
-                .or_else(|| traffic::blind_spot(cluster, group, is_counted).map(str::to_owned))
-                .filter(|_| counted > 0),
+                .or_else(|| {
+                    traffic::blind_spot(cluster, group, are_requests_counted).map(str::to_owned)
+                })
+                .filter(|_| counted_members > 0),
             foreign_ports: foreign_ports.collect_map(),
             trouble: reports.and_then(|health_reports| {
                 health_reports.trouble(now, cluster, (group_name, group))
             }),
-            half_given_back: half_unadopted.map(|node| cluster.node_name(*node)).collect(),
+            half_given_back: partly_unadopted_members
+                .map(|node| cluster.node_name(*node))
+                .collect(),
             has_http_check: reports.is_some_and(|health_reports| {
                 health_reports.has_http_check(now, cluster, group_name)
             }),
@@ -381,7 +390,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                 })
                 .map(|node| cluster.node_name(node))
                 .collect(),
-            orphaned_permits: orphaned
+            orphaned_permits: orphaned_permits
                 .map(|permit| (permit.id.to_string(), cluster.node_name(permit.node)))
                 .collect_map(),
             failed_transfers: failed_transfers.collect(),
@@ -400,18 +409,22 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                 .members
                 .keys()
                 .filter_map(|node| {
-                    cluster.inconsistency(group, *node).map(|lack| (cluster.node_name(*node), lack))
+                    cluster
+                        .inconsistency(group, *node)
+                        .map(|inconsistency| (cluster.node_name(*node), inconsistency))
                 })
                 .collect_map(),
             name: group_name.to_string(),
             service: group.service.as_ref().map(ToString::to_string),
             version: group.stable.map(|release| cluster.version_of(release)),
-            origin: stable.and_then(|it| it.header.origin.clone()),
-            untrusted: stable
+            origin: stable_release.and_then(|it| it.header.origin.clone()),
+            untrusted: stable_release
                 .and_then(|it| cluster.check_publisher(it).err())
                 .map(|it| it.to_string()),
-            counted,
-            serving: unavailable.as_ref().map(|out| counted - out.len()),
+            counted: counted_members,
+            serving: unavailable
+                .as_ref()
+                .map(|unavailable_members| counted_members - unavailable_members.len()),
             unavailable: unavailable.unwrap_or_default(),
             kept_in: {
                 let outage = reports
@@ -419,13 +432,13 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                     .filter(|outage| outage.is_last_resort);
                 outage
                     .iter()
-                    .flat_map(|outage| &outage.running)
+                    .flat_map(|outage| &outage.partly_failing)
                     .map(|node| cluster.node_name(*node))
                     .collect()
             },
             members: group.members.len(),
             quarantined: quarantined.map(|node| cluster.node_name(*node)).collect(),
-            absent: group.absent().map(|node| cluster.node_name(node)).collect(),
+            absent: group.absent_members().map(|node| cluster.node_name(node)).collect(),
             max_unavailable: group.policy.max_unavailable.to_string(),
             policy: Some(PolicyView::from(&group.policy)),
             limit: limit.as_ref().ok().copied(),

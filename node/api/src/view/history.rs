@@ -93,7 +93,7 @@ pub fn past_rollouts(node: &Node, name: &GroupName) -> Option<Vec<PastRolloutVie
             person: rollout.person.clone(),
             key: audit_entry.and_then(|entry| entry.key.as_ref()).map(ToString::to_string),
             created_at: rollout.created_at.0,
-            ended_at: rollout.ended_at.map(|ended| ended.0),
+            ended_at: rollout.ended_at.map(|ended_at| ended_at.0),
         }
     };
     Some(group.rollouts.iter().rev().map(view).collect())
@@ -102,7 +102,7 @@ pub fn past_rollouts(node: &Node, name: &GroupName) -> Option<Vec<PastRolloutVie
 /// Returns a note for the history if the rollout was a restart, was replaced after a failure, had a
 /// failed task, or was reverted by an admin afterwards.
 fn history_note(cluster: &ClusterState, group: &Group, rollout: &Rollout) -> Option<String> {
-    if rollout.restart {
+    if rollout.is_restart {
         return Some("restart".to_owned());
     }
     if let Some(correction) = rollout.replaced_by {
@@ -110,11 +110,15 @@ fn history_note(cluster: &ClusterState, group: &Group, rollout: &Rollout) -> Opt
     }
     let has_failed = |task: &&RolloutTask| matches!(task.outcome, Some(TaskOutcome::Failed { .. }));
     if let Some(task) = rollout.tasks.iter().find(has_failed) {
-        return Some(format!("after the task {} had failed", task.title.name));
+        return Some(format!("after the task {} had failed", task.summary.name));
     }
-    let next = group.rollouts.iter().find(|it| it.id > rollout.id && !it.restart)?;
+    let next_rollout = group.rollouts.iter().find(|it| it.id > rollout.id && !it.is_restart)?;
     let sequence = |release| cluster.releases().get(&release).map(|it| it.header.sequence);
-    (sequence(next.release)? < sequence(rollout.release)?).then(|| {
-        format!("{} went back to {} afterwards", next.person, cluster.version_of(next.release))
+    (sequence(next_rollout.release)? < sequence(rollout.release)?).then(|| {
+        format!(
+            "{} went back to {} afterwards",
+            next_rollout.person,
+            cluster.version_of(next_rollout.release)
+        )
     })
 }

@@ -83,8 +83,8 @@ impl fmt::Display for RunState {
     }
 }
 
-/// A job whose runs are decided further ahead than this is reported as a problem. Less counts as
-/// clock skew between two leaders.
+/// A job is reported as a problem if its runs are already settled for more than this far into the
+/// future. A smaller lead counts as clock skew between two leaders.
 const CLOCK_SKEW_SECONDS_MAX: u64 = 3_600;
 
 /// How long an unsuccessful run is a problem in `baton status`. Without a limit, a monthly job
@@ -97,9 +97,9 @@ impl JobView {
     fn recent_failure(&self, now: UnixTime) -> Option<&RunView> {
         let has_result =
             |run: &&RunView| !matches!(run.state, RunState::Running | RunState::Skipped);
-        let last = self.runs.iter().find(has_result).filter(|_| self.next.is_some())?;
-        let is_recent = now.0.saturating_sub(last.ended_at?.0) < FAILURE_RETENTION_SECONDS;
-        (is_recent && last.state != RunState::Succeeded).then_some(last)
+        let last_run = self.runs.iter().find(has_result).filter(|_| self.next.is_some())?;
+        let is_recent = now.0.saturating_sub(last_run.ended_at?.0) < FAILURE_RETENTION_SECONDS;
+        (is_recent && last_run.state != RunState::Succeeded).then_some(last_run)
     }
 
     /// Describes what an admin should do about the job, if anything.
@@ -126,18 +126,18 @@ pub fn group_jobs(
     (name, group): (&GroupName, &Group),
     now: UnixTime,
 ) -> Vec<JobView> {
-    let timetable = &group.timetable;
-    let scheduled = |at| ScheduledTime { at, local: timetable.zone.describe(at) };
+    let timetable = &group.job_schedule;
+    let scheduled_time = |at| ScheduledTime { at, local: timetable.zone.describe(at) };
     let run_view = |due, state, run: Option<&OpenRun>| RunView {
-        due: scheduled(due),
+        due: scheduled_time(due),
         state,
         server: run.map(|run| cluster.node_name(run.node)),
         version: run.map(|run| cluster.version_of(run.release)),
         ended_at: None,
         reason: None,
     };
-    let past_view = |past: &PastRun| {
-        let (state, run, reason) = match &past.result {
+    let past_view = |past_run: &PastRun| {
+        let (state, run, reason) = match &past_run.result {
             RunResult::Ended(run, TaskOutcome::Succeeded) => (RunState::Succeeded, Some(run), None),
             RunResult::Ended(run, TaskOutcome::Failed { reason }) => {
                 (RunState::Failed, Some(run), Some(reason.clone()))
@@ -148,24 +148,24 @@ pub fn group_jobs(
             RunResult::Skipped => {
                 (RunState::Skipped, None, Some("the previous run had not ended".to_owned()))
             }
-            RunResult::Missed(missed) if missed.until > past.due => {
+            RunResult::Missed(missed) if missed.until > past_run.due => {
                 let until = timetable.zone.describe(missed.until);
                 (RunState::Missed, None, Some(format!("all runs until {until}: {}", missed.reason)))
             }
             RunResult::Missed(missed) => (RunState::Missed, None, Some(missed.reason.clone())),
         };
-        RunView { ended_at: Some(past.at), reason, ..run_view(past.due, state, run) }
+        RunView { ended_at: Some(past_run.at), reason, ..run_view(past_run.due, state, run) }
     };
     let view = |job: &ScheduledJob| {
-        let open = job.run.iter().map(|run| run_view(run.due, RunState::Running, Some(run)));
+        let open_run = job.run.iter().map(|run| run_view(run.due, RunState::Running, Some(run)));
         JobView {
             group: name.to_string(),
-            name: job.title.name.to_string(),
-            schedule: job.title.schedule.to_string(),
+            name: job.summary.name.to_string(),
+            schedule: job.summary.schedule.to_string(),
             time_zone: timetable.zone.name.clone(),
-            next: timetable.next_due(job).map(scheduled),
-            is_ahead: job.until.0 > now.0.saturating_add(CLOCK_SKEW_SECONDS_MAX),
-            runs: open.chain(job.past.iter().rev().map(past_view)).collect(),
+            next: timetable.next_due(job).map(scheduled_time),
+            is_ahead: job.decided_until.0 > now.0.saturating_add(CLOCK_SKEW_SECONDS_MAX),
+            runs: open_run.chain(job.past_runs.iter().rev().map(past_view)).collect(),
         }
     };
     timetable.jobs.values().map(view).collect()

@@ -32,15 +32,15 @@ pub struct TokenView {
 
 /// Returns the join tokens that were made or used, latest expiry first.
 pub fn join_tokens(node: &Node) -> Vec<TokenView> {
-    let view = |(token, known): (KeyId, &KnownToken)| TokenView {
+    let view = |(token, known_token): (KeyId, &KnownToken)| TokenView {
         token: token.to_string(),
-        role: known.grant.role,
-        uses: known.grant.uses,
-        admitted: known.admitted,
-        expires: known.grant.expires.0,
-        is_withdrawn: known.is_withdrawn,
-        groups: scope_names(&known.grant.rights.groups),
-        balancers: scope_names(&known.grant.rights.balancers),
+        role: known_token.grant.role,
+        uses: known_token.grant.uses_max,
+        admitted: known_token.admitted_count,
+        expires: known_token.grant.expires.0,
+        is_withdrawn: known_token.is_withdrawn,
+        groups: scope_names(&known_token.grant.rights.groups),
+        balancers: scope_names(&known_token.grant.rights.balancers),
     };
     let mut views: Vec<_> = node.cluster().tokens().map(view).collect();
     views.sort_by(|a, b| (b.expires, &a.token).cmp(&(a.expires, &b.token)));

@@ -34,21 +34,23 @@ pub struct LevelView {
 }
 
 impl LevelView {
-    /// Merges in the leader's view. `view` is `None` if the leader's daemon predates levels.
+    /// Merges in the leader's view. `leader_view` is `None` if the leader's daemon predates levels.
     #[must_use]
     pub fn with_leader(
         mut self,
         leader: Option<&String>,
-        view: Option<Self>,
+        leader_view: Option<Self>,
         unreachable: Option<&[String]>,
     ) -> Self {
         // If the leader hears from a member, that member has been upgraded since this node rejected
         // it.
         self.too_old
             .retain(|name| unreachable.is_none_or(|unreachable| unreachable.contains(name)));
-        let Some(Self { behind, unknown, upgrading, rises_at, too_old, highest, .. }) = view else {
+        let Some(Self { behind, unknown, upgrading, rises_at, too_old, highest, .. }) = leader_view
+        else {
             return Self { behind: leader.into_iter().cloned().collect(), ..self };
         };
+        // The leader itself still needs the upgrade.
         if highest < self.highest {
             return Self { behind: leader.into_iter().cloned().collect(), ..self };
         }
@@ -98,13 +100,13 @@ impl LevelView {
     /// Describes the daemons that are too old for the mesh.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         let advice = "Install the package that the other servers have: apt install FILE, or rpm --upgrade FILE";
-        let others = (!self.too_old.is_empty()).then(|| {
+        let other_servers_problem = (!self.too_old.is_empty()).then(|| {
             format!("the upgrade is needed on {}, whose baton is too old for the mesh's level {}. {advice}", list_names(&self.too_old), self.mesh)
         });
-        let local = self.stopped_at.map(|index| {
+        let local_problem = self.stopped_at.map(|index| {
             format!("this server needs the upgrade: it cannot read entry {index} of the log, and has stopped there. {advice}")
         });
-        others.into_iter().chain(local)
+        other_servers_problem.into_iter().chain(local_problem)
     }
 }
 
@@ -118,7 +120,7 @@ pub fn level(local_node: &Node, now: Instant) -> LevelView {
         names.sort_by(|a, b| compare_names(a, b));
         names
     };
-    let LevelOutlook { behind, unknown, rises_at } =
+    let LevelOutlook { outdated_members: behind, members_of_unknown_level: unknown, rises_at } =
         local_node.level_outlook(now).unwrap_or_default();
     let is_upgrading = |node: &NodeId| {
         local_node.cluster().maintenance_of(*node).is_some_and(|it| it.is_upgrade())

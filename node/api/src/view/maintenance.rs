@@ -1,4 +1,5 @@
-//! View of servers that are in maintenance or waiting for it.
+//! View of servers that are in maintenance or waiting for it. A maintenance begins once the server
+//! has a permit, which allows it to go out of service.
 
 use core::fmt;
 
@@ -126,14 +127,15 @@ impl fmt::Display for MaintenanceState {
 /// Returns all maintenance, the oldest first.
 pub fn maintenance(local_node: &Node, now: Instant) -> Vec<MaintenanceView> {
     let cluster = local_node.cluster();
-    let permitted = cluster.permits().values().filter_map(|it| Some((it.node, it.maintenance()?)));
+    let with_permit =
+        cluster.permits().values().filter_map(|it| Some((it.node, it.maintenance()?)));
     let waiting = cluster.waiting_maintenance().iter().map(|(node, request)| (*node, request));
-    let mut all: Vec<_> = permitted.chain(waiting).collect();
-    all.sort_by_key(|(_, maintenance)| maintenance.id);
+    let mut entries: Vec<_> = with_permit.chain(waiting).collect();
+    entries.sort_by_key(|(_, maintenance)| maintenance.id);
     let view = |(node, maintenance)| {
         maintenance_view(cluster, local_node.coordinator(), now, node, maintenance)
     };
-    all.into_iter().map(view).collect()
+    entries.into_iter().map(view).collect()
 }
 
 fn maintenance_view(
@@ -144,24 +146,29 @@ fn maintenance_view(
     maintenance: &Maintenance,
 ) -> MaintenanceView {
     let permit = cluster.permit_of(node).filter(|permit| permit.maintenance().is_some());
-    let begun = permit.filter(|permit| permit.has_begun());
+    let begun_permit = permit.filter(|permit| permit.has_begun());
     let report = leader.and_then(|leader| leader.reports().fresh_report(now, cluster, node));
-    let is_drained = report.and_then(|it| it.out_under) == begun.map(|it| it.id);
-    let is_out = begun.is_some() && (is_drained || maintenance.is_upgrade());
+    let is_drained = report.and_then(|it| it.withdrawn_under) == begun_permit.map(|it| it.id);
+    let is_out_of_service = begun_permit.is_some() && (is_drained || maintenance.is_upgrade());
     let (state, reason) = match &maintenance.state {
         WorkState::Failed { reason } => (MaintenanceState::Failed, Some(reason.clone())),
         WorkState::Succeeded | WorkState::Returned => (
             MaintenanceState::Returning,
-            leader.and_then(|it| describe_unready_services(cluster, it, now, node)),
+            leader
+                .and_then(|coordinator| describe_unready_services(cluster, coordinator, now, node)),
         ),
-        WorkState::Open if is_out => {
+        WorkState::Open if is_out_of_service => {
             let services = report.into_iter().flat_map(|it| it.services.values());
-            let left_open = services.filter_map(|it| it.condition.left_open());
-            (MaintenanceState::Out, left_open.reduce(u32::saturating_add).map(describe_left_open))
+            let open_connections = services.filter_map(|it| it.condition.left_open());
+            (
+                MaintenanceState::Out,
+                open_connections.reduce(u32::saturating_add).map(describe_left_open),
+            )
         }
-        WorkState::Open if begun.is_some() => (
+        WorkState::Open if begun_permit.is_some() => (
             MaintenanceState::Draining,
-            leader.and_then(|it| describe_unready_services(cluster, it, now, node)),
+            leader
+                .and_then(|coordinator| describe_unready_services(cluster, coordinator, now, node)),
         ),
         WorkState::Open => {
             let verdict = leader
@@ -199,15 +206,16 @@ fn describe_unready_services(
         return Some(format!("{} is silent", cluster.node_name(node)));
     }
     let groups = cluster.groups().iter().filter(|(_, group)| group.counts(node));
-    let unready = groups.filter(|(group, _)| !reports.is_available(now, cluster, group, node));
+    let unready_groups =
+        groups.filter(|(group, _)| !reports.is_available(now, cluster, group, node));
     let describe = |(group, _)| {
         let service = reports.service(now, cluster, group, node).map(|service| &service.condition);
-        let rejection = reports.describe_exclusion(now, cluster, group, node);
-        let rejection = rejection.filter(|_| service.is_some_and(ServiceCondition::is_available));
-        let complaint =
-            rejection.unwrap_or_else(|| reports.describe_service(now, cluster, group, node));
-        format!("{group}: {complaint}")
+        let exclusion = reports.describe_exclusion(now, cluster, group, node);
+        let exclusion = exclusion.filter(|_| service.is_some_and(ServiceCondition::is_available));
+        let reason =
+            exclusion.unwrap_or_else(|| reports.describe_service(now, cluster, group, node));
+        format!("{group}: {reason}")
     };
-    let unready: Vec<_> = unready.map(describe).collect();
-    (!unready.is_empty()).then(|| unready.join("; "))
+    let descriptions: Vec<_> = unready_groups.map(describe).collect();
+    (!descriptions.is_empty()).then(|| descriptions.join("; "))
 }

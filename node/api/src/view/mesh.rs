@@ -180,7 +180,7 @@ pub struct NodeView {
 
 pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
     let cluster = local_node.cluster();
-    let duplicated = local_node.coordinator().map(|coordinator| {
+    let duplicated_nodes = local_node.coordinator().map(|coordinator| {
         let is_duplicated = |node: &&NodeId| coordinator.reports().is_duplicated(now, **node);
         cluster
             .members()
@@ -200,7 +200,7 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
         leader: local_node.leader().map(|node| cluster.node_name(node)),
         voters_to_spare: voters.len().saturating_sub(1) / 2,
         voters,
-        there_twice: duplicated,
+        there_twice: duplicated_nodes,
         unreachable: Vec::new(),
         refused: None,
         refused_groups: local_node
@@ -210,19 +210,22 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
             .collect(),
         uncleared: cluster
             .pending_group_removals()
-            .map(|(name, left)| {
-                (name.to_string(), left.iter().map(|it| cluster.node_name(*it)).collect_set())
+            .map(|(name, still_stopping)| {
+                (
+                    name.to_string(),
+                    still_stopping.iter().map(|it| cluster.node_name(*it)).collect_set(),
+                )
             })
             .collect_map(),
         applied: cluster.applied().0,
         has_left: cluster.has_left(local_node.id()),
-        log_floor: local_node.log_floor().0,
+        log_floor: local_node.takeover_index_floor().0,
         level: Some(level(local_node, now)),
         maintenance: maintenance(local_node, now),
         followers: Vec::new(),
         silent: local_node.coordinator().map(|leader| {
-            let silent = leader.reports().unreachable_members(now, cluster).into_iter();
-            silent.map(|it| cluster.node_name(it.node)).collect_set().into_iter().collect()
+            let outages = leader.reports().unreachable_members(now, cluster).into_iter();
+            outages.map(|it| cluster.node_name(it.node)).collect_set().into_iter().collect()
         }),
         spreading: active_distributions(local_node, now),
         undelivered: Vec::new(),
@@ -240,24 +243,26 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
 /// node is not connected in another way.
 pub fn unreachable_addresses(
     local_node: &Node,
-    failed: Vec<(String, String)>,
+    failed_dials: Vec<(String, String)>,
 ) -> Vec<UnreachableView> {
     let (cluster, connected): (_, BTreeSet<_>) =
         (local_node.cluster(), local_node.connected().collect_set());
     let owner = |address: &str| {
-        let has = |member: &Member| member.addresses.iter().any(|it| it.as_str() == address);
-        cluster.members().iter().find(|(_, member)| has(member)).map(|(node, _)| *node)
+        let has_address =
+            |member: &Member| member.addresses.iter().any(|it| it.as_str() == address);
+        cluster.members().iter().find(|(_, member)| has_address(member)).map(|(node, _)| *node)
     };
     let view = |(address, reason): (String, String)| {
         let owner = owner(&address);
-        let needed = match owner {
+        // An address of an unknown node matters only while this node has no connection at all.
+        let should_report = match owner {
             Some(node) => node != local_node.id() && !connected.contains(&node),
             None => connected.is_empty(),
         };
         let node = owner.map(|node| cluster.node_name(node));
-        needed.then_some(UnreachableView { address, node, reason })
+        should_report.then_some(UnreachableView { address, node, reason })
     };
-    failed.into_iter().filter_map(view).collect()
+    failed_dials.into_iter().filter_map(view).collect()
 }
 
 pub fn nodes(local_node: &Node) -> Vec<NodeView> {

@@ -88,18 +88,22 @@ impl MeshStatus {
 
     /// Lists the reasons why baton cannot be sure that users are served.
     pub fn caveats(&self) -> impl Iterator<Item = String> {
-        let ports = self.groups.iter().filter_map(|group| {
-            let (first, warning) = group.foreign_ports.first_key_value()?;
+        let port_caveats = self.groups.iter().filter_map(|group| {
+            let (first_server, warning) = group.foreign_ports.first_key_value()?;
             let others = Vec::from_iter(group.foreign_ports.keys().skip(1).map(String::as_str));
-            let also =
+            let other_servers_text =
                 (!others.is_empty()).then(|| format!(". The same on {}", list_names(&others)));
-            Some(format!("{}: on {first}, {warning}{}", group.name, also.unwrap_or_default()))
+            Some(format!(
+                "{}: on {first_server}, {warning}{}",
+                group.name,
+                other_servers_text.unwrap_or_default()
+            ))
         });
-        ports.chain(self.blind_spot_caveat()).chain(self.unvisited_caveat())
+        port_caveats.chain(self.blind_spot_caveat()).chain(self.unvisited_caveat())
     }
 
-    /// Names the groups whose site has given no good response to a visit. Leaves out those that
-    /// [`Self::blind_spot_caveat`] names.
+    /// Names the groups whose site has given no good response to a visit (baton's own test
+    /// request). Leaves out those that [`Self::blind_spot_caveat`] names.
     fn unvisited_caveat(&self) -> Option<String> {
         let groups = self.groups.iter().filter(|group| {
             group.version.is_some()
@@ -140,7 +144,7 @@ impl MeshStatus {
                  witness on a third machine: baton join --witness",
                 self.voters.join(" or ")
             ),
-            some => format!("any {some} may fail"),
+            count => format!("any {count} may fail"),
         }
     }
 }

@@ -97,9 +97,11 @@ impl GroupView {
     /// Returns whether a rollout that changed only settings was aborted, and the change has been
     /// neither completed nor undone.
     pub fn has_aborted_change(&self) -> bool {
-        let aborted =
-            self.last_rollout.as_ref().filter(|last| last.phase == super::RolloutState::Aborted);
-        aborted.is_some_and(|last| last.settings_only_change().is_some())
+        let aborted_rollout = self
+            .last_rollout
+            .as_ref()
+            .filter(|rollout| rollout.phase == super::RolloutState::Aborted);
+        aborted_rollout.is_some_and(|rollout| rollout.settings_only_change().is_some())
             && !self.settings.pending.is_empty()
     }
 
@@ -115,10 +117,10 @@ impl Overview {
         &'a self,
         group: &'a str,
     ) -> impl Iterator<Item = (&'a ServerView, &'a ServiceView)> {
-        let of_group = move |server: &'a ServerView| {
+        let with_group_service = move |server: &'a ServerView| {
             Some((server, server.services.iter().find(|service| service.group == group)?))
         };
-        self.servers.iter().filter_map(of_group)
+        self.servers.iter().filter_map(with_group_service)
     }
 
     /// Returns the server's role, followed by "leader" or "voter" if that applies.
@@ -178,14 +180,15 @@ fn service_view(
     let detail = reports
         .filter(|_| has_reason)
         .map(|health_reports| health_reports.unavailability_reason(now, cluster, name, node));
-    let fetched = |report: &HealthReport| {
-        let of_service = |release| {
-            let known = cluster.releases().get(release);
-            known.is_some_and(|registered| {
+    let fetched_percent = |report: &HealthReport| {
+        let is_for_group_service = |release| {
+            let registered_release = cluster.releases().get(release);
+            registered_release.is_some_and(|registered| {
                 Some(&registered.header.service) == group.service.as_ref()
             })
         };
-        let (_, thousandths) = report.fetching.iter().find(|(release, _)| of_service(*release))?;
+        let (_, thousandths) =
+            report.fetching.iter().find(|(release, _)| is_for_group_service(*release))?;
         u8::try_from(thousandths.min(&1_000) / 10).ok()
     };
     Some(ServiceView {
@@ -199,7 +202,7 @@ fn service_view(
         detail: detail.and_then(|text| text.lines().next().map(str::to_owned)),
         fetched_percent: reports
             .and_then(|it| it.fresh_report(now, cluster, node))
-            .and_then(fetched),
+            .and_then(fetched_percent),
     })
 }
 
@@ -212,7 +215,7 @@ pub(super) fn service_state(
     let cluster = local_node.cluster();
     let reports = local_node.coordinator().map(|leader| leader.reports());
     let purpose = cluster.permit_in(name, node).map(|permit| &permit.purpose);
-    if group.members.get(&node).is_some_and(|it| it.standing == MemberState::Quarantined) {
+    if group.members.get(&node).is_some_and(|it| it.state == MemberState::Quarantined) {
         return ServiceState::Quarantined;
     }
     if matches!(purpose, Some(PermitPurpose::Maintenance(_))) {

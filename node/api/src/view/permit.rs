@@ -67,7 +67,7 @@ pub fn permits(local_node: &Node) -> Vec<PermitView> {
             PermitPurpose::Rollout(step) => {
                 let (group, version) = (step.group.to_string(), cluster.version_of(step.release));
                 let is_switch = step.kind == PermitKind::Repair
-                    && cluster.groups().get(&step.group).is_some_and(|it| it.switches_files);
+                    && cluster.groups().get(&step.group).is_some_and(|it| it.can_switch_files);
                 let purpose = PurposeView::Rollout { group, version, kind: step.kind, is_switch };
                 (purpose, step.failure.clone())
             }

@@ -1,4 +1,8 @@
 //! Preview of a rollout: what it would restart, and what blocks it.
+//!
+//! The cap is the number of members that may be down at once, and a member needs a permit to go
+//! down. A watcher is a node that reads a load balancer. A gate is a check that a release must pass
+//! after a stage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -36,13 +40,16 @@ const PAST_DURATIONS_MAX: usize = 3;
 /// The settings in a release's `baton.toml` that affect its plan.
 #[derive(Clone, Copy, Debug)]
 pub struct ReleaseTraits {
-    is_files: bool,
+    is_files_only: bool,
     has_balancer_delay: bool,
 }
 
 impl ReleaseTraits {
     pub fn from_spec(spec: &ServiceSpec) -> Self {
-        Self { is_files: spec.is_files, has_balancer_delay: !spec.drain.balancer_delay.is_zero() }
+        Self {
+            is_files_only: spec.is_files_only,
+            has_balancer_delay: !spec.drain.balancer_delay.is_zero(),
+        }
     }
 }
 
@@ -146,7 +153,7 @@ impl RolloutPlan {
     ) -> Vec<String> {
         let mut texts: Vec<(&String, Vec<&str>)> = Vec::new();
         for (server, text) in messages {
-            match texts.iter_mut().find(|(known, _)| *known == text) {
+            match texts.iter_mut().find(|(known_text, _)| *known_text == text) {
                 Some((_, servers)) if servers.contains(&server.as_str()) => {}
                 Some((_, servers)) => servers.push(server),
                 None => texts.push((text, vec![server])),
@@ -161,18 +168,18 @@ impl RolloutPlan {
     /// Returns why the release would not start on some servers, or must not replace their
     /// containers.
     pub fn preflight_failure(&self) -> Option<String> {
-        let unfit =
+        let unfit_message =
             (!self.unfit.is_empty()).then(|| Self::group_by_text(self.unfit.iter()).join("; "));
-        unfit.or_else(|| self.discarded.clone())
+        unfit_message.or_else(|| self.discarded.clone())
     }
 
     /// Adjusts the plan to the release's traits, which are not in the replicated log.
     #[must_use]
     pub fn for_release(mut self, traits: Option<ReleaseTraits>) -> Self {
-        if traits.is_some_and(|it| it.is_files || it.has_balancer_delay) {
+        if traits.is_some_and(|it| it.is_files_only || it.has_balancer_delay) {
             self.warnings.retain(|it| !legacy_text::is_missing_balancer(it));
         }
-        match traits.map(|it| it.is_files) {
+        match traits.map(|it| it.is_files_only) {
             Some(true) => self.is_files = true,
             Some(false) if self.only_switches && !self.restarts.is_empty() => {
                 (self.limit, self.blocked) =
@@ -224,8 +231,8 @@ pub fn plan(
     let group = cluster.groups().get(group_name).ok_or_else(|| {
         format!("there is no group {group_name}; to list the groups: baton group list. To make one: baton group create. After a change of node.toml: baton config reload")
     })?;
-    let consented = allow_downtime.then(|| with_downtime_allowed(local_node, now, group));
-    let group = consented.as_ref().unwrap_or(group);
+    let group_with_downtime = allow_downtime.then(|| with_downtime_allowed(local_node, now, group));
+    let group = group_with_downtime.as_ref().unwrap_or(group);
     let release = match planned {
         PlannedRelease::Release(text) | PlannedRelease::NewOrEarlier(text) => {
             Some(find_release(local_node, group_name, text).ok_or_else(|| {
@@ -238,11 +245,12 @@ pub fn plan(
     };
     // A group's first release goes to all servers without stages, and so does a release that the
     // group has run before.
-    let is_known = release.is_some_and(|release| group.completed.contains(&release));
-    let in_stages = group.stable.is_some() && !is_known && group.policy.stages.len() > 1;
-    let switches =
+    let has_run_before = release.is_some_and(|release| group.completed.contains(&release));
+    let has_stages = group.stable.is_some() && !has_run_before && group.policy.stages.len() > 1;
+    let is_blue_green =
         release.map_or(group.is_blue_green(), |it| group.first_switch_step(it).is_some());
-    let window = group.freeze_at(UnixTime(unix_time().as_secs())).filter(|_| !is_known);
+    let freeze_window =
+        group.freeze_at(UnixTime(unix_time().as_secs())).filter(|_| !has_run_before);
     let mut plan = RolloutPlan {
         group: group_name.to_string(),
         version: release.map(|release| cluster.version_of(release)),
@@ -250,15 +258,15 @@ pub fn plan(
         installs: Vec::new(),
         restarts: Vec::new(),
         is_files: false,
-        only_switches: group.switches_files
+        only_switches: group.can_switch_files
             && group.limit(cluster.level()) == Err(CapError::SingleServer),
         side_by_side: Vec::new(),
-        keep_seconds: switches.then_some(group.policy.keep.as_secs()),
+        keep_seconds: is_blue_green.then_some(group.policy.keep_blue.as_secs()),
         current: Vec::new(),
         tasks: planned_tasks(cluster, group, planned, release),
-        stages: if in_stages { planned_stages(group) } else { Vec::new() },
+        stages: if has_stages { planned_stages(group) } else { Vec::new() },
         soak_seconds: group.policy.soak.as_secs(),
-        gates: if in_stages || (switches && !is_known) {
+        gates: if has_stages || (is_blue_green && !has_run_before) {
             group.policy.gates.clone()
         } else {
             Vec::new()
@@ -283,17 +291,19 @@ pub fn plan(
         share_obstacle: None,
         deleted: release
             .and_then(|release| deleted_release_blocker(local_node, now, group, release)),
-        frozen: window.map(|window| {
+        frozen: freeze_window.map(|window| {
             CommandRejection::Frozen { group: group_name.clone(), window }.to_string()
         }),
         warnings: balancer_warnings(local_node, now, group_name, group),
     };
     // Deploying the current release again restarts its servers if settings are pending.
-    let renews = release == group.stable && group.needs_new_settings();
+    let applies_new_settings = release == group.stable && group.needs_new_settings();
     for (node, member) in group.members.iter() {
-        let list = match member.standing {
+        let list = match member.state {
             MemberState::New => &mut plan.installs,
-            MemberState::Counted if release.is_some() && member.running == release && !renews => {
+            MemberState::Counted
+                if release.is_some() && member.running == release && !applies_new_settings =>
+            {
                 &mut plan.current
             }
             MemberState::Counted => {
@@ -316,18 +326,21 @@ pub fn plan(
             !coordinator.reports().is_in_use(now, cluster, (group_name, group), *node)
         });
         let service = |node| coordinator.reports().service(now, cluster, group_name, node);
-        let starts = |node: &&NodeId| service(**node).is_some_and(|it| it.condition.is_starting());
+        let is_starting =
+            |node: &&NodeId| service(**node).is_some_and(|it| it.condition.is_starting());
         plan.starting =
-            unavailable.iter().filter(starts).map(|node| cluster.node_name(*node)).collect();
+            unavailable.iter().filter(is_starting).map(|node| cluster.node_name(*node)).collect();
         plan.unavailable =
             Some(unavailable.into_iter().map(|node| cluster.node_name(node)).collect());
-        let persisted = group.present().filter_map(service).flat_map(|it| &it.files.persist);
-        let persisted = persisted.filter(|_| group.present().count() > 1).collect_set();
-        plan.warnings.extend(single_migration_warning(&plan.tasks, &persisted));
+        let persisted_paths =
+            group.present_members().filter_map(service).flat_map(|it| &it.files.persist_paths);
+        let persisted_paths =
+            persisted_paths.filter(|_| group.present_members().count() > 1).collect_set();
+        plan.warnings.extend(single_migration_warning(&plan.tasks, &persisted_paths));
         plan.own_files =
-            persisted.into_iter().filter(|_| group.stable.is_none()).cloned().collect();
+            persisted_paths.into_iter().filter(|_| group.stable.is_none()).cloned().collect();
     }
-    if let Some(coordinator) = local_node.coordinator().filter(|_| in_stages) {
+    if let Some(coordinator) = local_node.coordinator().filter(|_| has_stages) {
         let advice = cluster.hotfix_advice((group_name, group), release, |node| {
             is_unreachable(local_node, now, node)
         });
@@ -343,7 +356,7 @@ pub fn plan(
         || local_node.coordinator().is_none_or(|leader| {
             let is_unreachable = |node| leader.reports().fresh_report(now, cluster, node).is_none();
             plan.blocked.is_some()
-                && group.counted().chain(group.watchers.iter().copied()).any(is_unreachable)
+                && group.counted_members().chain(group.watchers.iter().copied()).any(is_unreachable)
         });
     Ok(plan)
 }
@@ -353,16 +366,16 @@ pub fn plan(
 fn with_downtime_allowed(local_node: &Node, now: Instant, group: &Group) -> Group {
     let mut group = group.clone();
     group.policy.max_unavailable.allow_downtime = true;
-    for node in
-        Vec::from_iter(group.counted().filter(|node| is_unreachable(local_node, now, *node)))
-    {
+    for node in Vec::from_iter(
+        group.counted_members().filter(|node| is_unreachable(local_node, now, *node)),
+    ) {
         if group.can_spare_one()
             && let Some(member) = Arc::make_mut(&mut group.members).get_mut(&node)
         {
-            member.standing = MemberState::Absent;
+            member.state = MemberState::Absent;
         }
     }
-    if group.policy.strategy == RolloutStrategy::Canary && group.counted().count() == 1 {
+    if group.policy.strategy == RolloutStrategy::Canary && group.counted_members().count() == 1 {
         group.policy.stages = vec![100];
     }
     group
@@ -379,13 +392,13 @@ fn is_unreachable(local_node: &Node, now: Instant, node: NodeId) -> bool {
 /// the persisted paths.
 fn single_migration_warning(
     tasks: &[TaskSummary],
-    persisted: &BTreeSet<&String>,
+    persisted_paths: &BTreeSet<&String>,
 ) -> Option<String> {
     let task = tasks
         .iter()
         .find(|it| !it.each_server)
         .filter(|_| tasks.iter().all(|it| !it.each_server))?;
-    let database = persisted.iter().find(|it| is_database(Path::new(it)))?;
+    let database = persisted_paths.iter().find(|it| is_database(Path::new(it)))?;
     Some(format!(
         "each server has its own SQLite database {}, and the task {} runs on only one of them. If it changes the database, give it \
          each_server = true in baton.toml",
@@ -438,14 +451,14 @@ fn deleted_release_blocker(
 /// Returns how many seconds the last finished rollouts took, the latest first. Restarts are left
 /// out.
 fn past_durations(group: &Group) -> Vec<u64> {
-    let took = |rollout: &Rollout| {
-        let is_done = rollout.phase == RolloutPhase::Done && !rollout.restart;
+    let duration_seconds = |rollout: &Rollout| {
+        let is_done = rollout.phase == RolloutPhase::Done && !rollout.is_restart;
         rollout
             .ended_at
             .filter(|_| is_done)
             .map(|ended| ended.0.saturating_sub(rollout.created_at.0))
     };
-    group.rollouts.iter().rev().filter_map(took).take(PAST_DURATIONS_MAX).collect()
+    group.rollouts.iter().rev().filter_map(duration_seconds).take(PAST_DURATIONS_MAX).collect()
 }
 
 /// Returns the tasks that the rollout would run.
@@ -458,10 +471,13 @@ fn planned_tasks(
     if let PlannedRelease::New(_, tasks) = planned {
         return tasks.clone();
     }
-    let known = release.and_then(|id| Some((id, &cluster.releases().get(&id)?.header.tasks)));
-    let tasks = known.map(|(id, titles)| group.tasks_for_rollout(id, titles)).unwrap_or_default();
-    let is_open = |task: &RolloutTask| task.outcome != Some(TaskOutcome::Succeeded);
-    tasks.into_iter().filter(is_open).map(|task| task.title).collect()
+    let registered_tasks =
+        release.and_then(|id| Some((id, &cluster.releases().get(&id)?.header.tasks)));
+    let tasks = registered_tasks
+        .map(|(id, summaries)| group.tasks_for_rollout(id, summaries))
+        .unwrap_or_default();
+    let is_pending = |task: &RolloutTask| task.outcome != Some(TaskOutcome::Succeeded);
+    tasks.into_iter().filter(is_pending).map(|task| task.summary).collect()
 }
 
 /// Returns the reasons why the balancer would not notice a drain. Only the leader knows whether the
@@ -495,25 +511,27 @@ fn balancer_warnings(
         return vec![text];
     }
     let Some(coordinator) = local_node.coordinator() else { return Vec::new() };
-    if let Some(unread) = coordinator.reports().read_problem(now, cluster, group_name, group) {
-        return vec![unread];
+    if let Some(read_problem) = coordinator.reports().read_problem(now, cluster, group_name, group)
+    {
+        return vec![read_problem];
     }
     let reports = coordinator.reports();
-    let link = |node: &NodeId| {
+    let agent_check_of = |node: &NodeId| {
         let traffic = reports.traffic(now, cluster, group_name, *node)?;
         let servers = group.watchers.iter().flat_map(|watcher| {
             reports.balancer_entries(now, cluster, (group_name, group), *watcher)
         });
-        let mut own_servers =
-            servers.filter(|(id, server, _)| id.node == *node && server.agent == traffic.agent);
+        let mut own_servers = servers.filter(|(id, server, _)| {
+            id.node == *node && server.agent_check == traffic.agent_check
+        });
         Some((
             cluster.node_name(*node)
                 + &own_servers.next().map(|(_, it, _)| it.address_suffix()).unwrap_or_default(),
-            traffic.agent,
+            traffic.agent_check,
         ))
     };
-    let links = group.members.keys().filter_map(link);
-    let warning = |(server, link)| match link {
+    let agent_checks = group.members.keys().filter_map(agent_check_of);
+    let warning = |(server, state)| match state {
         AgentCheckState::Works => None,
         AgentCheckState::Unreachable => Some(format!(
             "the balancer cannot connect to the agent-check of {server}: open its port to the balancer"
@@ -524,10 +542,15 @@ fn balancer_warnings(
         )),
     };
     let config_warnings = reports.config_warnings(now, cluster, (group_name, group));
-    let config_warnings = config_warnings.map(|(node, remark)| {
-        format!("on {}, {}\n    {}", cluster.node_name(node), remark.problem, remark.fix)
+    let config_warnings = config_warnings.map(|(node, config_warning)| {
+        format!(
+            "on {}, {}\n    {}",
+            cluster.node_name(node),
+            config_warning.problem,
+            config_warning.fix
+        )
     });
-    links.filter_map(warning).chain(config_warnings).collect()
+    agent_checks.filter_map(warning).chain(config_warnings).collect()
 }
 
 fn memory_warning(
@@ -538,7 +561,7 @@ fn memory_warning(
 ) -> Option<String> {
     let service =
         local_node.coordinator()?.reports().service(now, local_node.cluster(), group, node)?;
-    let MemoryShortage { used_mib, available_mib } = service.shortage?;
+    let MemoryShortage { used_mib, available_mib } = service.memory_shortage?;
     Some(format!(
         "{} may lack memory for a second instance: the service uses up to {used_mib} MiB, and {available_mib} MiB are available",
         local_node.cluster().node_name(node)
@@ -553,11 +576,11 @@ fn sticky_cookie_warning(
     group: &Group,
 ) -> Option<String> {
     group.share_of_users(0)?;
-    let lb =
+    let balancer_node =
         local_node.coordinator()?.reports().sticky_balancer(now, local_node.cluster(), name)?;
     Some(format!(
-        "HAProxy on {lb} binds users to servers with `cookie`, so earlier users of a canary's server return to it, beyond \
-         its share. To let baton bind them, remove that option, and on {lb}: baton lb haproxy -g {name} --apply \
+        "HAProxy on {balancer_node} binds users to servers with `cookie`, so earlier users of a canary's server return to it, beyond \
+         its share. To let baton bind them, remove that option, and on {balancer_node}: baton lb haproxy -g {name} --apply \
          /etc/haproxy/haproxy.cfg"
     ))
 }
@@ -576,16 +599,18 @@ fn blockers(
     if local_node.leader().is_none() {
         blockers.push("no quorum: too few voters reach each other (baton status)".to_owned());
     }
-    let conflicting = cluster.conflicting_rollout(group, release);
-    match (planned, conflicting, &group.service) {
+    let conflicting_rollout = cluster.conflicting_rollout(group, release);
+    match (planned, conflicting_rollout, &group.service) {
         (_, Some(active), _) => blockers.push(active.conflict().to_string()),
-        (PlannedRelease::New(service, _), None, Some(runs)) if service != runs => {
-            blockers.push(cluster.wrong_service_error(name, runs, service).to_string());
+        (PlannedRelease::New(service, _), None, Some(current_service))
+            if service != current_service =>
+        {
+            blockers.push(cluster.wrong_service_error(name, current_service, service).to_string());
         }
         _ => {}
     }
     match release {
-        Some(release) if conflicting.is_none() => {
+        Some(release) if conflicting_rollout.is_none() => {
             let direction = match planned {
                 PlannedRelease::NewOrEarlier(_) => group.direction_to(release),
                 _ => RolloutDirection::Forward,
@@ -598,12 +623,12 @@ fn blockers(
             blockers.extend(cluster.blue_green_blocker(name, group));
         }
     }
-    let goes_back = cluster.level() >= Level::FOURTH
+    let is_rollback = cluster.level() >= Level::FOURTH
         && release.is_some_and(|id| group.completed.contains(&id) && group.stable != Some(id));
     match cluster
         .hotfix_advice((name, group), release, |node| is_unreachable(local_node, now, node))
     {
-        _ if goes_back => {}
+        _ if is_rollback => {}
         Some(advice) => {
             blockers.retain(|blocker| *blocker != CapError::SingleServer.to_string());
             blockers.push(advice);
@@ -612,7 +637,7 @@ fn blockers(
     }
     blockers.extend(
         balancer_blocker(local_node, now, name, group)
-            .filter(|_| !goes_back || cluster.level() < Level::FIFTH),
+            .filter(|_| !is_rollback || cluster.level() < Level::FIFTH),
     );
     blockers.extend(unmeasurable_gate(local_node, now, name, group));
     // Replace `GROUP` only as part of the command: a version or a variable name may contain it too.
@@ -632,18 +657,20 @@ fn rejection(
     direction: RolloutDirection,
 ) -> Option<CommandRejection> {
     let (group_name, expected, person) = (name.clone(), group.generation, String::new());
-    let new = NewRollout {
+    let new_rollout = NewRollout {
         group: group_name,
         release,
-        expected,
+        expected_generation: expected,
         direction,
         person,
-        skips_guard: false,
+        skips_error_guard: false,
         allow_downtime: false,
     };
-    let rejection =
-        local_node.cluster().check_rollout(group, &new, UnixTime(unix_time().as_secs())).err();
-    rejection.filter(|it| !matches!(it, CommandRejection::Frozen { .. }))
+    let rejection = local_node
+        .cluster()
+        .check_rollout(group, &new_rollout, UnixTime(unix_time().as_secs()))
+        .err();
+    rejection.filter(|rejection| !matches!(rejection, CommandRejection::Frozen { .. }))
 }
 
 /// Names a balancer that its node cannot read, or that cannot follow a shift to a second port.
@@ -653,14 +680,14 @@ fn balancer_blocker(
     name: &GroupName,
     group: &Group,
 ) -> Option<String> {
-    group.counted().next()?;
+    group.counted_members().next()?;
     let (cluster, reports) = (local_node.cluster(), local_node.coordinator()?.reports());
-    let has_second =
+    let has_second_port =
         |node: &NodeId| group.members.get(node).is_some_and(|it| it.ports.has_second_port());
     let blocker = || {
         group
-            .counted()
-            .filter(has_second)
+            .counted_members()
+            .filter(has_second_port)
             .find_map(|node| reports.balancer_blocker(now, cluster, name, node))
     };
     reports.read_problem(now, cluster, name, group).or_else(blocker)
@@ -684,12 +711,12 @@ fn unreachable_members_blocker(local_node: &Node, now: Instant, group: &Group) -
     let (cluster, reports) = (local_node.cluster(), local_node.coordinator()?.reports());
     let limit = group.planned_limit(cluster.level()).ok()? as usize;
     let unreachable_members =
-        group.counted().filter(|node| reports.fresh_report(now, cluster, *node).is_none());
+        group.counted_members().filter(|node| reports.fresh_report(now, cluster, *node).is_none());
     let unreachable_members: Vec<_> =
         unreachable_members.map(|node| cluster.node_name(node)).collect();
     (unreachable_members.len() >= limit.max(1)).then(|| {
         let names = unreachable_members.join(", ");
-        match group.switches_files {
+        match group.can_switch_files {
             true => format!(
                 "{names} cannot be reached, so the rollout could not end: bring it back first"
             ),

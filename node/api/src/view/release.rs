@@ -1,5 +1,5 @@
 //! Views of releases, of their transfer to this node, and of seeding: turning a directory into a
-//! release.
+//! release. A release is staged on a node once it is complete, verified and synced there.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -135,10 +135,12 @@ pub struct SeedProgress {
 /// Returns the releases in the log and those that only this node knows.
 pub fn releases(local_node: &Node) -> Vec<ReleaseView> {
     let cluster = local_node.cluster();
-    let library = local_node.agent().release_manager();
-    let local = library.headers().map(|(signed, header)| (signed.id(), header.clone()));
-    let registered = cluster.releases().iter().map(|(id, release)| (*id, release.header.clone()));
-    let all = local.chain(registered).collect_map();
+    let release_manager = local_node.agent().release_manager();
+    let local_headers =
+        release_manager.headers().map(|(signed, header)| (signed.id(), header.clone()));
+    let registered_headers =
+        cluster.releases().iter().map(|(id, release)| (*id, release.header.clone()));
+    let headers = local_headers.chain(registered_headers).collect_map();
     let held_by = |release| {
         let holders = local_node.coordinator()?.reports().nodes_with_release(release);
         let mut names: Vec<_> = holders.map(|node| cluster.node_name(node)).collect();
@@ -151,32 +153,32 @@ pub fn releases(local_node: &Node) -> Vec<ReleaseView> {
         version: header.version.to_string(),
         sequence: header.sequence.0,
         size_bytes: header.size_bytes,
-        files: header.files,
-        staged_here: library.is_staged(id),
+        files: header.file_count,
+        staged_here: release_manager.is_staged(id),
         held_by: held_by(id),
         registered: cluster.releases().contains_key(&id),
         origin: header.origin,
         runtimes: header.build.map(|it| it.runtimes).unwrap_or_default(),
     };
-    let mut releases: Vec<_> = all.into_iter().map(view).collect();
+    let mut releases: Vec<_> = headers.into_iter().map(view).collect();
     releases.sort_by(|a, b| (&a.service, a.sequence).cmp(&(&b.service, b.sequence)));
     releases
 }
 
 /// Returns the transfer progress of each release on this node.
 pub fn transfers(local_node: &Node) -> Vec<ReleaseTransferView> {
-    let library = local_node.agent().release_manager();
-    let troubles = library.errors().collect_map();
+    let release_manager = local_node.agent().release_manager();
+    let errors = release_manager.errors().collect_map();
     let view = |(signed, header): (&SignedHeader, &Header)| {
         let release = signed.id();
         let mut transfer = ReleaseTransferView {
             release: release.to_string(),
             service: header.service.to_string(),
             version: Some(header.version.to_string()),
-            staged: library.is_staged(release),
-            waits_for_disk: library.waits_for_disk(release),
-            damage: library.damage(release).map(str::to_owned),
-            trouble: troubles.get(&release).cloned(),
+            staged: release_manager.is_staged(release),
+            waits_for_disk: release_manager.waits_for_disk(release),
+            damage: release_manager.damage(release).map(str::to_owned),
+            trouble: errors.get(&release).cloned(),
             ..ReleaseTransferView::default()
         };
         let parts =
@@ -194,7 +196,7 @@ pub fn transfers(local_node: &Node) -> Vec<ReleaseTransferView> {
         }
         transfer
     };
-    library.headers().map(view).collect()
+    release_manager.headers().map(view).collect()
 }
 
 /// Finds a release by its version or id.
@@ -203,8 +205,8 @@ pub fn find_release(local_node: &Node, group: &GroupName, text: &str) -> Option<
     let service = cluster.groups().get(group).and_then(|group| group.service.clone());
     let version = baton_base::id::Version::parse_lenient(text).ok();
     let matches_text = |id: &ReleaseId, header: &Header| {
-        let of_service = service.as_ref().is_none_or(|service| *service == header.service);
-        id.to_string() == text || (of_service && Some(&header.version) == version.as_ref())
+        let is_for_service = service.as_ref().is_none_or(|service| *service == header.service);
+        id.to_string() == text || (is_for_service && Some(&header.version) == version.as_ref())
     };
     cluster
         .releases()

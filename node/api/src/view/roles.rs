@@ -46,9 +46,9 @@ impl ServerRoles {
         name: &NodeName,
         is_alive: impl Fn(NodeId) -> bool,
     ) -> Option<Self> {
-        let is_named = |(_, member): &(&NodeId, &Member)| member.name == *name;
-        let named = cluster.members().iter().find(is_named);
-        let dead = named.filter(|(node, _)| !is_alive(**node));
+        let has_name = |(_, member): &(&NodeId, &Member)| member.name == *name;
+        let current_member = cluster.members().iter().find(has_name);
+        let dead_member = current_member.filter(|(node, _)| !is_alive(**node));
         // An interrupted replacement leaves a member with this name but no role. The real
         // predecessor is then a removed member.
         let has_role = |node: NodeId| {
@@ -58,11 +58,12 @@ impl ServerRoles {
                     || is_builder(group, node)
             })
         };
-        let mut former = Vec::from_iter(dead);
-        if !dead.is_some_and(|(node, _)| has_role(*node)) {
-            former.extend(cluster.removed().iter().filter(is_named));
+        let mut predecessors = Vec::from_iter(dead_member);
+        if !dead_member.is_some_and(|(node, _)| has_role(*node)) {
+            predecessors.extend(cluster.removed().iter().filter(has_name));
         }
-        let role = former
+        // Prefer any other role to that of a witness.
+        let role = predecessors
             .iter()
             .map(|(_, member)| member.role)
             .min_by_key(|role| *role == MemberRole::Witness)?;
@@ -81,8 +82,8 @@ impl ServerRoles {
         for (group_name, group) in cluster.groups() {
             // The new machine may already be a balancer, but still be missing its certificates.
             let was_balancer = group.balancers.lost.contains(name)
-                || named.is_some_and(|(node, _)| group.lists_balancer(*node));
-            for (node, member) in &former {
+                || current_member.is_some_and(|(node, _)| group.lists_balancer(*node));
+            for (node, member) in &predecessors {
                 let serves = group.members.contains_key(node)
                     || cluster.removed().contains_key(node) && member.is_admitted_to(group_name);
                 roles.serves.extend(serves.then(|| group_name.clone()));

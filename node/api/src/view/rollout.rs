@@ -1,4 +1,8 @@
 //! View of a rollout, with the state of each member.
+//!
+//! A permit allows one server to go out of service. A gate is a check that the release must pass
+//! after a stage. A server can run two instances of a service, each in its own slot; the spare is
+//! the one that is not in service.
 
 use core::fmt;
 
@@ -351,7 +355,7 @@ fn instance_views(
         version: cluster.version_of(release),
         condition: describe_condition(state),
     };
-    let active = ports
+    let active_instance = ports
         .side_by_side
         .and(service.release)
         .map(|release| view(service.slot, release, &service.condition));
@@ -359,7 +363,7 @@ fn instance_views(
         .spare
         .as_ref()
         .map(|spare| view(service.slot.other(), spare.release, &spare.condition));
-    active.into_iter().chain(spare).collect()
+    active_instance.into_iter().chain(spare).collect()
 }
 
 /// Returns the version that a member serves to users. The replicated log records a new version only
@@ -369,16 +373,14 @@ pub(super) fn served_version(
     member: &GroupMember,
     service: Option<&ServiceReport>,
 ) -> Option<String> {
-    let proven = member.running?;
+    let proven_release = member.running?;
     let serves = |service: &&ServiceReport| {
         matches!(service.condition, ServiceCondition::Available | ServiceCondition::Settling)
-            || service.spare.as_ref().is_some_and(|spare| spare.release == proven)
+            || service.spare.as_ref().is_some_and(|spare| spare.release == proven_release)
     };
-    Some(
-        cluster.version_of(
-            service.filter(serves).and_then(|service| service.release).unwrap_or(proven),
-        ),
-    )
+    Some(cluster.version_of(
+        service.filter(serves).and_then(|service| service.release).unwrap_or(proven_release),
+    ))
 }
 
 /// Returns the phase as the API names it, and its reason.
@@ -415,7 +417,7 @@ fn task_view(cluster: &ClusterState, rollout: &Rollout, task: &RolloutTask) -> T
     let permit = cluster.task_permit(&rollout.group).filter(|permit| {
         permit
             .task()
-            .is_some_and(|run| (run.release, &run.name) == (rollout.release, &task.title.name))
+            .is_some_and(|run| (run.release, &run.name) == (rollout.release, &task.summary.name))
     });
     let (state, reason) = match &task.outcome {
         None if permit.is_some() => (RolloutTaskState::Running, None),
@@ -427,8 +429,8 @@ fn task_view(cluster: &ClusterState, rollout: &Rollout, task: &RolloutTask) -> T
         }
     };
     TaskView {
-        name: task.title.name.to_string(),
-        when: task.title.when,
+        name: task.summary.name.to_string(),
+        when: task.summary.when,
         state,
         node: permit.map(|permit| cluster.node_name(permit.node)),
         reason,
@@ -442,13 +444,13 @@ fn gate_views(local_node: &Node, now: Instant, name: &GroupName, group: &Group) 
         return Vec::new();
     };
     let view = |gate: &GateName| -> Vec<GateView> {
-        let samples = coordinator.reports().gate_readings(now, cluster, name, gate);
-        let samples = samples.filter(|(_, sample)| sample.stage == stage);
-        let view = |(node, sample): (&NodeName, &GateReading)| {
-            let result = sample.last.as_ref().map(|(_, result)| result);
+        let readings = coordinator.reports().gate_readings(now, cluster, name, gate);
+        let readings = readings.filter(|(_, reading)| reading.stage == stage);
+        let view = |(node, reading): (&NodeName, &GateReading)| {
+            let result = reading.last_result.as_ref().map(|(_, result)| result);
             GateView::new(gate, node.to_string(), result)
         };
-        samples.map(view).collect()
+        readings.map(view).collect()
     };
     group.policy.gates.iter().flat_map(view).collect()
 }
@@ -478,7 +480,7 @@ pub fn rollout(
         let service = report.and_then(|report| report.services.get(group_name));
         RolloutNode {
             name: cluster.node_name(*node),
-            standing: member.standing,
+            standing: member.state,
             version: served_version(cluster, member, service),
             condition: match (reports, service) {
                 (None, _) => None,
@@ -489,7 +491,7 @@ pub fn rollout(
             staged: report.map(|report| report.staged.contains(&rollout.release)),
             fetched: report.and_then(|report| report.fetching.get(&rollout.release).copied()),
             permit: cluster.permit_in(&rollout.group, *node).map(|permit| permit.id.to_string()),
-            failure: rollout.failed.get(node).cloned(),
+            failure: rollout.failed_members.get(node).cloned(),
             left_open: local_node.coordinator().and_then(|leader| {
                 leader.undrained_connections().count(group_name, rollout.id, *node)
             }),
@@ -506,13 +508,13 @@ pub fn rollout(
                 .1,
             cause: service
                 .filter(|_| {
-                    member.standing == MemberState::New
+                    member.state == MemberState::New
                         || cluster.permit_in(group_name, *node).is_some()
                 })
                 .and_then(|service| {
                     let target = rollout.target().filter(|_| !rollout.phase.is_over())?;
-                    let of_spare = service.spare_on(target).and_then(ServiceCondition::cause);
-                    Some(of_spare.or_else(|| service.condition_on(target)?.cause())?.to_owned())
+                    let spare_cause = service.spare_on(target).and_then(ServiceCondition::cause);
+                    Some(spare_cause.or_else(|| service.condition_on(target)?.cause())?.to_owned())
                 }),
             ready_in: service
                 .filter(|service| {
@@ -524,7 +526,7 @@ pub fn rollout(
                 .map(|it| it.slot),
             prepared: member.prepared,
             instances: service
-                .map(|it| instance_views(cluster, member.ports, it))
+                .map(|service| instance_views(cluster, member.ports, service))
                 .unwrap_or_default(),
         }
     });
@@ -543,12 +545,12 @@ pub fn rollout_summary(
     let cluster = local_node.cluster();
     let (group, rollout) = find_rollout(cluster, name, id)?;
     let is_last = group.last_rollout() == Some(rollout.id);
-    let (total, over) = (group.counted().count(), rollout.phase.is_over());
-    let behind =
+    let (total, is_over) = (group.counted_members().count(), rollout.phase.is_over());
+    let pending_count =
         rollout.target().map_or(0, |target| cluster.pending_members(group, target).count());
     let (phase, reason) = phase_and_reason(&rollout.phase);
     let permits = cluster.permits().values().filter(|permit| permit.belongs_to(rollout.id));
-    let holders: Vec<_> = permits.map(|permit| cluster.node_name(permit.node)).collect();
+    let permit_holders: Vec<_> = permits.map(|permit| cluster.node_name(permit.node)).collect();
     let evaluation = local_node
         .coordinator()
         .and_then(|it| it.evaluation(now, cluster, name))
@@ -558,8 +560,8 @@ pub fn rollout_summary(
         group: name.to_string(),
         version: cluster.version_of(rollout.release),
         previous: rollout.previous.map(|release| cluster.version_of(release)),
-        restart: rollout.restart,
-        catches_up: rollout.catches_up,
+        restart: rollout.is_restart,
+        catches_up: rollout.is_catch_up,
         settings: rollout.settings.as_ref().map(|it| it.names.clone()),
         awaits_approval: rollout.awaits_approval(),
         awaits_dependency: matches!(
@@ -571,8 +573,8 @@ pub fn rollout_summary(
         goes_back: is_last && group.is_rolling_back(),
         ordered_back: is_last && group.is_requested_rollback(),
         left_behind: rollout
-            .findings
-            .left_behind
+            .observations
+            .unreachable_servers
             .iter()
             .map(|node| cluster.node_name(*node))
             .collect(),
@@ -589,41 +591,42 @@ pub fn rollout_summary(
             .values()
             .find(|permit| rollout.is_control(permit))
             .map(|permit| cluster.node_name(permit.node)),
-        suspicion: evaluation.and_then(|(it, progress)| it.describe_suspicion(progress)),
+        suspicion: evaluation
+            .and_then(|(evaluation, progress)| evaluation.describe_suspicion(progress)),
         traffic: traffic::last_rollout_traffic(local_node, now, (name, group)).filter(|_| is_last),
         watch_left_seconds: evaluation
             .filter(|_| phase == RolloutState::Forward)
-            .and_then(|(it, progress)| Some(it.watch_left(progress)?.as_secs())),
+            .and_then(|(evaluation, progress)| Some(evaluation.watch_left(progress)?.as_secs())),
         phase,
         reason,
         back: rollout.is_rolling_back(),
-        paused_by_person: matches!(rollout.phase, RolloutPhase::Paused { ordered: true, .. }),
-        over,
+        paused_by_person: matches!(rollout.phase, RolloutPhase::Paused { is_manual: true, .. }),
+        over: is_over,
         leader: local_node.leader().map(|node| cluster.node_name(node)),
         stage: rollout.stage + 1,
         stages: group.policy.stages.len(),
         share_of_users: group.active_canary_stage().filter(|_| is_last).map(|stage| stage.share),
         switch: rollout.switch,
         total,
-        arrived: total.saturating_sub(behind),
+        arrived: total.saturating_sub(pending_count),
         prepared: group
             .members
             .values()
             .filter(|member| member.prepared && is_last && rollout.is_preparing())
             .count(),
         limit: cluster.cap_rule(group, true).ok().map(|it| it.limit()),
-        permits: holders.len(),
+        permits: permit_holders.len(),
         tasks: rollout.tasks.iter().map(|task| task_view(cluster, rollout, task)).collect(),
         gates: gate_views(local_node, now, name, group),
         stage_plan: if group.policy.stages.len() > 1 { planned_stages(group) } else { Vec::new() },
-        holders,
-        spread: rollout
-            .target()
-            .filter(|_| !over)
-            .and_then(|it| distribution_progress(local_node, now, it, group.present())),
+        holders: permit_holders,
+        spread: rollout.target().filter(|_| !is_over).and_then(|target| {
+            distribution_progress(local_node, now, target, group.present_members())
+        }),
         soak_left_seconds: evaluation
-            .and_then(|(it, progress)| Some(it.soak_left(progress)?.as_secs())),
-        seconds_left: evaluation.and_then(|(it, progress)| Some(it.time_left(progress)?.as_secs())),
+            .and_then(|(evaluation, progress)| Some(evaluation.soak_left(progress)?.as_secs())),
+        seconds_left: evaluation
+            .and_then(|(evaluation, progress)| Some(evaluation.time_left(progress)?.as_secs())),
         person: rollout.person.clone(),
         created_at: rollout.created_at.0,
         ended_at: rollout.ended_at.map(|ended| ended.0),

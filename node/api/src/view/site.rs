@@ -61,11 +61,11 @@ impl SiteRecord {
 impl SiteView {
     /// Describes each visit. An address that is healthy through several balancers is listed once.
     pub fn describe_all<'a>(sites: impl IntoIterator<Item = &'a Self>) -> Vec<String> {
-        let mut healthy = std::collections::BTreeSet::new();
+        let mut listed_addresses = std::collections::BTreeSet::new();
         let is_worth_listing = |site: &&'a Self| {
             site.problem.is_some()
                 || !site.missing.is_empty()
-                || healthy.insert((&site.address, site.status))
+                || listed_addresses.insert((&site.address, site.status))
         };
         sites.into_iter().filter(is_worth_listing).map(ToString::to_string).collect()
     }

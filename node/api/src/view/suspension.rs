@@ -94,18 +94,19 @@ impl MaintenanceLag {
 }
 
 pub(super) fn suspensions(group: &Group) -> BTreeMap<SuspensionKind, SuspensionView> {
-    let all = group.settings.suspensions.iter();
-    all.map(|(kind, suspension)| {
-        (
-            *kind,
-            SuspensionView {
-                person: suspension.person.clone(),
-                reason: suspension.reason.clone(),
-                since: suspension.since.0,
-            },
-        )
-    })
-    .collect_map()
+    let suspensions = group.settings.suspensions.iter();
+    suspensions
+        .map(|(kind, suspension)| {
+            (
+                *kind,
+                SuspensionView {
+                    person: suspension.person.clone(),
+                    reason: suspension.reason.clone(),
+                    since: suspension.since.0,
+                },
+            )
+        })
+        .collect_map()
 }
 
 pub(super) fn once_workers(
@@ -116,7 +117,7 @@ pub(super) fn once_workers(
 ) -> Option<OnceWorkersView> {
     let placement = SingletonPlanner::new(now, cluster, reports, group).placement()?;
     Some(OnceWorkersView {
-        server: group.1.settings.seat.map(|seat| cluster.node_name(seat.node)),
+        server: group.1.settings.singleton_lease.map(|seat| cluster.node_name(seat.node)),
         placement,
     })
 }
@@ -127,59 +128,68 @@ pub(super) fn lags(
     reports: &HealthReports,
     (name, group): (&GroupName, &Group),
 ) -> BTreeMap<MaintenanceLag, Vec<String>> {
-    let desired = group.maintenance().map(|suspension| suspension.id);
-    let mut found = Vec::new();
+    let current_maintenance = group.maintenance().map(|suspension| suspension.id);
+    let mut lagging_nodes = Vec::new();
     for node in group
         .members
         .keys()
         .chain(&group.watchers)
         .copied()
-        .chain(group.settings.seat.map(|seat| seat.node))
+        .chain(group.settings.singleton_lease.map(|seat| seat.node))
     {
         let Some(report) = reports.fresh_report(now, cluster, node) else {
-            let was_closed =
-                reports.last_report(node).is_some_and(|report| report.closures.contains_key(name));
-            found.extend(
-                (desired.is_some() || was_closed).then_some((MaintenanceLag::Silent, node)),
+            let was_closed = reports
+                .last_report(node)
+                .is_some_and(|report| report.site_closures.contains_key(name));
+            lagging_nodes.extend(
+                (current_maintenance.is_some() || was_closed)
+                    .then_some((MaintenanceLag::Silent, node)),
             );
             continue;
         };
-        let (halted, closure) = (
-            report.workers.get(name).and_then(|order| order.maintenance),
-            report.closures.get(name),
+        // During a maintenance, a server stops its workers, and closes its site by showing a
+        // maintenance page. It reports for which maintenance it has done each.
+        let (workers_maintenance, site_closure) = (
+            report.worker_limits.get(name).and_then(|workers| workers.maintenance),
+            report.site_closures.get(name),
         );
-        if desired.is_none() {
-            found.extend(
-                (halted.is_some() || closure.is_some()).then_some((MaintenanceLag::Halted, node)),
+        if current_maintenance.is_none() {
+            lagging_nodes.extend(
+                (workers_maintenance.is_some() || site_closure.is_some())
+                    .then_some((MaintenanceLag::Halted, node)),
             );
             continue;
         }
         let member = group.members.get(&node);
-        found.extend(member.filter(|_| halted != desired).map(|_| (MaintenanceLag::Workers, node)));
+        lagging_nodes.extend(
+            member
+                .filter(|_| workers_maintenance != current_maintenance)
+                .map(|_| (MaintenanceLag::Workers, node)),
+        );
         let has_page = group.is_watched()
             || (group.servers_show_maintenance_page() && !report.old_sites.contains(name));
-        found.extend(
+        lagging_nodes.extend(
             member
                 .and_then(|member| member.ports.service)
                 .filter(|_| !has_page)
                 .map(|_| (MaintenanceLag::NoSite, node)),
         );
-        let of_site = match closure.filter(|(id, _)| Some(*id) == desired) {
+        let site_lag = match site_closure.filter(|(id, _)| Some(*id) == current_maintenance) {
             None => group.watchers.contains(&node).then_some(MaintenanceLag::Page),
             Some((_, SiteClosure::Incomplete)) => Some(MaintenanceLag::OwnSite),
             Some((_, SiteClosure::Draining)) => Some(MaintenanceLag::Connections),
             Some((_, SiteClosure::Closed)) => None,
         };
-        found.extend(of_site.map(|lag| (lag, node)));
+        lagging_nodes.extend(site_lag.map(|lag| (lag, node)));
     }
-    found.extend(
+    lagging_nodes.extend(
         cluster
             .open_runs()
-            .filter(|(id, _)| desired.is_some() && id.group == *name)
+            .filter(|(id, _)| current_maintenance.is_some() && id.group == *name)
             .map(|(_, run)| (MaintenanceLag::Job, run.node)),
     );
     let mut lags = BTreeMap::<_, Vec<_>>::new();
-    found
+    lagging_nodes
         .into_iter()
         .for_each(|(lag, node)| lags.entry(lag).or_default().push(cluster.node_name(node)));
     for servers in lags.values_mut() {

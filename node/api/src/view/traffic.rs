@@ -1,5 +1,5 @@
-//! View of the traffic of each version in a group (requests, errors and restarts), and of the error
-//! guard's verdict on a rollout.
+//! View of the traffic of each version in a group (requests, errors and restarts), and of the
+//! verdict of the error guard, which stops a rollout whose release makes requests fail.
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -103,8 +103,8 @@ pub(super) fn recent_traffic(
 ) -> Vec<VersionTraffic> {
     let Some(reports) = node.coordinator().map(|it| it.reports()) else { return Vec::new() };
     let mut counts: BTreeMap<_, RequestCount> = BTreeMap::new();
-    let from = second(now).saturating_sub(RECENT_WINDOW_SECONDS);
-    let totals = reports.requests(name).into_iter().flat_map(|it| it.totals(from));
+    let start_second = second(now).saturating_sub(RECENT_WINDOW_SECONDS);
+    let totals = reports.requests(name).into_iter().flat_map(|it| it.totals(start_second));
     for ((_, release), count) in
         totals.filter(|(_, count)| count.total() + count.details.unanswered > 0)
     {
@@ -130,7 +130,7 @@ pub(super) fn last_rollout_traffic(
     };
     let versions =
         traffic_by_version((node.cluster(), reports), now, (name, group), &timeline.releases);
-    Some(RolloutTraffic { step_seconds: timeline.step, versions })
+    Some(RolloutTraffic { step_seconds: timeline.step_seconds, versions })
 }
 
 fn traffic_by_version(
@@ -147,70 +147,76 @@ fn traffic_by_version(
         .watchers
         .iter()
         .flat_map(|watcher| reports.balancer_entries(now, cluster, (name, group), *watcher));
-    for (id, server, service) in servers.filter(|(_, server, _)| server.sends) {
+    for (id, server, service) in servers.filter(|(_, server, _)| server.gets_requests) {
         let weight = match server.weighting {
             Weighting::Exact(weight) => weight.0.into(),
             Weighting::Scaled { configured } => configured,
             Weighting::Ignored { .. } => Weight::FULL.0.into(),
         };
         let release = service.and_then(|(service, ports)| {
-            let updated = group
+            let adjusted_report = group
                 .unsettled_rollout()
                 .and_then(|rollout| with_settings_as_release(service, rollout));
-            responding_release(updated.as_ref().unwrap_or(service), ports, id.slot, server)
+            responding_release(adjusted_report.as_ref().unwrap_or(service), ports, id.slot, server)
         });
         *weights.entry(release).or_default() += u64::from(weight);
     }
-    let all: u64 = weights.values().sum();
-    let running = group.members.values().filter_map(|it| it.running);
-    let releases =
-        weights.keys().flatten().chain(counts.keys()).copied().chain(running).collect_set();
+    let total_weight: u64 = weights.values().sum();
+    let running_releases = group.members.values().filter_map(|it| it.running);
+    let releases = weights
+        .keys()
+        .flatten()
+        .chain(counts.keys())
+        .copied()
+        .chain(running_releases)
+        .collect_set();
     let mut releases = Vec::from_iter(releases);
     releases.sort_by_key(|release_id| {
         cluster.releases().get(release_id).map(|registered| registered.header.sequence)
     });
-    let began = group.last_rollout().map_or(LogIndex::default(), |it| it.0);
-    let view =
-        |release| {
-            let steps = counts.get(&release).cloned().unwrap_or_default();
-            VersionTraffic {
-                version: match group.rollouts.iter().rfind(|rollout| {
-                    rollout.is_settings_only() && rollout.error_guard_id() == release
-                }) {
-                    Some(rollout) => {
-                        format!("{} with new settings", cluster.version_of(rollout.release))
-                    }
-                    None => cluster.version_of(release),
-                },
-                weight_percent: (100 * weights.get(&Some(release)).unwrap_or(&0) + all / 2)
-                    .checked_div(all),
-                requests: reports.requests(name).map(|_| steps.iter().copied().sum()),
-                restarts: group
-                    .health
-                    .crashes_of(release, began)
-                    .map(|it| it.report.count)
-                    .fold(0, u32::saturating_add),
-                steps,
-            }
-        };
+    let rollout_start_index = group.last_rollout().map_or(LogIndex::default(), |it| it.0);
+    let view = |release| {
+        let steps = counts.get(&release).cloned().unwrap_or_default();
+        VersionTraffic {
+            version: match group
+                .rollouts
+                .iter()
+                .rfind(|rollout| rollout.is_settings_only() && rollout.error_guard_id() == release)
+            {
+                Some(rollout) => {
+                    format!("{} with new settings", cluster.version_of(rollout.release))
+                }
+                None => cluster.version_of(release),
+            },
+            weight_percent: (100 * weights.get(&Some(release)).unwrap_or(&0) + total_weight / 2)
+                .checked_div(total_weight),
+            requests: reports.requests(name).map(|_| steps.iter().copied().sum()),
+            restarts: group
+                .health
+                .crashes_of(release, rollout_start_index)
+                .map(|it| it.report.count)
+                .fold(0, u32::saturating_add),
+            steps,
+        }
+    };
     releases.into_iter().map(view).collect()
 }
 
-/// Returns why baton would not notice failed requests in a group. `is_counted` says whether a
-/// balancer counts them.
+/// Returns why baton would not notice failed requests in a group. `are_requests_counted` says
+/// whether a balancer counts them.
 ///
 /// Scripts compare these strings in the JSON output, so they must not change. They are reworded
 /// only for display.
 pub(super) fn blind_spot(
     cluster: &ClusterState,
     group: &Group,
-    is_counted: bool,
+    are_requests_counted: bool,
 ) -> Option<&'static str> {
     let reasons = [
         (group.watchers.is_empty(), "no node reads its balancer"),
         (cluster.level() < Level::FOURTH, "the mesh is below level 4"),
         (group.policy.error_guard_off, "its error guard is off"),
-        (!is_counted, "its balancer counts no HTTP answers"),
+        (!are_requests_counted, "its balancer counts no HTTP answers"),
     ];
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
@@ -219,23 +225,23 @@ pub(super) fn blind_spot(
 pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Option<ErrorGuardView> {
     // The replicated log has the counts as of the last decision. The leader replaces them with its
     // newer ones.
-    let (cluster, mut record) = (node.cluster(), rollout.findings.errors);
+    let (cluster, mut record) = (node.cluster(), rollout.observations.error_record);
     let history = node.coordinator().and_then(|it| it.reports().requests(&rollout.group));
     if let Some(timeline) =
         history.map(|it| &it.timeline).filter(|it| it.rollout == Some(rollout.id))
         && let Some((record, previous)) = record.as_mut().zip(rollout.previous)
         && timeline.total(rollout.error_guard_id()).total() >= record.release.total()
     {
-        (record.release, record.previous) =
+        (record.release, record.previous_release) =
             (timeline.total(rollout.error_guard_id()), timeline.total(previous));
     }
     let not_judged = |reason: &str| format!("errors not judged: {reason}");
-    let is_unproven = |it: &ErrorRecord| it.result != GuardResult::Failed;
-    if let Some((ErrorRecord { release, .. }, line)) =
-        record.filter(is_unproven).zip(rollout.findings.uncounted.as_ref())
+    let has_not_failed = |it: &ErrorRecord| it.result != GuardResult::Failed;
+    if let Some((ErrorRecord { release, .. }, uncounted_reason)) =
+        record.filter(has_not_failed).zip(rollout.observations.request_hiding_config_line.as_ref())
     {
         let text = not_judged(&format!(
-            "{line}. Of the counted requests, {release} failed. For the edit that helps: baton doctor"
+            "{uncounted_reason}. Of the counted requests, {release} failed. For the edit that helps: baton doctor"
         ));
         return Some(ErrorGuardView {
             result: Some(GuardResult::Uncounted),
@@ -243,18 +249,19 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
             ..ErrorGuardView::default()
         });
     }
-    let whole = Symptom::Unanswered;
-    let hung = record.map_or(0, |record| record.release.details.unanswered);
-    let counted = record.map(|record| ErrorRecord {
-        before: whole.as_failures(record.before),
-        previous: whole.as_failures(record.previous),
-        release: whole.as_failures(record.release),
+    let symptom = Symptom::Unanswered;
+    let unanswered_count = record.map_or(0, |record| record.release.details.unanswered);
+    let record_with_unanswered = record.map(|record| ErrorRecord {
+        before_rollout: symptom.as_failures(record.before_rollout),
+        previous_release: symptom.as_failures(record.previous_release),
+        release: symptom.as_failures(record.release),
         ..record
     });
-    let has_routes = matches!(rollout.findings.coverage, Some(RouteCoverage::Routes { .. }));
+    let has_routes =
+        matches!(rollout.observations.route_coverage, Some(RouteCoverage::Routes { .. }));
     // HAProxy counts every long poll as unanswered, so such requests count as failures only where
     // routes are known.
-    let mut text = match if has_routes { counted } else { record } {
+    let mut text = match if has_routes { record_with_unanswered } else { record } {
         Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
             match release.failed {
                 0 if release.total() == 1 => not_judged("1 request"),
@@ -267,22 +274,22 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
         Some(ErrorRecord {
             result: GuardResult::Passed | GuardResult::Failed,
             release,
-            previous,
-            before,
+            previous_release: previous,
+            before_rollout: before,
         }) => {
-            let (new, old) = if rollout.is_settings_only() {
+            let (new_label, old_label) = if rollout.is_settings_only() {
                 ("the new settings".to_owned(), "the old ones".to_owned())
             } else {
                 (cluster.version_of(rollout.release), cluster.version_of(rollout.previous?))
             };
-            let of_old = match previous.total() {
-                0 => format!("{before} with {old} before the rollout"),
-                _ => format!("{previous} with {old}, during the rollout"),
+            let baseline_text = match previous.total() {
+                0 => format!("{before} with {old_label} before the rollout"),
+                _ => format!("{previous} with {old_label}, during the rollout"),
             };
-            format!("failed requests: {release} with {new}, {of_old}")
+            format!("failed requests: {release} with {new_label}, {baseline_text}")
         }
-        _ if rollout.restart || group.is_rollback(rollout) => return None,
-        _ if rollout.skips_guard => not_judged("--no-error-guard"),
+        _ if rollout.is_restart || group.is_rollback(rollout) => return None,
+        _ if rollout.skips_error_guard => not_judged("--no-error-guard"),
         _ if rollout.previous.is_none() => not_judged("no earlier release to compare with"),
         _ => not_judged(&format!(
             "in {}, {}",
@@ -293,9 +300,9 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
     let is_clean = record.is_some_and(|record| {
         Symptom::Unanswered.as_failures(record.release).failure_rate() <= CLEAN_FAILURE_SHARE_MAX
     });
-    if hung > 0 {
+    if unanswered_count > 0 {
         text += &format!(
-            "; {hung} with the release {}",
+            "; {unanswered_count} with the release {}",
             if has_routes {
                 "got no answer before their clients left"
             } else {
@@ -309,8 +316,8 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
         is_clean,
         ..ErrorGuardView::default()
     };
-    view.add_coverage(rollout.findings.coverage.as_ref());
-    if rollout.findings.coverage == Some(RouteCoverage::NoRoutes)
+    view.add_coverage(rollout.observations.route_coverage.as_ref());
+    if rollout.observations.route_coverage == Some(RouteCoverage::NoRoutes)
         && !cluster.intended_responses(rollout.release).0.is_empty()
     {
         view.remarks.push("warning: HAProxy counts only classes of statuses. So `intended = [503]` hides every 5xx, and an entry with a path holds only for visits".to_owned());
@@ -327,14 +334,19 @@ impl ErrorGuardView {
                         .to_owned(),
                 );
             }
-            Some(RouteCoverage::Routes { unserved, more, stalled }) => {
+            Some(RouteCoverage::Routes {
+                unserved,
+                more_unserved: more,
+                stalled_requests: stalled,
+            }) => {
                 self.remarks.extend((*stalled > 0).then(|| {
                     format!(
                         "warning: {stalled} requests still wait for an answer, far more than before"
                     )
                 }));
-                let others = if *more > 0 { format!(", and {more} more") } else { String::new() };
-                self.remarks.extend((!unserved.is_empty()).then(|| format!("usual routes not served yet: {}{others}. If one fails, baton reports a problem", unserved.join(", "))));
+                let more_text =
+                    if *more > 0 { format!(", and {more} more") } else { String::new() };
+                self.remarks.extend((!unserved.is_empty()).then(|| format!("usual routes not served yet: {}{more_text}. If one fails, baton reports a problem", unserved.join(", "))));
                 self.unserved_routes.clone_from(unserved);
             }
             _ => {}

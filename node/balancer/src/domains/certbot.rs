@@ -1,5 +1,5 @@
-//! Runs certbot to obtain a certificate from the certificate authority. certbot's own timer renews
-//! it.
+//! Runs certbot to obtain a certificate from the certificate authority. certbot's own timer, not
+//! baton, decides when to renew it.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -69,13 +69,14 @@ pub async fn obtain(domain: &Domain) -> Result<(), String> {
     // certbot stores the hook, so nginx loads each renewed certificate even while baton is down.
     command.args(["--deploy-hook", "systemctl try-reload-or-restart nginx"]);
     command.args(["--cert-name", &certificate_name(domain), "--domain", domain.as_str()]);
-    let logged = std::fs::metadata(LOG).ok();
+    let log_before = std::fs::metadata(LOG).ok();
     let output =
         command.stdin(Stdio::null()).output().await.map_err(|error| format!("certbot: {error}"))?;
     match output.status.code() {
         Some(0) => Ok(()),
+        // The exit code of `timeout` when the time is up.
         Some(124) => Err(format!("certbot has not ended within {TIMEOUT_SECONDS} s")),
-        _ => Err(acme_problem(&log_since(logged.as_ref()).unwrap_or_default()).unwrap_or_else(
+        _ => Err(acme_problem(&log_since(log_before.as_ref()).unwrap_or_default()).unwrap_or_else(
             || failure_reason(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat())),
         )),
     }
@@ -84,9 +85,9 @@ pub async fn obtain(domain: &Domain) -> Result<(), String> {
 /// Returns what certbot has appended to its log since the metadata `before` was taken.
 fn log_since(before: Option<&Metadata>) -> io::Result<String> {
     let (mut log, mut bytes) = (File::open(LOG)?, Vec::new());
-    let now = log.metadata()?;
-    let start = before.filter(|before| before.ino() == now.ino()).map_or(0, Metadata::len);
-    log.seek(SeekFrom::Start(start.max(now.len().saturating_sub(LOG_BYTES_MAX))))?;
+    let metadata = log.metadata()?;
+    let start = before.filter(|before| before.ino() == metadata.ino()).map_or(0, Metadata::len);
+    log.seek(SeekFrom::Start(start.max(metadata.len().saturating_sub(LOG_BYTES_MAX))))?;
     log.take(LOG_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
@@ -94,13 +95,13 @@ fn log_since(before: Option<&Metadata>) -> io::Result<String> {
 /// Describes the authority's last problem document (RFC 8555, section 6.7), with the likely fix. It
 /// reads the log, because certbot's output may omit the document.
 fn acme_problem(log: &str) -> Option<String> {
-    let (kind, rest) = log.rsplit_once("\"urn:ietf:params:acme:error:")?.1.split_once('"')?;
-    let detail = serde_json::Deserializer::from_str(rest.split_once("\"detail\":")?.1)
+    let (kind, after_kind) = log.rsplit_once("\"urn:ietf:params:acme:error:")?.1.split_once('"')?;
+    let detail = serde_json::Deserializer::from_str(after_kind.split_once("\"detail\":")?.1)
         .into_iter::<String>()
         .next()?
         .ok()?;
     let fix = match kind {
-        // certbot repeats such a request.
+        // certbot retries such a request by itself.
         "badNonce" => return None,
         "connection" => ". Open tcp/80 to everybody, also in your provider's firewall",
         "dns" => ". Give the domain a record in public DNS",

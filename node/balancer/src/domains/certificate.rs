@@ -1,5 +1,8 @@
 //! Parses and validates PEM certificates: their domains, their validity period, and whether a key
 //! matches.
+//!
+//! Nothing is renewed here: certbot's own timer decides when to renew (see [`super::certbot`]).
+//! [`super::manager`] obtains missing certificates, and steps in if a renewal is overdue.
 
 use std::fmt;
 use std::path::Path;
@@ -19,6 +22,7 @@ use baton_files::text_file;
 
 pub const FILE_BYTES_MAX: u64 = 64 * 1024;
 
+/// What baton needs to know about a site's certificate.
 #[derive(Clone, Debug)]
 pub struct SiteCertificate {
     pub validity: Validity,
@@ -41,21 +45,20 @@ impl SiteCertificate {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|it| it.to_string())?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&der)
             .map_err(|error| format!("a certificate is damaged: {error}"))?;
-        let time = |asn1_time: x509_parser::time::ASN1Time| {
+        let to_unix_time = |asn1_time: x509_parser::time::ASN1Time| {
             UnixTime(u64::try_from(asn1_time.timestamp()).unwrap_or(0))
         };
-        let alternatives = parsed.subject_alternative_name().ok().flatten();
-        let names =
-            alternatives.iter().flat_map(|it| &it.value.general_names).filter_map(|general_name| {
-                match general_name {
-                    GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-                    _ => None,
-                }
-            });
+        let alternative_names = parsed.subject_alternative_name().ok().flatten();
+        let names = alternative_names.iter().flat_map(|it| &it.value.general_names).filter_map(
+            |general_name| match general_name {
+                GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+                _ => None,
+            },
+        );
         Ok(Self {
             validity: Validity {
-                from: time(parsed.validity().not_before),
-                until: time(parsed.validity().not_after),
+                from: to_unix_time(parsed.validity().not_before),
+                until: to_unix_time(parsed.validity().not_after),
             },
             checksum: blake3::hash(String::from_iter(pem_blocks(text, "CERTIFICATE")).as_bytes())
                 .to_hex()
@@ -160,9 +163,9 @@ impl CertificateBundle {
 
 /// Returns the PEM blocks whose label ends in `label`, with normalized white space.
 fn pem_blocks(text: &str, label: &str) -> impl Iterator<Item = String> {
-    text.split("-----BEGIN ").skip(1).filter_map(move |rest| {
-        let (name, rest) = rest.split_once("-----").filter(|(name, _)| name.ends_with(label))?;
-        let lines = rest.split_once("-----END ")?.0.split_whitespace().map(|it| format!("{it}\n"));
+    text.split("-----BEGIN ").skip(1).filter_map(move |block| {
+        let (name, body) = block.split_once("-----").filter(|(name, _)| name.ends_with(label))?;
+        let lines = body.split_once("-----END ")?.0.split_whitespace().map(|it| format!("{it}\n"));
         Some(format!("-----BEGIN {name}-----\n{}-----END {name}-----\n", String::from_iter(lines)))
     })
 }

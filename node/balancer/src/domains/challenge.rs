@@ -35,16 +35,16 @@ pub async fn probe_domain(domain: &Domain) -> io::Result<(DomainTarget, Option<I
     let directory = Path::new(WEBROOT).join(CHALLENGE_PATH);
     FileAccess::Public.ensure_directory(&directory)?;
     let mut file = temporary_file(&directory, "baton-")?;
-    let name = file.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let expected = format!("{name} is here");
+    let file_name = file.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let expected = format!("{file_name} is here");
     file.write_all(expected.as_bytes())?;
     file.as_file()
         .set_permissions(std::fs::Permissions::from_mode(FileAccess::Public.file_mode()))?;
 
-    let found = timeout(PROBE_TIMEOUT, tokio::net::lookup_host((domain.as_str(), 80))).await;
-    let addresses = found.ok().and_then(Result::ok).into_iter().flatten().take(ADDRESSES_MAX);
+    let lookup = timeout(PROBE_TIMEOUT, tokio::net::lookup_host((domain.as_str(), 80))).await;
+    let addresses = lookup.ok().and_then(Result::ok).into_iter().flatten().take(ADDRESSES_MAX);
     let probes = addresses.map(async |address| {
-        let target = match timeout(PROBE_TIMEOUT, fetch(domain, address, &name)).await {
+        let target = match timeout(PROBE_TIMEOUT, fetch(domain, address, &file_name)).await {
             Ok(Some(text)) if text == expected => DomainTarget::Here,
             Ok(Some(_)) => DomainTarget::Elsewhere,
             Ok(None) | Err(_) => DomainTarget::Unreachable,
@@ -55,11 +55,11 @@ pub async fn probe_domain(domain: &Domain) -> io::Result<(DomainTarget, Option<I
 }
 
 /// Returns the response body, whatever the status; `None` if there is no response.
-async fn fetch(domain: &Domain, address: SocketAddr, name: &str) -> Option<String> {
+async fn fetch(domain: &Domain, address: SocketAddr, file_name: &str) -> Option<String> {
     let client =
         http_client::builder().ok()?.no_proxy().resolve(domain.as_str(), address).build().ok()?;
     let response =
-        client.get(format!("http://{domain}/{CHALLENGE_PATH}/{name}")).send().await.ok()?;
+        client.get(format!("http://{domain}/{CHALLENGE_PATH}/{file_name}")).send().await.ok()?;
     Some(http_client::read_text(response).await.unwrap_or_default())
 }
 

@@ -1,5 +1,8 @@
 //! Keeps the certificates of one group valid: checks where each domain points, runs certbot when an
 //! attempt is due, and reports what blocks a certificate.
+//!
+//! Routine renewal is left to certbot's own timer. This module acts only if a certificate is
+//! missing, or its renewal is overdue.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,7 +12,7 @@ use std::time::{Duration, Instant};
 use baton_base::id::GroupName;
 use baton_base::text::shorten;
 use baton_rollout::agent::certificate::{CertificateAttempts, DomainTarget, Validity};
-use baton_rollout::cluster::balancers::{CertificateState, TROUBLE_BYTES_MAX, Urgency};
+use baton_rollout::cluster::balancers::{CERTIFICATE_PROBLEM_BYTES_MAX, CertificateState, Urgency};
 use baton_rollout::domain::Domain;
 use serde::{Deserialize, Serialize};
 
@@ -19,12 +22,12 @@ use baton_api::view::format_local_time;
 use baton_files::file;
 use baton_host::clock;
 
-/// Time after an operator command during which nginx and the other balancers may not be ready for a
+/// Time after an admin's command during which nginx and the other balancers may not be ready for a
 /// challenge.
 const SETTLE_DURATION: Duration = Duration::from_secs(8);
 
 /// Bounds of the interval between two probes of a domain. The interval is a twentieth of the time
-/// since the last operator command.
+/// since an admin's last command.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
@@ -50,7 +53,7 @@ pub struct CertificateManager {
     file: PathBuf,
     records: BTreeMap<Domain, AttemptRecord>,
     probes: BTreeMap<Domain, DomainProbe>,
-    /// Time of the last operator command, or of this daemon's start.
+    /// Time of an admin's last command, or of this daemon's start.
     requested_at: Instant,
 }
 
@@ -86,14 +89,14 @@ impl CertificateManager {
         grant: &SiteGrant,
         domain: &Domain,
     ) -> Result<Option<CertificateState>, String> {
-        let [pair, _] = grant.certificate_files(&self.group, domain);
+        let [configured_files, _] = grant.certificate_files(&self.group, domain);
         // Record a certificate that another group obtained, so that the removal of this group also
         // finds it.
         if !self.records.contains_key(domain) && certbot::certificate_files(domain).chain.exists() {
             self.records.insert(domain.clone(), AttemptRecord::default());
             self.store()?;
         }
-        let validity = pair.read_for(domain).map(|it| it.validity);
+        let validity = configured_files.read_for(domain).map(|it| it.validity);
         let valid_until = validity.map(|it| it.until);
         if validity.is_some_and(|it| it.urgency(clock::wall()).is_none()) {
             self.probes.remove(domain);
@@ -101,7 +104,7 @@ impl CertificateManager {
                 record.attempts.reset_backoff();
                 record.failure = None;
             }
-            return Ok(Some(CertificateState { valid_until, trouble: None }));
+            return Ok(Some(CertificateState { valid_until, problem: None }));
         }
         let group = &self.group.clone();
         let (urgency, fix) = match grant.domains.has_own_certificate {
@@ -111,10 +114,10 @@ impl CertificateManager {
             ),
             false => {
                 let Some(probe) = self.probe(domain).await? else { return Ok(None) };
-                if self.attempt(domain, probe.target, validity).await? {
+                if self.run_certbot_if_due(domain, probe.target, validity).await? {
                     return Ok(None);
                 }
-                self.blocker(grant, domain, probe)
+                self.explain_blocker(grant, domain, probe)
             }
         };
         let urgency = validity.and_then(|it| it.urgency(clock::wall())).unwrap_or(urgency);
@@ -130,7 +133,10 @@ impl CertificateManager {
         };
         Ok(Some(CertificateState {
             valid_until,
-            trouble: Some((urgency, shorten(&format!("{problem}. {fix}"), TROUBLE_BYTES_MAX))),
+            problem: Some((
+                urgency,
+                shorten(&format!("{problem}. {fix}"), CERTIFICATE_PROBLEM_BYTES_MAX),
+            )),
         }))
     }
 
@@ -140,13 +146,14 @@ impl CertificateManager {
         let interval =
             (self.requested_at.elapsed() / 20).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
         let probe = match self.probes.get(domain).copied() {
-            Some(last) if last.at.elapsed() < interval => last,
-            last => {
+            Some(last_probe) if last_probe.at.elapsed() < interval => last_probe,
+            last_probe => {
                 let (target, address) = challenge::probe_domain(domain)
                     .await
                     .map_err(|error| format!("{}: {error}", challenge::WEBROOT))?;
+                // The domain now points here, so earlier failures are no reason to wait.
                 if target == DomainTarget::Here
-                    && last.is_some_and(|it| it.target != DomainTarget::Here)
+                    && last_probe.is_some_and(|it| it.target != DomainTarget::Here)
                 {
                     self.records.entry(domain.clone()).or_default().attempts.reset_backoff();
                 }
@@ -160,11 +167,11 @@ impl CertificateManager {
     }
 
     /// Runs certbot if an attempt is due. Returns whether it ran.
-    async fn attempt(
+    async fn run_certbot_if_due(
         &mut self,
         domain: &Domain,
         target: DomainTarget,
-        before: Option<Validity>,
+        old_validity: Option<Validity>,
     ) -> Result<bool, String> {
         let record = self.records.entry(domain.clone()).or_default();
         if !record.attempts.is_due(clock::wall(), target) {
@@ -173,15 +180,14 @@ impl CertificateManager {
         record.attempts.record(clock::wall());
         record.failure = Some("baton was stopped while certbot ran".to_owned());
         self.store()?;
-        let is_new = || {
+        let has_new_certificate = || {
             certbot::certificate_files(domain)
                 .read_for(domain)
-                .is_some_and(|it| Some(it.validity) != before)
+                .is_some_and(|it| Some(it.validity) != old_validity)
         };
         let failure = match certbot::obtain(domain).await {
-            Ok(()) => {
-                (!is_new()).then(|| "certbot has kept what it has: certbot certificates".to_owned())
-            }
+            Ok(()) => (!has_new_certificate())
+                .then(|| "certbot has kept what it has: certbot certificates".to_owned()),
             Err(reason) => Some(reason),
         };
         match &failure {
@@ -195,26 +201,31 @@ impl CertificateManager {
     }
 
     /// Explains why certbot cannot get a certificate at the moment.
-    fn blocker(&self, grant: &SiteGrant, domain: &Domain, probe: DomainProbe) -> (Urgency, String) {
-        let (group, record) = (&self.group, challenge::dns_record(domain));
+    fn explain_blocker(
+        &self,
+        grant: &SiteGrant,
+        domain: &Domain,
+        probe: DomainProbe,
+    ) -> (Urgency, String) {
+        let (group, dns_record) = (&self.group, challenge::dns_record(domain));
         let address = probe.address.map(|it| it.to_string()).unwrap_or_default();
         let failure = self.records.get(domain).and_then(|it| it.failure.as_deref());
         let failure = failure.unwrap_or("the attempts of this hour are used up");
-        let follows = "and the certificate follows by itself";
+        let outcome_text = "and the certificate follows by itself";
         match probe.target {
             DomainTarget::Nowhere => {
-                (Urgency::Awaited, format!("Set this record in DNS, {follows}: {record}"))
+                (Urgency::Awaited, format!("Set this record in DNS, {outcome_text}: {dns_record}"))
             }
             DomainTarget::Elsewhere => (
                 Urgency::Awaited,
                 format!(
-                    "It leads to {address}, which does not pass challenges to this balancer. If that is a balancer of {group}, open tcp/80 between the two. Otherwise set this record in its place, {follows}: {record}"
+                    "It leads to {address}, which does not pass challenges to this balancer. If that is a balancer of {group}, open tcp/80 between the two. Otherwise set this record in its place, {outcome_text}: {dns_record}"
                 ),
             ),
             DomainTarget::Unreachable => (
                 Urgency::Overdue,
                 format!(
-                    "It leads to {address}, which takes no connection at port 80, and the last attempt has failed: {failure}. Open tcp/80 and tcp/443 there, or set this record, {follows}: {record}"
+                    "It leads to {address}, which takes no connection at port 80, and the last attempt has failed: {failure}. Open tcp/80 and tcp/443 there, or set this record, {outcome_text}: {dns_record}"
                 ),
             ),
             DomainTarget::Here => (

@@ -2,8 +2,11 @@
 //!
 //! A [`SiteGrant`] is a file by which root allows the node to serve a group's domains. The node
 //! derives a [`ManagedSite`] from the grant and from the certificates on disk, and writes it like
-//! its other nginx files. Each balancer has its own keys, and certbot renews the certificates even
-//! while baton is down.
+//! its other nginx files. Each balancer has its own keys.
+//!
+//! certbot's own timer decides when a certificate is renewed, so renewal works even while baton is
+//! down. [`manager`] runs certbot only for a certificate that is missing, or that the timer has
+//! failed to renew.
 
 pub mod certbot;
 pub mod certificate;
@@ -22,7 +25,7 @@ use baton_rollout::domain::Domain;
 use baton_rollout::external_balancer::ExternalBalancer;
 use serde::{Deserialize, Serialize};
 
-pub use baton_host::snippet_files::domain_directory as own_lines;
+pub use baton_host::snippet_files::balancer_snippets_directory as own_lines;
 use certificate::SiteCertificate;
 
 /// Directory with the grants, and with the certificates that admins have supplied.
@@ -36,8 +39,8 @@ pub struct SiteGrant {
     /// nginx file that holds the site.
     pub file: PathBuf,
     /// External balancer whose requests nginx passes to this server's slots.
-    #[serde(default)]
-    pub behind: Option<ExternalBalancer>,
+    #[serde(rename = "behind", default)]
+    pub external_balancer: Option<ExternalBalancer>,
     /// Whether the site gets all requests at port 80 that match no other site.
     #[serde(default)]
     pub is_default_server: bool,
@@ -53,11 +56,11 @@ impl SiteGrant {
 
     pub fn load(group: &GroupName) -> Result<Option<Self>, String> {
         let path = Self::path(group);
-        let read = match std::fs::read(&path) {
+        let grant = match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.and_then(|it| Ok(serde_json::from_slice(&it)?)),
         };
-        read.map(Some).map_err(|error| format!("{}: {error}", path.display()))
+        grant.map(Some).map_err(|error| format!("{}: {error}", path.display()))
     }
 
     /// Deletes the grant for a group, which removes its site.
@@ -137,14 +140,15 @@ pub struct ManagedSite {
     /// reload nginx.
     pub domains: Vec<(Domain, Option<(CertificateFiles, String)>)>,
     /// Addresses of the group's other balancers, which may have the response to an ACME challenge.
-    pub others: BTreeMap<NodeId, Vec<IpAddr>>,
+    #[serde(rename = "others")]
+    pub other_balancers: BTreeMap<NodeId, Vec<IpAddr>>,
     /// Whether the machine can listen on IPv6.
     pub has_ipv6: bool,
     /// Whether nginx has the `http2` directive. Such versions warn about `http2` in `listen`.
     pub has_http2_directive: bool,
     /// External balancer. If set, nginx serves only the local server.
-    #[serde(default)]
-    pub behind: Option<ExternalBalancer>,
+    #[serde(rename = "behind", default)]
+    pub external_balancer: Option<ExternalBalancer>,
     /// Whether the site gets all requests at port 80 that match no other site.
     #[serde(default)]
     pub is_default_server: bool,
@@ -156,7 +160,7 @@ pub struct ManagedSite {
 impl ManagedSite {
     /// Returns whether any request can reach the group through this site.
     pub fn serves_requests(&self) -> bool {
-        self.behind.is_some() || self.is_default_server || !self.domains.is_empty()
+        self.external_balancer.is_some() || self.is_default_server || !self.domains.is_empty()
     }
 
     /// Returns the site for a grant, without domains and other balancers.
@@ -164,10 +168,10 @@ impl ManagedSite {
         Self {
             file: grant.file.clone(),
             domains: Vec::new(),
-            others: BTreeMap::new(),
+            other_balancers: BTreeMap::new(),
             has_ipv6: TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok(),
             has_http2_directive: crate::nginx::has_http2_directive(),
-            behind: None,
+            external_balancer: None,
             is_default_server: false,
             edition: grant.edition,
         }
@@ -178,14 +182,20 @@ impl ManagedSite {
     /// new one exists.
     pub fn with_grant(self, group: &GroupName, grant: &SiteGrant) -> Self {
         let with_certificate = |domain: &Domain| {
-            let usable =
-                |pair: CertificateFiles| pair.read_for(domain).map(|it| (pair, it.checksum));
-            (domain.clone(), grant.certificate_files(group, domain).into_iter().find_map(usable))
+            let with_checksum_if_usable =
+                |files: CertificateFiles| files.read_for(domain).map(|it| (files, it.checksum));
+            (
+                domain.clone(),
+                grant
+                    .certificate_files(group, domain)
+                    .into_iter()
+                    .find_map(with_checksum_if_usable),
+            )
         };
         Self {
             file: grant.file.clone(),
             domains: grant.domains.names.iter().map(with_certificate).collect(),
-            behind: grant.behind.clone(),
+            external_balancer: grant.external_balancer.clone(),
             is_default_server: grant.is_default_server,
             edition: grant.edition,
             ..self

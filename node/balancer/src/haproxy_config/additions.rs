@@ -59,9 +59,9 @@ pub struct BackendAdditions<'a> {
 
 impl<'a> BackendAdditions<'a> {
     /// Classifies the lines between the markers of a backend.
-    pub fn from_lines(current: &[&'a str], view: &BalancerView) -> Self {
+    pub fn from_lines(backend_lines: &[&'a str], view: &BalancerView) -> Self {
         let (mut additions, mut previous) = (Self::default(), "");
-        for line in current {
+        for line in backend_lines {
             let text = line.trim();
             let is_generated = DEFAULTS.contains(&text)
                 || text == UNWATCHED_LINES[0]
@@ -93,7 +93,7 @@ impl<'a> BackendAdditions<'a> {
         self.settings.iter().map(ToString::to_string)
     }
 
-    pub fn servers(&self) -> impl Iterator<Item = String> {
+    pub fn custom_server_lines(&self) -> impl Iterator<Item = String> {
         self.custom_servers.iter().map(ToString::to_string)
     }
 
@@ -101,26 +101,27 @@ impl<'a> BackendAdditions<'a> {
     /// other `default-server` lines.
     pub fn default_servers(&self, is_http2: bool) -> impl Iterator<Item = String> {
         let (code, comment) = split_comment(self.default_servers.first().unwrap_or(&""));
-        let mut added = Vec::from_iter(code.split_whitespace().skip(1));
-        let has = |pair: [&str; 2]| added.windows(2).any(|it| it == pair);
-        let is_legacy = has(LEGACY_AGENT_INTERVAL) && !has(AGENT_INTERVAL);
+        let mut admin_options = Vec::from_iter(code.split_whitespace().skip(1));
+        let has_option = |pair: [&str; 2]| admin_options.windows(2).any(|it| it == pair);
+        let is_legacy = has_option(LEGACY_AGENT_INTERVAL) && !has_option(AGENT_INTERVAL);
         let defaults = SERVER_DEFAULTS.map(|option| {
             if is_legacy && option == AGENT_INTERVAL { LEGACY_AGENT_INTERVAL } else { option }
         });
         for pair in defaults {
-            if let Some(at) = added.windows(2).position(|it| it == pair) {
-                added.drain(at..at + 2);
+            if let Some(at) = admin_options.windows(2).position(|it| it == pair) {
+                admin_options.drain(at..at + 2);
             }
         }
-        let mut all = self.default_servers.iter().chain(&self.members).flat_map(|line| words(line));
-        let is_chosen = all.any(|it| matches!(it, "proto" | "alpn"))
+        let mut server_words =
+            self.default_servers.iter().chain(&self.members).flat_map(|line| words(line));
+        let admin_chose_protocol = server_words.any(|it| matches!(it, "proto" | "alpn"))
             || self.settings.iter().any(|line| words(line).eq(["mode", "tcp"]));
-        if is_http2 && !is_chosen {
-            added.extend(["proto", "h2"]);
+        if is_http2 && !admin_chose_protocol {
+            admin_options.extend(["proto", "h2"]);
         }
         let line = append_words(
             format!("    default-server {}", defaults.concat().join(" ")),
-            &added,
+            &admin_options,
             comment,
         );
         [line].into_iter().chain(self.default_servers.iter().skip(1).map(ToString::to_string))
@@ -131,28 +132,29 @@ impl<'a> BackendAdditions<'a> {
     pub fn with_options(&self, line: String) -> String {
         let name = words(&line).nth(1).unwrap_or_default().to_owned();
         let existing = self.members.iter().find(|it| words(it).nth(1) == Some(&name));
-        let Some(current) = existing.or(self.members.last()) else { return line };
-        let (code, comment) = split_comment(current);
-        let added = without_options(code.split_whitespace().skip(3), &SERVER_OPTIONS);
+        let Some(template_line) = existing.or(self.members.last()) else { return line };
+        let (code, comment) = split_comment(template_line);
+        let admin_options = without_options(code.split_whitespace().skip(3), &SERVER_OPTIONS);
         if existing.is_some() {
-            return append_words(line, &added, comment);
+            return append_words(line, &admin_options, comment);
         }
-        let mut shared = without_options(added.iter().copied(), &PER_SERVER_OPTIONS);
-        if added.contains(&"cookie") {
-            shared.extend(["cookie", &name]);
+        let mut copied_options =
+            without_options(admin_options.iter().copied(), &PER_SERVER_OPTIONS);
+        if admin_options.contains(&"cookie") {
+            copied_options.extend(["cookie", &name]);
         }
-        append_words(line, &shared, "")
+        append_words(line, &copied_options, "")
     }
 }
 
 /// Returns whether baton has written this server line. A server that has left the group is
 /// recognized by `agent-send`, or in a group without agents by `check`.
 fn is_member(line: &str, view: &BalancerView) -> bool {
-    let has = |word: &str| words(line).skip(3).any(|it| it == word);
+    let has_option = |word: &str| words(line).skip(3).any(|it| it == word);
     let lacks_agents = view.servers.iter().any(|it| it.agent_port.is_none());
     view.servers.iter().any(|it| words(line).nth(1) == Some(&it.name))
-        || has("agent-send")
-        || (lacks_agents && words(line).nth(3) == Some("check") && !has("backup"))
+        || has_option("agent-send")
+        || (lacks_agents && words(line).nth(3) == Some("check") && !has_option("backup"))
 }
 
 /// Returns `words` without these options and their values.
@@ -160,15 +162,15 @@ fn without_options<'a>(
     mut words: impl Iterator<Item = &'a str>,
     options: &[(&str, bool)],
 ) -> Vec<&'a str> {
-    let mut left = Vec::new();
+    let mut remaining_words = Vec::new();
     while let Some(word) = words.next() {
         match options.iter().find(|(name, _)| *name == word) {
             Some((_, true)) => drop(words.next()),
             Some((_, false)) => {}
-            None => left.push(word),
+            None => remaining_words.push(word),
         }
     }
-    left
+    remaining_words
 }
 
 fn append_words(line: String, words: &[&str], comment: &str) -> String {

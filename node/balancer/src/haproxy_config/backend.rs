@@ -21,19 +21,21 @@ use baton_api::view::{BalancerServer, BalancerView};
 /// # Errors
 /// Fails if a member has no address or no port.
 pub fn render(name: &str, view: &BalancerView, check: &HealthCheck<'_>) -> Result<String, String> {
-    let added = BackendAdditions::from_lines(&check.current_lines, view);
+    let additions = BackendAdditions::from_lines(&check.current_lines, view);
     let mut lines = vec![format!("backend {name}")];
-    lines.extend(DEFAULTS.iter().filter(|it| !added.overrides(it)).map(|it| format!("    {it}")));
+    lines.extend(
+        DEFAULTS.iter().filter(|it| !additions.overrides(it)).map(|it| format!("    {it}")),
+    );
     lines.extend(check.lines().iter().map(|line| format!("    {line}")));
     if !view.watched {
         lines.extend(UNWATCHED_LINES.map(|it| format!("    {it}")));
     }
-    lines.extend(added.settings());
-    lines.extend(added.default_servers(view.is_http2));
+    lines.extend(additions.settings());
+    lines.extend(additions.default_servers(view.is_http2));
     for server in &view.servers {
-        lines.push(added.with_options(server_line(server, &view.group)?));
+        lines.push(additions.with_options(server_line(server, &view.group)?));
     }
-    lines.extend(added.servers());
+    lines.extend(additions.custom_server_lines());
     Ok(lines.join("\n") + "\n")
 }
 
@@ -48,10 +50,10 @@ fn server_line(server: &BalancerServer, group: &str) -> Result<String, String> {
              ([groups.{group}], vars = {{ port = \"8080\" }})"
         )
     })?;
-    let group = server.slot.with_name(&group);
+    let instance = server.slot.with_name(&group);
     let agent = server
         .agent_port
-        .map(|agent| format!(" agent-check agent-port {agent} agent-send \"{group}\\n\""));
+        .map(|agent| format!(" agent-check agent-port {agent} agent-send \"{instance}\\n\""));
     Ok(format!("    server {name} {host}:{port} check{}", agent.unwrap_or_default()))
 }
 

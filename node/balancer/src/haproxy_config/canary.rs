@@ -1,5 +1,6 @@
-//! Adds the lines that a backend needs for canaries and second slots. They make weights survive a
-//! restart of HAProxy, and keep each user on one release.
+//! Adds the lines that a backend needs for canaries and second slots (a server's second port, on
+//! which a new release runs beside the old one). They make weights survive a restart of HAProxy,
+//! and keep each user on one release.
 
 use baton_rollout::cluster::policy::RolloutStrategy;
 use baton_rollout::slot::Slot;
@@ -19,35 +20,36 @@ const STICKY_KEYWORDS: [&str; 3] = ["cookie", "stick", "use-server"];
 pub fn update_lines(config: &str, name: &str, view: &BalancerView, with_cookie: bool) -> String {
     let mut lines: Vec<_> = config.lines().collect();
     let Some(section) = backend_range(&lines, name) else { return config.to_owned() };
-    let whole = lines.clone();
+    let original_lines = lines.clone();
     let mut backend: Vec<_> =
         lines.drain(section.clone()).filter(|it| !it.ends_with(MARKER)).collect();
-    let mut desired = Vec::new();
+    let mut needed_lines = Vec::new();
     let has_canaries = view.strategy == RolloutStrategy::Canary;
     if has_canaries || view.servers.iter().any(|server| server.slot == Slot::Second) {
-        let defaults = inherited_defaults(&whole, section.start);
-        let all: Vec<_> = defaults.iter().chain(&backend).collect();
-        let mode = all
+        let defaults = inherited_defaults(&original_lines, section.start);
+        let effective_lines: Vec<_> = defaults.iter().chain(&backend).collect();
+        let mode = effective_lines
             .iter()
             .rfind(|it| keyword(it) == "mode")
             .and_then(|it| it.split_whitespace().nth(1));
-        let settings: Vec<_> = all.iter().map(|it| keyword(it)).collect();
-        if !settings.contains(&"load-server-state-from-file") {
-            desired.push("load-server-state-from-file local".to_owned());
-            desired.push(format!("server-state-file-name {}", view.state_file.display()));
+        let keywords: Vec<_> = effective_lines.iter().map(|it| keyword(it)).collect();
+        if !keywords.contains(&"load-server-state-from-file") {
+            needed_lines.push("load-server-state-from-file local".to_owned());
+            needed_lines.push(format!("server-state-file-name {}", view.state_file.display()));
         }
         if has_canaries
             && with_cookie
             && mode != Some("tcp")
-            && !STICKY_KEYWORDS.iter().any(|word| settings.contains(word))
+            && !STICKY_KEYWORDS.iter().any(|word| keywords.contains(word))
         {
-            desired.extend(cookie_rules(view));
+            needed_lines.extend(cookie_rules(view));
         }
     }
-    let desired: Vec<_> = desired.iter().map(|line| format!("    {line}{MARKER}")).collect();
-    let end =
+    let marked_lines: Vec<_> =
+        needed_lines.iter().map(|line| format!("    {line}{MARKER}")).collect();
+    let after_last_server =
         backend.iter().rposition(|it| keyword(it) == "server").map_or(backend.len(), |at| at + 1);
-    backend.splice(end..end, desired.iter().map(String::as_str));
+    backend.splice(after_last_server..after_last_server, marked_lines.iter().map(String::as_str));
     lines.splice(section.start..section.start, backend);
     lines.join("\n") + "\n"
 }
@@ -65,10 +67,11 @@ fn cookie_rules(view: &BalancerView) -> Vec<String> {
         "http-response set-var(txn.baton) srv_name".to_owned(),
     ];
     for name in view.servers.iter().map(|server| &server.name) {
-        let (sent, weight) = ("var(txn.baton_sent) -m str", format!("srv_uweight({name})"));
+        let (cookie_equals, weight) =
+            ("var(txn.baton_sent) -m str", format!("srv_uweight({name})"));
         rules.extend([
             format!(
-                "use-server {name} if {{ {sent} {name} }} {{ {weight} ge 100 }} || {{ {sent} {name}:canary }} {{ {weight} gt 0 }}"
+                "use-server {name} if {{ {cookie_equals} {name} }} {{ {weight} ge 100 }} || {{ {cookie_equals} {name}:canary }} {{ {weight} gt 0 }}"
             ),
             format!(
                 "http-response set-var(txn.baton) str({name}:canary) if {{ srv_name -m str {name} }} {{ {weight} 1:99 }}"

@@ -1,5 +1,7 @@
 //! Extends a custom backend (one that an admin wrote). baton adds only what the servers need to be
 //! drained.
+//!
+//! A node has one `server` line per slot (a port on which it can run a release).
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,7 @@ use baton_api::view::BalancerServer;
 /// Line that baton cannot handle.
 pub struct UnsupportedLine {
     /// Index of the line in the whole configuration.
-    pub at: usize,
+    pub line_index: usize,
     pub reason: String,
 }
 
@@ -27,27 +29,31 @@ pub struct RewrittenBackend {
 
 /// Returns the backend with each of the group's servers named after its node, and with an agent
 /// check. The main backend also gets the missing nodes and health checks. Extra backends get no
-/// health checks, because a trial would not notice a harmful check there.
+/// health checks, because the verification after a reload would not notice a harmful check there.
 pub fn rewrite(
     parser: &BackendParser<'_>,
     backend: &BackendSection<'_>,
     is_main: bool,
 ) -> Result<RewrittenBackend, UnsupportedLine> {
     let is_missing = |node: &&BalancerServer| !backend.has_node(node);
-    let nodes = parser.view.servers.iter().filter(is_missing);
-    let new = Vec::from_iter(nodes.clone().filter(|it| is_main && it.slot == Slot::First));
+    let missing_nodes = parser.view.servers.iter().filter(is_missing);
+    let nodes_to_add =
+        Vec::from_iter(missing_nodes.clone().filter(|it| is_main && it.slot == Slot::First));
     let template =
         backend.members().rfind(|(_, node)| node.slot == Slot::First).map(|(server, _)| server);
-    if !new.is_empty() {
+    if !nodes_to_add.is_empty() {
         if let Some((server, reason)) = backend.first_unclear() {
-            return Err(UnsupportedLine { at: server.at, reason: reason.to_owned() });
+            return Err(UnsupportedLine {
+                line_index: server.line_index,
+                reason: reason.to_owned(),
+            });
         }
         if let Some(server) = template.filter(|it| it.is_conditional) {
             return Err(UnsupportedLine {
-                at: server.at,
+                line_index: server.line_index,
                 reason: format!(
                     "it stands under a condition, so add the line of {} yourself",
-                    join_names(&new)
+                    join_names(&nodes_to_add)
                 ),
             });
         }
@@ -55,11 +61,11 @@ pub fn rewrite(
     // HAProxy needs weights of 100 to send a small share of the requests to one server. If any
     // server has a weight, all weights stay. Otherwise every server gets 100.
     let has_no_weights = backend.servers.iter().all(|it| it.options().value("weight").is_none());
-    let (names, mut lines) = (new_names(backend, &new)?, Vec::new());
+    let (names, mut lines) = (new_names(backend, &nodes_to_add)?, Vec::new());
     for (at, text) in
         backend.lines.clone().zip(parser.lines.get(backend.lines.clone()).unwrap_or_default())
     {
-        let Some(server) = backend.servers.iter().find(|it| it.at == at) else {
+        let Some(server) = backend.servers.iter().find(|it| it.line_index == at) else {
             lines.push((*text).to_owned());
             continue;
         };
@@ -72,48 +78,56 @@ pub fn rewrite(
         let mut has_relative_port = false;
         if let GroupRelation::Member(node, address) = &server.relation {
             has_relative_port = address.relative_port.is_some();
-            let second_line = |line: &str, first: &BalancerServer, host: &str| {
-                let second = nodes
-                    .clone()
-                    .find(|node| node.name == Slot::Second.with_name(&first.name).to_string())?;
+            let second_line = |line: &str, first_slot: &BalancerServer, host: &str| {
+                let second_slot = missing_nodes.clone().find(|node| {
+                    node.name == Slot::Second.with_name(&first_slot.name).to_string()
+                })?;
                 Some((
-                    copy_server_line(backend, line, second, &format!("{host}:{}", second.port?)),
-                    Some(second),
+                    copy_server_line(
+                        backend,
+                        line,
+                        second_slot,
+                        &format!("{host}:{}", second_slot.port?),
+                    ),
+                    Some(second_slot),
                 ))
             };
             new_lines.extend(second_line(text, node, &address.before_port));
-            for first in new.iter().filter(|_| template.is_some_and(|it| it.at == at)) {
-                let reason = || format!("{} has announced no address", first.name);
-                let (host, port) = first
+            for new_node in
+                nodes_to_add.iter().filter(|_| template.is_some_and(|it| it.line_index == at))
+            {
+                let reason = || format!("{} has announced no address", new_node.name);
+                let (host, port) = new_node
                     .host
                     .as_ref()
-                    .zip(first.port)
-                    .ok_or_else(|| UnsupportedLine { at, reason: reason() })?;
+                    .zip(new_node.port)
+                    .ok_or_else(|| UnsupportedLine { line_index: at, reason: reason() })?;
                 let port = address
                     .relative_port
                     .clone()
-                    .filter(|_| first.port == node.port)
+                    .filter(|_| new_node.port == node.port)
                     .unwrap_or_else(|| port.to_string());
                 let line = copy_server_line(
                     backend,
                     text,
-                    first,
+                    new_node,
                     format!("{host}:{port}").trim_end_matches(':'),
                 );
-                let other = second_line(&line, first, host);
-                new_lines.extend([(line, Some(*first))].into_iter().chain(other));
+                let second_slot_line = second_line(&line, new_node, host);
+                new_lines.extend([(line, Some(*new_node))].into_iter().chain(second_slot_line));
             }
         }
         for (line, node) in &new_lines {
-            let port = has_relative_port && node.is_some_and(|it| it.slot == Slot::First);
+            let needs_check_port =
+                has_relative_port && node.is_some_and(|it| it.slot == Slot::First);
             let completed = add_drain_options(
                 parser,
                 server,
                 line,
                 *node,
-                NeededOptions { check: is_main, weight: has_no_weights, port },
+                NeededOptions { check: is_main, weight: has_no_weights, port: needs_check_port },
             );
-            lines.push(completed.map_err(|reason| UnsupportedLine { at, reason })?);
+            lines.push(completed.map_err(|reason| UnsupportedLine { line_index: at, reason })?);
         }
     }
     // HAProxy considers a new server available until its first check, although its service may not
@@ -121,9 +135,9 @@ pub fn rewrite(
     let mut settings = inherited_defaults(parser.lines, backend.lines.start)
         .into_iter()
         .chain(lines.iter().map(String::as_str));
-    let is_chosen = settings.any(|line| words(line).any(|it| it == "redispatch"));
+    let has_redispatch = settings.any(|line| words(line).any(|it| it == "redispatch"));
     drop(settings);
-    if lines.len() > backend.lines.len() && !is_chosen {
+    if lines.len() > backend.lines.len() && !has_redispatch {
         lines.insert(1, "    option redispatch 1".to_owned());
     }
     Ok(RewrittenBackend { lines, renames: names })
@@ -137,7 +151,7 @@ fn join_names(nodes: &[&BalancerServer]) -> String {
 /// server by its node's name.
 fn new_names(
     backend: &BackendSection<'_>,
-    new: &[&BalancerServer],
+    nodes_to_add: &[&BalancerServer],
 ) -> Result<BTreeMap<String, String>, UnsupportedLine> {
     let mut name_owners: BTreeMap<&str, &str> = BTreeMap::new();
     // If two servers lead to one node, the one that already has the node's name keeps it.
@@ -150,14 +164,15 @@ fn new_names(
     let owns_name = |server: &ServerLine<'_>, node: &BalancerServer| {
         server.is_conditional || name_owners.get(node.name.as_str()) == Some(&server.name)
     };
-    let is_needed =
-        |name: &str| name_owners.contains_key(name) || new.iter().any(|it| it.name == name);
+    let is_needed = |name: &str| {
+        name_owners.contains_key(name) || nodes_to_add.iter().any(|it| it.name == name)
+    };
     let conflicts = |server: &&ServerLine<'_>| {
         is_needed(server.name) && !server.node().is_some_and(|node| owns_name(server, node))
     };
-    if let Some(ServerLine { at, name, .. }) = backend.servers.iter().find(conflicts) {
+    if let Some(ServerLine { line_index: at, name, .. }) = backend.servers.iter().find(conflicts) {
         return Err(UnsupportedLine {
-            at: *at,
+            line_index: *at,
             reason: format!(
                 "it has the name of the node {name}, but another address or port. Correct it, or rename the server"
             ),
@@ -174,17 +189,17 @@ fn new_names(
 fn copy_server_line(
     backend: &BackendSection<'_>,
     line: &str,
-    new: &BalancerServer,
+    new_node: &BalancerServer,
     address: &str,
 ) -> String {
     let indent = line.strip_suffix(line.trim_start()).unwrap_or_default();
     let (mut copy, mut words) =
-        (format!("{indent}server {} {address}", new.name), raw_words(line).skip(3));
+        (format!("{indent}server {} {address}", new_node.name), raw_words(line).skip(3));
     while let Some(word) = words.next() {
-        match (word, new.slot) {
+        match (word, new_node.slot) {
             ("cookie", slot) => {
-                let second = format!("{}-2", words.next().unwrap_or_default());
-                let mut value = slot.pick([new.name.clone(), second]);
+                let second_slot_cookie = format!("{}-2", words.next().unwrap_or_default());
+                let mut value = slot.pick([new_node.name.clone(), second_slot_cookie]);
                 while backend
                     .servers
                     .iter()
@@ -244,38 +259,42 @@ fn add_drain_options<'a>(
     {
         return Err("an option has a variable that may be empty, or stand for several words. Write the options out".to_owned());
     }
-    let (instance, queried) =
+    let (instance, queried_instance) =
         (node.slot.with_name(&parser.view.group).to_string(), parser.queried_instance(&options));
-    let is_at_port = options.value("agent-port").and_then(|it| parser.variables.expand(it))
+    let has_agent_port = options.value("agent-port").and_then(|it| parser.variables.expand(it))
         == Some(port.to_string());
     let has_agent = options.flag("agent-check") == Some(true);
-    let is_of_group = queried
+    let queries_this_group = queried_instance
         .as_ref()
         .is_some_and(|agent_send| agent_send.split(':').next() == Some(&parser.view.group));
-    if has_agent && !is_at_port && !is_of_group {
+    if has_agent && !has_agent_port && !queries_this_group {
         return Err(format!(
             "it has an agent-check of its own, and HAProxy asks only one agent. Remove it, so that baton can add its own at port {port}"
         ));
     }
     // An admin may have chosen to follow the agent of another group.
-    let is_queried =
-        queried.is_some_and(|agent_send| agent_send == instance || (has_agent && !is_of_group));
-    let required = [
+    let has_agent_send = queried_instance
+        .is_some_and(|agent_send| agent_send == instance || (has_agent && !queries_this_group));
+    let required_options = [
         (has_agent, "agent-check".to_owned()),
-        (is_at_port, format!("agent-port {port}")),
+        (has_agent_port, format!("agent-port {port}")),
         (has_agent || options.value("agent-inter").is_some(), AGENT_INTERVAL.join(" ")),
-        (is_queried, format!("agent-send \"{instance}\\n\"")),
+        (has_agent_send, format!("agent-send \"{instance}\\n\"")),
     ];
     // HAProxy would query the agent at the address of the health check.
-    let is_elsewhere =
+    let needs_agent_addr =
         !has_agent && ["addr", "agent-addr"].iter().any(|it| options.value(it).is_some());
-    let address = node
+    let agent_addr_option = node
         .host
         .as_ref()
-        .filter(|_| is_elsewhere)
+        .filter(|_| needs_agent_addr)
         .map(|host| format!("agent-addr {}", host.trim_matches(['[', ']'])));
     added.extend(
-        required.into_iter().filter(|(is_set, _)| !is_set).map(|(_, words)| words).chain(address),
+        required_options
+            .into_iter()
+            .filter(|(is_set, _)| !is_set)
+            .map(|(_, words)| words)
+            .chain(agent_addr_option),
     );
     Ok(append_words(line, &added))
 }

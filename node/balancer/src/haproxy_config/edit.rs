@@ -56,7 +56,7 @@ pub struct BackendEdit<'a> {
     pub lookup: HostResolver<'a>,
 }
 
-/// Result of an [`BackendEdit`].
+/// Result of a [`BackendEdit`].
 #[derive(Debug, Default)]
 pub struct EditedConfig {
     /// New text of the file, with LF line endings.
@@ -72,34 +72,34 @@ pub struct EditedConfig {
 }
 
 impl BackendEdit<'_> {
-    /// Returns the file `before` with the group's backend added or updated.
+    /// Returns the file `file_text` with the group's backend added or updated.
     ///
     /// # Errors
     /// The backend is ambiguous, or has a line that baton cannot handle.
-    pub fn apply_to(&self, before: &str) -> Result<EditedConfig, String> {
-        let (name, before) = (self.request.backend_name(), normalize_line_endings(before));
+    pub fn apply_to(&self, file_text: &str) -> Result<EditedConfig, String> {
+        let (name, file_text) = (self.request.backend_name(), normalize_line_endings(file_text));
         // Called for its error: it rejects servers without a port, even if the backend is a custom
         // one.
         backend::render(name, self.view, &HealthCheck::default())?;
         let mut edited =
-            EditedConfig { text: before, backend: name.to_owned(), ..EditedConfig::default() };
+            EditedConfig { text: file_text, backend: name.to_owned(), ..EditedConfig::default() };
         match self.with_parsed(&edited.text, |config| self.choose_backend(config))? {
-            Some(found) => {
-                self.extend_custom_backend(&mut edited, &found, true)?;
-                let ignored = format!(
-                    "--httpchk has no effect on the backend {found}, which baton has not written"
+            Some(custom_name) => {
+                self.extend_custom_backend(&mut edited, &custom_name, true)?;
+                let httpchk_warning = format!(
+                    "--httpchk has no effect on the backend {custom_name}, which baton has not written"
                 );
-                edited.warnings.extend(self.request.httpchk.as_ref().map(|_| ignored));
-                edited.backend = found;
+                edited.warnings.extend(self.request.httpchk.as_ref().map(|_| httpchk_warning));
+                edited.backend = custom_name;
             }
             None => edited.text = self.with_generated_backend(&edited.text)?,
         }
         edited.text =
             canary::update_lines(&edited.text, &edited.backend, self.view, !self.request.no_cookie);
-        let (extra, warnings) = self
+        let (extra_names, warnings) = self
             .with_parsed(&edited.text, |config| self.find_extra_backends(config, &edited.backend));
         edited.warnings.extend(warnings);
-        for name in extra {
+        for name in extra_names {
             match self.extend_custom_backend(&mut edited, &name, false) {
                 Ok(()) => edited.extra_backends.push(name),
                 Err(reason) => edited.warnings.push(format!(
@@ -114,21 +114,24 @@ impl BackendEdit<'_> {
     /// Parses the whole configuration, with `file_text` as the text of the edited file, and runs
     /// `work` on it.
     fn with_parsed<T>(&self, file_text: &str, work: impl FnOnce(&ParsedConfig<'_>) -> T) -> T {
-        let (whole, variables, start) =
-            (self.files.full_text(file_text), self.files.variables(file_text), self.files.offset());
-        let lines = Vec::from_iter(whole.lines());
-        let reading = BackendParser {
+        let (full_config, variables, start) = (
+            self.files.full_text(file_text),
+            self.files.variables(file_text),
+            self.files.lines_before_edited_file(),
+        );
+        let lines = Vec::from_iter(full_config.lines());
+        let backend_parser = BackendParser {
             lines: &lines,
             variables: &variables,
             view: self.view,
             lookup: self.lookup,
         };
-        let own = start..start + file_text.lines().count();
+        let edited_range = start..start + file_text.lines().count();
         work(&ParsedConfig {
-            backends: reading.backends(),
-            parser: reading,
-            whole: &whole,
-            file_range: own,
+            backends: backend_parser.backends(),
+            parser: backend_parser,
+            full_config: &full_config,
+            file_range: edited_range,
             files: self.files,
         })
     }
@@ -136,39 +139,41 @@ impl BackendEdit<'_> {
     /// Returns the custom backend that serves the group; `None` if baton should generate one.
     fn choose_backend(&self, config: &ParsedConfig<'_>) -> Result<Option<String>, String> {
         let (name, group) = (self.request.backend_name(), &self.view.group);
-        let named = config.backends.iter().find(|it| it.name == name);
-        let is_used = syntax::is_used(config.whole, name);
+        let backend_with_name = config.backends.iter().find(|it| it.name == name);
+        let is_used = syntax::is_used(config.full_config, name);
         // Another backend may have the same servers, such as one for administrators.
-        let is_generated = is_used && named.is_none_or(|it| it.is_generated);
-        let requested = if is_generated { Some(name) } else { self.request.backend.as_deref() };
-        let custom = || config.backends.iter().filter(|it| !it.is_generated);
+        let is_generated = is_used && backend_with_name.is_none_or(|it| it.is_generated);
+        let requested_name =
+            if is_generated { Some(name) } else { self.request.backend.as_deref() };
+        let custom_backends = || config.backends.iter().filter(|it| !it.is_generated);
         let serves_group = |backend: &&BackendSection<'_>| {
-            let mut firsts = self.view.servers.iter().filter(|it| it.slot == Slot::First);
+            let mut first_slots = self.view.servers.iter().filter(|it| it.slot == Slot::First);
             // A backend may have only some of the servers on purpose.
-            let is_known =
-                requested.is_some() || config.agent_target(backend) == AgentTarget::ThisGroup;
-            requested.is_none_or(|it| it == backend.name)
-                && firsts.clone().any(|it| backend.has_node(it))
-                && (is_known || firsts.all(|it| backend.has_node(it)))
+            let is_meant_for_group =
+                requested_name.is_some() || config.agent_target(backend) == AgentTarget::ThisGroup;
+            requested_name.is_none_or(|it| it == backend.name)
+                && first_slots.clone().any(|it| backend.has_node(it))
+                && (is_meant_for_group || first_slots.all(|it| backend.has_node(it)))
         };
         // Sites that share their servers have a backend each.
         let rank = |candidate: &BackendSection<'_>| {
-            let tracks = custom().any(|other| {
+            let tracks = custom_backends().any(|other| {
                 other.members().next().is_some() && config.tracks(candidate, other.name)
             });
             (
                 config.agent_target(candidate),
                 candidate.name == self.view.backend,
-                syntax::is_used(config.whole, candidate.name),
+                syntax::is_used(config.full_config, candidate.name),
                 !tracks,
                 candidate.name == *group,
             )
         };
-        let mut found =
-            Vec::from_iter(custom().filter(serves_group).filter(|it| config.is_in_edited_file(it)));
-        let best = found.iter().map(|it| rank(it)).max();
-        found.retain(|it| Some(rank(it)) == best);
-        match found[..] {
+        let mut candidates = Vec::from_iter(
+            custom_backends().filter(serves_group).filter(|it| config.is_in_edited_file(it)),
+        );
+        let best_rank = candidates.iter().map(|it| rank(it)).max();
+        candidates.retain(|it| Some(rank(it)) == best_rank);
+        match candidates[..] {
             [.., other, last] if other.name == last.name => Err(config.unsupported_line_message(
                 last.lines.start,
                 "the file has two backends of this name",
@@ -177,13 +182,14 @@ impl BackendEdit<'_> {
                 "the backends {} and {} both have the servers of {group}: name one with --backend",
                 other.name, last.name
             )),
-            [only]
-                if requested.is_none() && config.agent_target(only) == AgentTarget::OtherGroup =>
+            [candidate]
+                if requested_name.is_none()
+                    && config.agent_target(candidate) == AgentTarget::OtherGroup =>
             {
                 Err(format!(
                     "the backend {0} has the servers of {group}, but its agent-check asks for something else. To use it all the same, add \
                  --backend {0}. For a new one: --backend {group}",
-                    only.name
+                    candidate.name
                 ))
             }
             [only] => Ok(Some(only.name.to_owned())),
@@ -195,47 +201,53 @@ impl BackendEdit<'_> {
 
     /// Fails if a generated backend would conflict with an existing one: one that has the same
     /// name, or one that may have the group's servers, which would leave the new backend unused.
-    fn check_no_conflict(&self, config: &ParsedConfig<'_>, is_named: bool) -> Result<(), String> {
+    fn check_no_conflict(
+        &self,
+        config: &ParsedConfig<'_>,
+        is_name_chosen: bool,
+    ) -> Result<(), String> {
         let (name, group) = (self.request.backend_name(), &self.view.group);
         let is_candidate = |backend: &&BackendSection<'_>| {
-            backend.name == name || (!is_named && !backend.is_generated)
+            backend.name == name || (!is_name_chosen && !backend.is_generated)
         };
         for backend in config.backends.iter().filter(is_candidate) {
-            let (other, has_members) = (backend.name, backend.members().next().is_some());
+            let (backend_name, has_members) = (backend.name, backend.members().next().is_some());
             if let Some(path) =
-                config.file_of(backend.lines.start).filter(|_| has_members || other == name)
+                config.file_of(backend.lines.start).filter(|_| has_members || backend_name == name)
             {
                 return Err(format!(
-                    "the backend {other} is in {path}, which HAProxy loads, too. Repeat this command with that file"
+                    "the backend {backend_name} is in {path}, which HAProxy loads, too. Repeat this command with that file"
                 ));
             }
             if backend.is_generated {
                 // baton reorders the lines between its markers, so a section header or a
                 // conditional there would be lost.
                 let lines = config.parser.lines.iter().enumerate().skip(backend.lines.start);
-                let mut inside =
+                let mut generated_lines =
                     lines.take_while(|(_, line)| !line.trim().starts_with("# baton: end"));
                 let would_be_lost = |(at, line): &(usize, &&str)| match *at == backend.lines.start {
                     true => syntax::words(line).count() > 2,
                     false => syntax::starts_section(line) || syntax::keyword(line).starts_with('.'),
                 };
-                match inside.find(would_be_lost) {
+                match generated_lines.find(would_be_lost) {
                     Some((at, _)) => return Err(config.unsupported_line_message(at, "it would be lost between baton's markers. Move it out, or remove the markers")),
                     None => continue,
                 }
             }
-            if let Some(reason) = config.wrong_port_message(backend).filter(|_| other == name) {
+            if let Some(reason) =
+                config.wrong_port_message(backend).filter(|_| backend_name == name)
+            {
                 return Err(reason);
             }
             if let Some((server, reason)) = backend.first_unclear() {
-                let new = if other == name {
+                let hint = if backend_name == name {
                     String::new()
                 } else {
-                    format!(". If {other} is not for {group}, add --backend {name}")
+                    format!(". If {backend_name} is not for {group}, add --backend {name}")
                 };
                 return Err(format!(
-                    "in the backend {other}, {}{new}",
-                    config.unsupported_line_message(server.at, reason)
+                    "in the backend {backend_name}, {}{hint}",
+                    config.unsupported_line_message(server.line_index, reason)
                 ));
             }
             if has_members {
@@ -249,8 +261,8 @@ impl BackendEdit<'_> {
                 }))
                 .join(", ");
                 return Err(format!(
-                    "the backend {other} has only some servers of {group}: no line has the name or the address of {missing}. If a line \
-                     leads there, give it the node's name. To add the others there, repeat this command with --backend {other}"
+                    "the backend {backend_name} has only some servers of {group}: no line has the name or the address of {missing}. If a line \
+                     leads there, give it the node's name. To add the others there, repeat this command with --backend {backend_name}"
                 ));
             }
         }
@@ -264,31 +276,30 @@ impl BackendEdit<'_> {
         name: &str,
         is_main: bool,
     ) -> Result<(), String> {
-        let (text, names) = self.with_parsed(&edited.text, |config| {
-            let backend = config.backends.iter().find(|it| it.name == name && config.is_in_edited_file(it)).ok_or("it is gone")?;
-            let unsupported = |UnsupportedLine { at, reason: why }| format!("in the backend {name}, {}", config.unsupported_line_message(at, &why));
-            let new = custom_backend::rewrite(&config.parser, backend, is_main).map_err(unsupported)?;
+        let (text, renames) = self.with_parsed(&edited.text, |config| {
+            let backend = config.backends.iter().find(|section| section.name == name && config.is_in_edited_file(section)).ok_or("it is gone")?;
+            let unsupported = |UnsupportedLine { line_index: at, reason: problem }| format!("in the backend {name}, {}", config.unsupported_line_message(at, &problem));
+            let rewritten = custom_backend::rewrite(&config.parser, backend, is_main).map_err(unsupported)?;
             let lines = config.parser.lines;
-            if let Some((at, (old, new))) = references::find_unsupported(lines, |at| config.file_range.contains(&at), backend, &new.renames) {
+            if let Some((at, (old, new))) = references::find_unsupported(lines, |at| config.file_range.contains(&at), backend, &rewritten.renames) {
                 return Err(format!("baton finds a server by the name of its node. Rename {old} to {new}, also in {}", config.quote(at)));
             }
             let (head, tail) = (lines.get(config.file_range.start..backend.lines.start), lines.get(backend.lines.end..config.file_range.end));
             // The section may continue in the next file.
-            let beyond = backend.lines.end.saturating_sub(config.file_range.end);
-            if let Some(server) = backend.servers.iter().find(|it| it.at >= config.file_range.end) {
-                return Err(unsupported(UnsupportedLine { at: server.at, reason: "it is in another file than the head of its backend".to_owned() }));
+            let lines_in_next_file = backend.lines.end.saturating_sub(config.file_range.end);
+            if let Some(server) = backend.servers.iter().find(|it| it.line_index >= config.file_range.end) {
+                return Err(unsupported(UnsupportedLine { line_index: server.line_index, reason: "it is in another file than the head of its backend".to_owned() }));
             }
-            let middle = new.lines.iter().take(new.lines.len().saturating_sub(beyond)).map(String::as_str);
-            let all = head.unwrap_or_default().iter().copied().chain(middle).chain(tail.unwrap_or_default().iter().copied());
-            Ok((String::from_iter(all.flat_map(|line| [line, "\n"])), new.renames))
+            let middle = rewritten.lines.iter().take(rewritten.lines.len().saturating_sub(lines_in_next_file)).map(String::as_str);
+            let file_lines = head.unwrap_or_default().iter().copied().chain(middle).chain(tail.unwrap_or_default().iter().copied());
+            Ok((String::from_iter(file_lines.flat_map(|line| [line, "\n"])), rewritten.renames))
         })?;
-        edited.text = references::update_tracks(&text, name, &names);
-        let of = if is_main { String::new() } else { format!(" of the backend {name}") };
-        edited.notes.extend(
-            names
-                .iter()
-                .map(|(old, new)| format!("server {old}{of} is now called {new}, like its node")),
-        );
+        edited.text = references::update_tracks(&text, name, &renames);
+        let backend_suffix =
+            if is_main { String::new() } else { format!(" of the backend {name}") };
+        edited.notes.extend(renames.iter().map(|(old, new)| {
+            format!("server {old}{backend_suffix} is now called {new}, like its node")
+        }));
         Ok(())
     }
 
@@ -310,7 +321,7 @@ impl BackendEdit<'_> {
                 }));
                 continue;
             }
-            if !syntax::is_used(config.whole, main) && target == AgentTarget::NoAgent {
+            if !syntax::is_used(config.full_config, main) && target == AgentTarget::NoAgent {
                 warnings.extend(config.wrong_port_message(backend));
             }
             let Some((server, _)) = backend.members().next() else { continue };
@@ -320,10 +331,10 @@ impl BackendEdit<'_> {
                 continue;
             }
             // Static sites share a web server and its port, but each one has its own group.
-            let is_same = target == AgentTarget::ThisGroup
+            let is_same_service = target == AgentTarget::ThisGroup
                 || config.tracks(backend, main)
                 || self.view.has_process == Some(true);
-            let fix = match (config.file_of(server.at), is_same) {
+            let fix = match (config.file_of(server.line_index), is_same_service) {
                 _ if backend.is_generated => continue,
                 (None, true) => {
                     extra.push(name.to_owned());
@@ -337,7 +348,7 @@ impl BackendEdit<'_> {
             };
             warnings.push(format!(
                 "the backend {name} has servers of the group, too, and is not drained, so its requests fail during restarts. {fix}. See {}",
-                config.quote(server.at)
+                config.quote(server.line_index)
             ));
         }
         (extra, warnings)
@@ -347,8 +358,8 @@ impl BackendEdit<'_> {
     /// whole file without it.
     fn add_other_groups(&self, edited: &mut EditedConfig) -> Result<(), String> {
         for name in self.groups {
-            let whole = self.files.full_text(&edited.text);
-            if syntax::is_used(&whole, name) && !syntax::has_backend(&whole, name) {
+            let full_config = self.files.full_text(&edited.text);
+            if syntax::is_used(&full_config, name) && !syntax::has_backend(&full_config, name) {
                 let head = format!("backend {name}");
                 edited.text = match markers::upsert(&edited.text, name, &head)? {
                     empty if settings::needs_http_mode(&self.files.full_text(&empty), name) => {
@@ -365,17 +376,18 @@ impl BackendEdit<'_> {
     }
 
     /// Returns the text of the file with a generated backend.
-    fn with_generated_backend(&self, before: &str) -> Result<String, String> {
+    fn with_generated_backend(&self, file_text: &str) -> Result<String, String> {
         let Self { request, files, view, .. } = self;
         let (name, head) =
             (request.backend_name(), format!("backend {}\n", request.backend_name()));
         // Insert an empty backend first, to see which settings the real one would inherit at that
         // position.
-        let empty = files.full_text(&markers::upsert(before, name, &head)?);
+        let config_with_empty_backend = files.full_text(&markers::upsert(file_text, name, &head)?);
         let (lines, current): (Vec<_>, Vec<_>) =
-            (empty.lines().collect(), before.lines().collect());
+            (config_with_empty_backend.lines().collect(), file_text.lines().collect());
         let start = syntax::backend_range(&lines, name).unwrap_or_default().start;
-        let section_lines = syntax::backend_range(&current, name).and_then(|own| current.get(own));
+        let section_lines =
+            syntax::backend_range(&current, name).and_then(|range| current.get(range));
         let check = HealthCheck {
             httpchk: request.httpchk.as_deref(),
             current_lines: markers::lines_before_end(section_lines.unwrap_or_default(), name),
@@ -386,10 +398,10 @@ impl BackendEdit<'_> {
         };
         let mut text = backend::render(name, view, &check)?;
         let has_mode = text.lines().any(|line| syntax::keyword(line) == "mode");
-        if !has_mode && settings::needs_http_mode(&empty, name) {
+        if !has_mode && settings::needs_http_mode(&config_with_empty_backend, name) {
             text.insert_str(head.len(), "    mode http\n");
         }
-        markers::upsert(before, name, &text)
+        markers::upsert(file_text, name, &text)
     }
 }
 
@@ -406,7 +418,7 @@ enum AgentTarget {
 struct ParsedConfig<'a> {
     parser: BackendParser<'a>,
     backends: Vec<BackendSection<'a>>,
-    whole: &'a str,
+    full_config: &'a str,
     /// Line range of the edited file.
     file_range: Range<usize>,
     files: &'a SurroundingFiles,
@@ -418,8 +430,10 @@ impl ParsedConfig<'_> {
     }
 
     fn agent_target(&self, backend: &BackendSection<'_>) -> AgentTarget {
-        let asked =
-            backend.servers.iter().filter_map(|it| self.parser.queried_instance(&it.options()));
+        let queried_instances = backend
+            .servers
+            .iter()
+            .filter_map(|server| self.parser.queried_instance(&server.options()));
         let target = |instance: String| {
             if instance == self.parser.view.group {
                 AgentTarget::ThisGroup
@@ -427,7 +441,7 @@ impl ParsedConfig<'_> {
                 AgentTarget::OtherGroup
             }
         };
-        asked.map(target).max().unwrap_or(AgentTarget::NoAgent)
+        queried_instances.map(target).max().unwrap_or(AgentTarget::NoAgent)
     }
 
     /// Returns a message if the backend sends to one of the group's nodes, but not to the group's
@@ -435,7 +449,7 @@ impl ParsedConfig<'_> {
     fn wrong_port_message(&self, backend: &BackendSection<'_>) -> Option<String> {
         let (at, node) = backend.servers.iter().find_map(|server| {
             if let GroupRelation::OtherPort(node) = server.relation {
-                Some((server.at, node))
+                Some((server.line_index, node))
             } else {
                 None
             }
@@ -457,22 +471,24 @@ impl ParsedConfig<'_> {
             .iter()
             .filter_map(|server| self.parser.variables.expand(server.options().value("track")?));
         backend.name != other
-            && tracked.any(|target| target.split_once('/').is_some_and(|(of, _)| of == other))
+            && tracked.any(|target| {
+                target.split_once('/').is_some_and(|(tracked_backend, _)| tracked_backend == other)
+            })
     }
 
     /// Returns the file that contains line `at`, and the line number in that file. The file is
     /// `None` for the edited one.
     fn locate(&self, at: usize) -> (Option<String>, usize) {
-        let (files, mut first) = match at {
+        let (files, mut file_start) = match at {
             at if at < self.file_range.start => (&self.files.earlier, 0),
             at if at >= self.file_range.end => (&self.files.later, self.file_range.end),
             at => return (None, at - self.file_range.start + 1),
         };
         for (path, text) in files {
-            if at < first + text.lines().count() {
-                return (Some(path.display().to_string()), at - first + 1);
+            if at < file_start + text.lines().count() {
+                return (Some(path.display().to_string()), at - file_start + 1);
             }
-            first += text.lines().count();
+            file_start += text.lines().count();
         }
         (None, 0)
     }

@@ -30,7 +30,7 @@ impl SurroundingFiles {
     }
 
     /// Returns the number of lines before the edited file.
-    pub(super) fn offset(&self) -> usize {
+    pub(super) fn lines_before_edited_file(&self) -> usize {
         self.earlier.iter().map(|(_, text)| text.lines().count()).sum()
     }
 
@@ -51,21 +51,23 @@ pub fn restore_line_endings(saved: &str, new: &str) -> String {
     if old == new {
         return saved.to_owned();
     }
-    let [old, new, whole] = [
+    let [old, new, saved_lines] = [
         Vec::from_iter(old.lines()),
         Vec::from_iter(new.lines()),
         Vec::from_iter(saved.split_inclusive('\n')),
     ];
-    let end = if 2 * saved.matches("\r\n").count() > whole.len() { "\r\n" } else { "\n" };
+    let common_ending =
+        if 2 * saved.matches("\r\n").count() > saved_lines.len() { "\r\n" } else { "\n" };
     let mut text = String::new();
     for step in capture_diff_slices(Algorithm::Myers, &old, &new) {
         let (tag, old_range, new_range) = step.as_tag_tuple();
-        let lines = if tag == DiffTag::Equal { whole.get(old_range) } else { new.get(new_range) };
+        let lines =
+            if tag == DiffTag::Equal { saved_lines.get(old_range) } else { new.get(new_range) };
         text.extend(
             lines
                 .unwrap_or_default()
                 .iter()
-                .flat_map(|line| [*line, if line.ends_with('\n') { "" } else { end }]),
+                .flat_map(|line| [*line, if line.ends_with('\n') { "" } else { common_ending }]),
         );
     }
     text
@@ -74,17 +76,17 @@ pub fn restore_line_endings(saved: &str, new: &str) -> String {
 /// Returns the lines that differ in any byte, each prefixed with `-` or `+`.
 pub fn diff(before: &str, after: &str) -> String {
     let [old, new] = [before, after].map(|text| Vec::from_iter(text.split_inclusive('\n')));
-    let mut shown = Vec::new();
+    let mut diff_lines = Vec::new();
     for step in capture_diff_slices(Algorithm::Myers, &old, &new)
         .iter()
         .filter(|it| it.tag() != DiffTag::Equal)
     {
         for (sign, lines) in [('-', old.get(step.old_range())), ('+', new.get(step.new_range()))] {
             let lines = lines.unwrap_or_default().iter();
-            shown.extend(lines.map(|line| {
+            diff_lines.extend(lines.map(|line| {
                 format!("{sign}{}", text_file::to_display_text(line.trim_end_matches(['\r', '\n'])))
             }));
         }
     }
-    shown.join("\n")
+    diff_lines.join("\n")
 }

@@ -16,29 +16,34 @@ pub(crate) fn find(config: &str, backend: &str, file: &Path) -> FrontendLookup {
         ));
     }
     let lines = Vec::from_iter(config.lines());
-    let all = sections(&lines).into_iter().filter_map(|it| lines.get(it)).flat_map(|section| {
-        let mut rules = section.iter().filter(|it| target_backend(it) == Some(backend));
-        let host = rules.find_map(|line| required_host(line, section));
-        let binds = section.iter().filter(|it| keyword(it) == "bind");
-        binds.filter(|line| words(line).all(|word| word != "accept-proxy")).filter_map(
-            move |bind| {
-                let address = site_frontend::local_address(words(bind).nth(1)?.split(',').next()?)?;
-                let site = BalancerSite {
-                    headers: Default::default(),
-                    host: host.clone()?,
-                    is_https: words(bind).any(|it| it == "ssl"),
-                    front_page: None,
-                };
-                Some(SiteFrontend {
-                    address,
-                    site,
-                    path: "/".to_owned(),
-                    tracking: VisitTracking::Counted,
-                })
-            },
-        )
-    });
-    site_frontend::preferred(all).map_or(FrontendLookup::Unknown, FrontendLookup::Found)
+    let frontends =
+        sections(&lines).into_iter().filter_map(|it| lines.get(it)).flat_map(|section| {
+            let mut rules = section.iter().filter(|it| target_backend(it) == Some(backend));
+            let host = rules.find_map(|line| required_host(line, section));
+            let binds = section.iter().filter(|it| keyword(it) == "bind");
+            // A port with `accept-proxy` expects the PROXY protocol, and so takes no plain
+            // requests.
+            binds.filter(|line| words(line).all(|word| word != "accept-proxy")).filter_map(
+                move |bind| {
+                    let address =
+                        site_frontend::local_address(words(bind).nth(1)?.split(',').next()?)?;
+                    let site = BalancerSite {
+                        headers: Default::default(),
+                        host: host.clone()?,
+                        is_https: words(bind).any(|it| it == "ssl"),
+                        front_page: None,
+                    };
+                    Some(SiteFrontend {
+                        address,
+                        site,
+                        path: "/".to_owned(),
+                        tracking: VisitTracking::Counted,
+                    })
+                },
+            )
+        });
+    site_frontend::preferred_frontend(frontends)
+        .map_or(FrontendLookup::Unknown, FrontendLookup::Found)
 }
 
 /// Returns the host name that a rule requires. `Some(None)` means that the rule has no condition,

@@ -23,9 +23,9 @@ pub(super) async fn hand_over(
     (view, edited): (&BalancerView, &EditedConfig),
 ) -> Result<Option<String>, CommandError> {
     let (data_dir, group) = (&context.data_dir, &request.group);
-    let failed = |error| CommandError::error(format!("{}: {error}", data_dir.display()));
+    let to_error = |error| CommandError::error(format!("{}: {error}", data_dir.display()));
     if !view.may_follow || syntax::managing_tool(&edited.text).is_some() {
-        return ManagedUpstream::remove(data_dir, group).map(|()| None).map_err(failed);
+        return ManagedUpstream::remove(data_dir, group).map(|()| None).map_err(to_error);
     }
     let list = server_list_from_view(view, &context.client.nodes().await?);
     let is_first = !matches!(ManagedUpstream::load(data_dir, group), Ok(Some(_)));
@@ -34,22 +34,22 @@ pub(super) async fn hand_over(
     let managed = ManagedUpstream {
         balancer: BalancerKind::Haproxy,
         server_options: Vec::new(),
-        shares: Vec::new(),
+        hash_weights: Vec::new(),
         is_shared: false,
         site: None,
         file: haproxy.file.clone(),
         backend: edited.backend.clone(),
-        further: edited.extra_backends.clone(),
+        extra_backends: edited.extra_backends.clone(),
         no_cookie: request.no_cookie,
         reload: request.reload.clone().unwrap_or_else(|| DEFAULT_RELOAD_COMMAND.to_owned()),
         ports,
         list,
-        untried: None,
+        unverified_edit: None,
         maintenance: None,
-        untried_ports: Default::default(),
+        unverified_ports: Default::default(),
         problems: Vec::new(),
     };
-    managed.store(data_dir, group).map_err(failed)?;
+    managed.store(data_dir, group).map_err(to_error)?;
     Ok(is_first.then(|| {
         format!(
             "this node now adds, moves and removes the servers of {group} in this backend by itself"
@@ -60,16 +60,17 @@ pub(super) async fn hand_over(
 pub fn server_list_from_view(view: &BalancerView, nodes: &[NodeView]) -> ServerList {
     let lookup = resolver();
     let entry = |node: &NodeView| {
-        let of_slot = |slot: Slot| {
+        let server_in_slot = |slot: Slot| {
             view.servers.iter().find(|server| server.name == slot.with_name(&node.name).to_string())
         };
-        let (first, second) = (of_slot(Slot::First)?, of_slot(Slot::Second).and_then(|it| it.port));
+        let (first_slot, second_port) =
+            (server_in_slot(Slot::First)?, server_in_slot(Slot::Second).and_then(|it| it.port));
         let ports = Ports {
-            service: first.port,
-            agent_check: first.agent_port,
-            side_by_side: second.map(SideBySide::Port),
+            service: first_slot.port,
+            agent_check: first_slot.agent_port,
+            side_by_side: second_port.map(SideBySide::Port),
         };
-        let host = first.host.clone()?;
+        let host = first_slot.host.clone()?;
         let ip = lookup(host.trim_matches(['[', ']'])).first().copied();
         Some((
             node.name.parse().ok()?,

@@ -43,8 +43,8 @@ pub fn belongs_to_check(line: &str) -> bool {
 
 impl HealthCheck<'_> {
     pub fn lines(&self) -> Vec<String> {
-        let current = self.current_lines.iter().map(|line| line.trim());
-        let mut lines: Vec<_> = current
+        let trimmed_lines = self.current_lines.iter().map(|line| line.trim());
+        let mut lines: Vec<_> = trimmed_lines
             .filter(|it| belongs_to_check(it) && *it != TCP_CHECK)
             .map(str::to_owned)
             .collect();

@@ -12,18 +12,18 @@ use baton_api::view::NodeView;
 /// because HAProxy may reach a local service through them.
 pub fn resolver() -> impl Fn(&str) -> Vec<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    let ips = Vec::from_iter(
+    let local_ips = Vec::from_iter(
         interfaces.iter().map(if_addrs::Interface::ip).filter(|it| !it.is_loopback()),
     );
     let cache = Mutex::new(BTreeMap::new());
     move |host: &str| {
         let resolve = || {
-            let found = (host, 0).to_socket_addrs().into_iter().flatten();
-            let mut found = Vec::from_iter(found.map(|it| it.ip().to_canonical()));
-            if found.iter().any(|it| ips.contains(it)) {
-                found.extend([IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()]);
+            let socket_addresses = (host, 0).to_socket_addrs().into_iter().flatten();
+            let mut host_ips = Vec::from_iter(socket_addresses.map(|it| it.ip().to_canonical()));
+            if host_ips.iter().any(|it| local_ips.contains(it)) {
+                host_ips.extend([IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()]);
             }
-            found
+            host_ips
         };
         cache
             .lock()
@@ -48,10 +48,11 @@ pub(crate) fn resolver_with_nodes(nodes: &[NodeView]) -> impl Fn(&str) -> Vec<Ip
         let ips = node.addresses.iter().filter(is_unique);
         Vec::from_iter(ips.filter_map(|address| Some(address.parse::<SocketAddr>().ok()?.ip())))
     };
-    let (nodes, lookup) = (Vec::from_iter(nodes.iter().map(unique_ips)), resolver());
+    let (ips_by_node, lookup) = (Vec::from_iter(nodes.iter().map(unique_ips)), resolver());
     move |host| {
-        let found = lookup(host);
-        let others = nodes.iter().filter(|ips| ips.iter().any(|it| found.contains(it))).flatten();
-        found.iter().chain(others).copied().collect()
+        let host_ips = lookup(host);
+        let same_node_ips =
+            ips_by_node.iter().filter(|ips| ips.iter().any(|it| host_ips.contains(it))).flatten();
+        host_ips.iter().chain(same_node_ips).copied().collect()
     }
 }

@@ -92,9 +92,9 @@ impl HaProxyInstallation {
 
     /// Returns one of the files that was changed after `time`.
     pub fn changed_after(&self, time: SystemTime) -> Option<&PathBuf> {
-        let others = self.files.earlier.iter().chain(&self.files.later).map(|(path, _)| path);
-        let changed = |path| fs::metadata(path).and_then(|it| it.modified());
-        others.chain([&self.file]).find(|path| changed(*path).is_ok_and(|at| at > time))
+        let other_files = self.files.earlier.iter().chain(&self.files.later).map(|(path, _)| path);
+        let modified_at = |path| fs::metadata(path).and_then(|it| it.modified());
+        other_files.chain([&self.file]).find(|path| modified_at(*path).is_ok_and(|at| at > time))
     }
 
     /// Returns the whole configuration, with `file_text` as the text of the edited file.
@@ -105,30 +105,30 @@ impl HaProxyInstallation {
     /// Replaces the file if HAProxy accepts the new text. Otherwise changes nothing.
     pub fn write(&self, text: &str) -> Result<(), CommandError> {
         let file = &self.file;
-        let failed =
+        let to_error =
             |error| CommandError::error(format!("{} cannot be written: {error}", file.display()));
         let bytes = text_file::encode(&files::restore_line_endings(&self.original_text, text));
         let mut rejection = None;
-        let check = |new: &Path| {
-            rejection = self.validate(new, text).err();
+        let check = |new_file: &Path| {
+            rejection = self.validate(new_file, text).err();
             if rejection.is_some() { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) }
         };
         let written = AtomicWriter::KEEP_PERMISSIONS.write_checked(file, &bytes, check, |_| {});
-        rejection.map_or(written.map_err(failed), Err)
+        rejection.map_or(written.map_err(to_error), Err)
     }
 
-    fn validate(&self, new: &Path, text: &str) -> Result<(), CommandError> {
+    fn validate(&self, new_file: &Path, text: &str) -> Result<(), CommandError> {
         let program = binary::find_haproxy()
             .ok_or_else(|| CommandError::error("haproxy is not installed here"))?;
-        let (mut check, whole) = (Command::new(program), self.full_text(text));
+        let (mut check, full_config) = (Command::new(program), self.full_text(text));
         check.arg("-c");
         let [earlier, later] = [&self.files.earlier, &self.files.later]
             .map(|files| files.iter().map(|(path, _)| path.as_path()));
-        for path in earlier.chain([new]).chain(later) {
+        for path in earlier.chain([new_file]).chain(later) {
             check.arg("-f").arg(path);
         }
         let is_used = |name: &str| {
-            [format!("${name}"), format!("${{{name}")].iter().any(|it| whole.contains(it))
+            [format!("${name}"), format!("${{{name}")].iter().any(|it| full_config.contains(it))
         };
         check.envs(self.files.environment.iter().filter(|(name, _)| is_used(name)));
         let output =
@@ -137,10 +137,10 @@ impl HaProxyInstallation {
             return Ok(());
         }
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let is_old = ["srv_uweight", "srv_name"]
+        let is_too_old_for_cookie = ["srv_uweight", "srv_name"]
             .iter()
             .any(|fetch| stderr.contains(&format!("unknown fetch method '{fetch}")));
-        let advice = if is_old {
+        let advice = if is_too_old_for_cookie {
             "\nThe cookie of a canary needs HAProxy 2.3: repeat this with --no-cookie"
         } else {
             ""
@@ -179,8 +179,8 @@ impl Invocation {
     fn from_unit() -> Option<Self> {
         let mut show = Command::new("systemctl");
         show.args(["show", "--property=ExecStart,Environment,EnvironmentFiles", "haproxy"]);
-        let shown = String::from_utf8(show.stdin(Stdio::null()).output().ok()?.stdout).ok()?;
-        let values = |key| shown.lines().filter_map(move |line| line.strip_prefix(key));
+        let properties = String::from_utf8(show.stdin(Stdio::null()).output().ok()?.stdout).ok()?;
+        let values = |key| properties.lines().filter_map(move |line| line.strip_prefix(key));
         // An assignment that contains spaces is quoted.
         let quoted = values("Environment=").flat_map(|line| line.split('"').enumerate());
         let unit_assignments =
@@ -190,11 +190,11 @@ impl Invocation {
             variables.extend(assignments(read(Path::new(file)).unwrap_or_default().lines()));
         }
         let command = values("ExecStart=").next()?.split_once("argv[]=")?.1.split(" ;").next()?;
-        let filled = |word: &str| match word.strip_prefix('$') {
+        let expand_variable = |word: &str| match word.strip_prefix('$') {
             Some(name) => variables.get(name.trim_matches(['{', '}'])).cloned().unwrap_or_default(),
             None => word.to_owned(),
         };
-        let command: Vec<_> = command.split(' ').map(filled).collect();
+        let command: Vec<_> = command.split(' ').map(expand_variable).collect();
         let words =
             command.iter().flat_map(|it| it.split_whitespace()).map(str::to_owned).collect();
         Some(Self { args: words, variables, directory: "/".into() })
@@ -204,19 +204,20 @@ impl Invocation {
     /// guide, section 3).
     fn files(&self) -> Vec<PathBuf> {
         let pairs = self.args.iter().zip(self.args.iter().skip(1));
-        let named = pairs.filter(|(option, _)| *option == "-f").map(|(_, path)| path);
-        let rest = self.args.iter().skip_while(|word| *word != "--").skip(1);
+        let option_paths = pairs.filter(|(option, _)| *option == "-f").map(|(_, path)| path);
+        let trailing_paths = self.args.iter().skip_while(|word| *word != "--").skip(1);
         let is_loaded = |path: &PathBuf| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             name.ends_with(".cfg") && !name.starts_with('.') && path.is_file()
         };
         let files = |path: PathBuf| {
             let Ok(entries) = fs::read_dir(&path) else { return vec![path] };
-            let mut all: Vec<_> = entries.flatten().map(|it| it.path()).filter(is_loaded).collect();
-            all.sort();
-            all
+            let mut config_files: Vec<_> =
+                entries.flatten().map(|it| it.path()).filter(is_loaded).collect();
+            config_files.sort();
+            config_files
         };
-        let paths = named.chain(rest).filter(|word| !word.is_empty());
+        let paths = option_paths.chain(trailing_paths).filter(|word| !word.is_empty());
         let paths = paths.map(|word| self.directory.join(word));
         paths.flat_map(files).filter_map(|path| path.canonicalize().ok()).collect()
     }

@@ -28,12 +28,12 @@ pub struct ManagedUpstream {
     /// nginx only: options that the servers had in an upstream that baton has taken over.
     pub server_options: Vec<String>,
     /// nginx only: order and weights of the servers in that upstream, if it balances by a hash.
-    #[serde(default)]
-    pub shares: HashWeights,
+    #[serde(rename = "shares", default)]
+    pub hash_weights: HashWeights,
     /// Whether the group has other balancers, too.
     #[serde(default)]
     pub is_shared: bool,
-    /// The group's maintenance, as last seen in the log.
+    /// Index of the Raft log entry that identifies the group's current maintenance, as last seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<baton_base::id::LogIndex>,
     /// nginx site that baton writes for the group, if an admin has given the group domains.
@@ -44,7 +44,8 @@ pub struct ManagedUpstream {
     /// Main backend of the group.
     pub backend: String,
     /// Extra backends, which are drained together with the main one.
-    pub further: Vec<String>,
+    #[serde(rename = "further")]
+    pub extra_backends: Vec<String>,
     /// Whether the users of a canary get no cookie.
     pub no_cookie: bool,
     /// Command that makes HAProxy load the file.
@@ -55,10 +56,11 @@ pub struct ManagedUpstream {
     pub list: ServerList,
     /// Text of the file before and after a change that is not verified yet. It allows an undo after
     /// a crash.
-    pub untried: Option<[String; 2]>,
+    #[serde(rename = "untried")]
+    pub unverified_edit: Option<[String; 2]>,
     /// New ports of the unverified change.
-    #[serde(default, skip_serializing_if = "NextPorts::is_empty")]
-    pub untried_ports: NextPorts,
+    #[serde(rename = "untried_ports", default, skip_serializing_if = "NextPorts::is_empty")]
+    pub unverified_ports: NextPorts,
     /// Reasons why the server list does not follow the group, each with the command that fixes it.
     pub problems: Vec<(String, String)>,
 }

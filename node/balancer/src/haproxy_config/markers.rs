@@ -19,9 +19,9 @@ pub fn lines_before_end<'a>(lines: &[&'a str], name: &str) -> Vec<&'a str> {
 /// # Errors
 /// Fails if a marker is missing or misplaced, or if the file has a backend of this name outside the
 /// markers.
-pub fn upsert(before: &str, name: &str, text: &str) -> Result<String, String> {
+pub fn upsert(file_text: &str, name: &str, text: &str) -> Result<String, String> {
     let [begin, end] = marker_lines(name);
-    let lines: Vec<_> = before.lines().collect();
+    let lines: Vec<_> = file_text.lines().collect();
     let position = |mark: &str| lines.iter().position(|line| line.trim() == mark);
     let (head, tail) = match (position(&begin), position(&end)) {
         (Some(first), Some(last)) if first < last => lines.split_at(first),
@@ -33,16 +33,16 @@ pub fn upsert(before: &str, name: &str, text: &str) -> Result<String, String> {
         }
     };
     let tail = tail.iter().skip_while(|line| line.trim() != end).skip(1).copied();
-    let outside: Vec<_> = head.iter().copied().chain(tail.clone()).collect();
-    if outside.iter().any(|line| backend_name(line) == Some(name)) {
+    let unmarked_lines: Vec<_> = head.iter().copied().chain(tail.clone()).collect();
+    if unmarked_lines.iter().any(|line| backend_name(line) == Some(name)) {
         return Err(format!(
             "there is a backend {name} that baton has not written: remove it, or put it between the \
              lines \"{begin}\" and \"{end}\""
         ));
     }
-    let marked = [begin.as_str()].into_iter().chain(text.lines()).chain([end.as_str()]);
-    let all: Vec<_> = head.iter().copied().chain(marked).chain(tail).collect();
-    Ok(all.join("\n") + "\n")
+    let marked_lines = [begin.as_str()].into_iter().chain(text.lines()).chain([end.as_str()]);
+    let new_lines: Vec<_> = head.iter().copied().chain(marked_lines).chain(tail).collect();
+    Ok(new_lines.join("\n") + "\n")
 }
 
 #[cfg(test)]

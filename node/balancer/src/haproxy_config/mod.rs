@@ -67,24 +67,24 @@ pub async fn diff(
     file: &Path,
 ) -> Result<String, CommandError> {
     let haproxy = HaProxyInstallation::for_file(file)?;
-    let before = haproxy.read()?;
-    let (view, _) = request.fetch_view_and_socket(context, &haproxy, &before, None).await?;
-    let edited = request.edit_file(context, &haproxy, &before, &view).await?;
+    let file_text = haproxy.read()?;
+    let (view, _) = request.fetch_view_and_socket(context, &haproxy, &file_text, None).await?;
+    let edited = request.edit_file(context, &haproxy, &file_text, &view).await?;
     edited.warnings.iter().for_each(|warning| context.console.warn(&format!("warning: {warning}")));
     Ok(haproxy.diff(&edited.text))
 }
 
 impl HaProxyRequest {
     /// Returns the group's servers at addresses that this machine can reach. They keep their
-    /// addresses from the `earlier` view where possible.
+    /// addresses from the `earlier_view` view where possible.
     async fn fetch_view(
         &self,
         context: &ClientContext,
-        earlier: Option<&BalancerView>,
+        earlier_view: Option<&BalancerView>,
     ) -> Result<BalancerView, CommandError> {
         let mut view = context.client.balancer(&self.group).await?;
         view.is_http2 |= self.http2;
-        let is_in_use = match earlier {
+        let is_in_use = match earlier_view {
             Some(earlier) => {
                 address_probe::hosts_in_use(&BalancerView { read_here: true, ..earlier.clone() })
             }
@@ -101,9 +101,9 @@ impl HaProxyRequest {
         context: &ClientContext,
         haproxy: &HaProxyInstallation,
         file_text: &str,
-        earlier: Option<&BalancerView>,
+        earlier_view: Option<&BalancerView>,
     ) -> Result<(BalancerView, Option<PathBuf>), CommandError> {
-        let mut view = self.fetch_view(context, earlier).await?;
+        let mut view = self.fetch_view(context, earlier_view).await?;
         view.watched |= node_setup::can_configure_node(context);
         let socket = socket::choose(haproxy, file_text, &view).await;
         // If the node already reads HAProxy and baton cannot change the node's configuration, the
@@ -121,7 +121,7 @@ impl HaProxyRequest {
         &self,
         context: &ClientContext,
         haproxy: &HaProxyInstallation,
-        before: &str,
+        file_text: &str,
         view: &BalancerView,
     ) -> Result<EditedConfig, CommandError> {
         let groups = Vec::from_iter(
@@ -129,7 +129,7 @@ impl HaProxyRequest {
         );
         let lookup = &resolver_with_nodes(&context.client.nodes().await?);
         BackendEdit { request: self, files: &haproxy.files, view, groups: &groups, lookup }
-            .apply_to(before)
+            .apply_to(file_text)
             .map_err(CommandError::refused)
     }
 }

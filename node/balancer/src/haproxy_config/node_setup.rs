@@ -32,11 +32,11 @@ pub fn can_configure_node(context: &ClientContext) -> bool {
 
 /// Fails if this node already reads the other kind of balancer for the group.
 pub fn check_kind(view: &BalancerView, expected: BalancerKind) -> Result<(), CommandError> {
-    let Some(other) = view.balancer.filter(|it| *it != expected) else { return Ok(()) };
+    let Some(other_kind) = view.balancer.filter(|it| *it != expected) else { return Ok(()) };
     Err(CommandError::refused(format!(
         "baton is connected to this server's {} for {}, and a server can have only one balancer of a group. Remove the group under [balancer] in \
          {DEFAULT_CONFIG}, run `baton config reload`, and repeat this command",
-        other.name(),
+        other_kind.name(),
         view.group
     )))
 }
@@ -48,15 +48,15 @@ pub async fn configure_node<E: std::fmt::Display>(
     edit: impl FnOnce(&str) -> Result<String, E>,
 ) -> Result<(), CommandError> {
     let file = Path::new(DEFAULT_CONFIG);
-    let failed =
+    let to_error =
         |error: &dyn std::fmt::Display| CommandError::error(format!("{}: {error}", file.display()));
     if !can_configure_node(context) {
         return Ok(());
     }
-    let before = baton_host::config::read(file).map_err(|error| failed(&error))?;
-    let after = edit(&before).map_err(|error| failed(&error))?;
+    let before = baton_host::config::read(file).map_err(|error| to_error(&error))?;
+    let after = edit(&before).map_err(|error| to_error(&error))?;
     if before != after {
-        replace(file, &after).map_err(|error| failed(&error))?;
+        replace(file, &after).map_err(|error| to_error(&error))?;
         daemon::restart(context)?;
         daemon::await_admission(context).await?;
     }
@@ -68,30 +68,30 @@ pub async fn configure_node<E: std::fmt::Display>(
 /// balancer.
 pub async fn wait_until_seen(
     client: &ApiClient,
-    written: &BalancerView,
+    written_view: &BalancerView,
 ) -> Result<(), CommandError> {
     let deadline = Instant::now() + SERVERS_SEEN_TIMEOUT;
     loop {
-        let view = client.balancer(&written.group).await?;
-        let is_written = |name: &str| written.servers.iter().any(|server| server.name == name);
+        let view = client.balancer(&written_view.group).await?;
+        let is_written = |name: &str| written_view.servers.iter().any(|server| server.name == name);
         let unseen =
             view.servers.iter().find(|server| server.state.is_none() && is_written(&server.name));
-        let missing = match unseen {
+        let waiting_for = match unseen {
             None if view.read_here => return Ok(()),
             None => "the mesh does not know yet that this server reads the balancer".to_owned(),
             Some(unseen) => format!("the balancer has reported no state of {}", unseen.name),
         };
         if Instant::now() >= deadline {
-            let message = format!("not within {SERVERS_SEEN_TIMEOUT:?}: {missing}");
+            let message = format!("not within {SERVERS_SEEN_TIMEOUT:?}: {waiting_for}");
             return Err(CommandError { message, exit: Exit::TimedOut });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Gives the leader time to get the first report. An earlier deployment would consider the balancer
-/// unreachable and all servers down. The timeout is not an error, because servers may really be
-/// down.
+/// Gives the leader time to get the node's first report on the balancer. A deployment that started
+/// before it would consider the balancer unreachable and all servers down. The timeout is not an
+/// error, because servers may really be down.
 pub async fn wait_until_reported(
     client: &ApiClient,
     group: &GroupName,

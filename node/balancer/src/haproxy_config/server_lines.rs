@@ -27,12 +27,12 @@ pub struct BackendSection<'a> {
 /// A `server` or `server-template` line.
 pub struct ServerLine<'a> {
     /// Index of the line in the whole configuration.
-    pub at: usize,
+    pub line_index: usize,
     pub text: &'a str,
     pub name: &'a str,
     pub relation: GroupRelation<'a>,
     /// Options that it gets from `default-server`.
-    inherited: Vec<&'a str>,
+    inherited_options: Vec<&'a str>,
     /// Whether it stands between `.if` and `.endif`.
     pub is_conditional: bool,
 }
@@ -86,7 +86,9 @@ impl<'a> ServerLine<'a> {
 
     /// Returns the options that this server would have if `line` were its text.
     pub fn options_for_line(&self, line: &'a str) -> ServerOptions<'a> {
-        ServerOptions(self.inherited.iter().copied().chain(raw_words(line).skip(3)).collect())
+        ServerOptions(
+            self.inherited_options.iter().copied().chain(raw_words(line).skip(3)).collect(),
+        )
     }
 
     pub fn options(&self) -> ServerOptions<'a> {
@@ -130,25 +132,27 @@ impl<'a> BackendParser<'a> {
         let depths = condition_depths(self.lines);
         let backend = |lines: Range<usize>| {
             let name = backend_name(self.lines.get(lines.start)?)?;
-            let above = lines.start.checked_sub(1).and_then(|at| self.lines.get(at)).unwrap_or(&"");
+            let line_above =
+                lines.start.checked_sub(1).and_then(|at| self.lines.get(at)).unwrap_or(&"");
             let options = |line: &'a str| {
                 raw_words(line).skip(1).filter(move |_| keyword(line) == "default-server")
             };
-            let mut inherited = Vec::from_iter(
+            let mut inherited_options = Vec::from_iter(
                 inherited_defaults(self.lines, lines.start).into_iter().flat_map(options),
             );
             let mut servers = Vec::new();
             for (at, text) in lines.clone().zip(self.lines.get(lines.clone())?.iter().copied()) {
-                inherited.extend(options(text));
-                if let Some(kind) = self.classify(name, text) {
-                    let (name, inherited) = (words(text).nth(1)?, inherited.clone());
+                inherited_options.extend(options(text));
+                if let Some(server_relation) = self.classify(name, text) {
+                    let (name, inherited_options) =
+                        (words(text).nth(1)?, inherited_options.clone());
                     let is_conditional = depths.get(at) > depths.get(lines.start);
                     servers.push(ServerLine {
-                        at,
+                        line_index: at,
                         text,
                         name,
-                        relation: kind,
-                        inherited,
+                        relation: server_relation,
+                        inherited_options,
                         is_conditional,
                     });
                 }
@@ -156,7 +160,7 @@ impl<'a> BackendParser<'a> {
             Some(BackendSection {
                 name,
                 lines,
-                is_generated: above.trim().starts_with("# baton: begin of backend"),
+                is_generated: line_above.trim().starts_with("# baton: begin of backend"),
                 servers,
             })
         };
@@ -175,15 +179,18 @@ impl<'a> BackendParser<'a> {
                 "its address has a variable that neither the files nor the start of HAProxy set",
             ));
         };
-        let (family, rest) = address.rsplit_once('@').unwrap_or(("", &address));
-        if rest.starts_with('/')
+        let (family, host_and_port) = address.rsplit_once('@').unwrap_or(("", &address));
+        if host_and_port.starts_with('/')
             || ["unix", "ux", "abns", "fd", "sockpair"].iter().any(|it| family.contains(it))
         {
             return Some(GroupRelation::Unrelated);
         }
-        let (host, port) =
-            rest.rsplit_once(':').filter(|_| !rest.ends_with(']')).unwrap_or((rest, ""));
-        let before_port = address.split_at(address.len() - rest.len() + host.len()).0.to_owned();
+        let (host, port) = host_and_port
+            .rsplit_once(':')
+            .filter(|_| !host_and_port.ends_with(']'))
+            .unwrap_or((host_and_port, ""));
+        let before_port =
+            address.split_at(address.len() - host_and_port.len() + host.len()).0.to_owned();
         let has_port = port.starts_with(|it: char| it.is_ascii_digit());
         // Without a port, or with a sign before it, HAProxy derives the port from the frontend's.
         let (ports, offset) = match has_port {
@@ -199,7 +206,7 @@ impl<'a> BackendParser<'a> {
                     .is_ok_and(|port| ports.iter().any(|it| it.contains(&port))),
             )
         };
-        let at_port = Vec::from_iter(
+        let nodes_at_port = Vec::from_iter(
             self.view
                 .servers
                 .iter()
@@ -207,7 +214,7 @@ impl<'a> BackendParser<'a> {
         );
         if is_template {
             // DNS SRV records carry their own ports.
-            let may_be_group = !at_port.is_empty() || host.starts_with('_');
+            let may_be_group = !nodes_at_port.is_empty() || host.starts_with('_');
             let reason = "server-template numbers its servers, and baton needs a line `server` for each node";
             return Some(if may_be_group {
                 GroupRelation::Unclear(reason)
@@ -216,7 +223,7 @@ impl<'a> BackendParser<'a> {
             });
         }
         let host = host.trim_matches(['[', ']']);
-        if let Some(node) = self.match_node(&at_port, name, host) {
+        if let Some(node) = self.match_node(&nodes_at_port, name, host) {
             return Some(GroupRelation::Member(
                 node,
                 ServerLineAddress {

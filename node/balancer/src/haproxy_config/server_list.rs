@@ -53,7 +53,7 @@ pub(super) fn update_text(
         BackendEdit { view: &view, ..*edit }.apply_to(text).map(|edited| edited.text)
     };
     let text = with_state_file(edit, text, backends.first().copied().unwrap_or_default());
-    let moved = map_server_lines(&text, backends, |name, line| {
+    let with_new_addresses = map_server_lines(&text, backends, |name, line| {
         let addresses = old.get(name).zip(new.get(name));
         Some(
             addresses.map_or_else(|| line.to_owned(), |(old, new)| replace_address(line, old, new)),
@@ -61,11 +61,14 @@ pub(super) fn update_text(
     });
     // Add before removing: a new server copies the options of an existing one, which may be about
     // to leave.
-    let all = with_list(&old.clone().into_iter().chain(new.clone()).collect_map(), &moved)?;
+    let with_old_and_new_servers =
+        with_list(&old.clone().into_iter().chain(new.clone()).collect_map(), &with_new_addresses)?;
     let stays = |name: &NodeName| new.contains_key(name) || !old.contains_key(name);
     with_list(
         new,
-        &map_server_lines(&all, backends, |name, line| stays(name).then(|| line.to_owned())),
+        &map_server_lines(&with_old_and_new_servers, backends, |name, line| {
+            stays(name).then(|| line.to_owned())
+        }),
     )
 }
 
@@ -90,17 +93,21 @@ fn map_server_lines(
 /// Replaces the old address in a line by the new one. Any other address stays, because an admin
 /// chose it, for example for a second network.
 fn replace_address(line: &str, old: &ServerListEntry, new: &ServerListEntry) -> String {
-    let (before, after) = (host(old), host(new));
-    let bare = |host: &str| host.trim_matches(['[', ']']).to_owned();
+    let (old_host, new_host) = (host(old), host(new));
+    let without_brackets = |host: &str| host.trim_matches(['[', ']']).to_owned();
     let mut result = line.to_owned();
-    for (at, word) in words(line).enumerate().skip(2).filter(|_| before != after) {
+    for (at, word) in words(line).enumerate().skip(2).filter(|_| old_host != new_host) {
         let (family, address) = word.split_at(word.rfind('@').map_or(0, |at| at + 1));
-        let port = [&before, &old.host].into_iter().find_map(|host| address.strip_prefix(&**host));
+        let port =
+            [&old_host, &old.host].into_iter().find_map(|host| address.strip_prefix(&**host));
         match port.filter(|port| port.is_empty() || port.starts_with(':')) {
+            // The third word of a `server` line is its address.
             Some(port) if at == 2 => {
-                result = with_word_at(&result, at, &format!("{family}{after}{port}"))
+                result = with_word_at(&result, at, &format!("{family}{new_host}{port}"))
             }
-            _ if word == bare(&before) => result = with_word_at(&result, at, &bare(&after)),
+            _ if word == without_brackets(&old_host) => {
+                result = with_word_at(&result, at, &without_brackets(&new_host))
+            }
             _ => {}
         }
     }
@@ -110,16 +117,17 @@ fn replace_address(line: &str, old: &ServerListEntry, new: &ServerListEntry) -> 
 /// Makes a backend load the server-state file. Otherwise, after each reload, HAProxy would send
 /// users to a dead machine until its first check times out.
 fn with_state_file(edit: &BackendEdit<'_>, text: &str, backend: &str) -> String {
-    let whole = edit.files.full_text(text);
-    let all = Vec::from_iter(whole.lines());
-    let is_chosen = backend_range(&all, backend).is_none_or(|section| {
-        let section_lines = all.get(section.clone()).unwrap_or_default().iter().copied();
-        let mut settings = inherited_defaults(&all, section.start).into_iter().chain(section_lines);
+    let full_config = edit.files.full_text(text);
+    let config_lines = Vec::from_iter(full_config.lines());
+    let has_state_file_setting = backend_range(&config_lines, backend).is_none_or(|section| {
+        let section_lines = config_lines.get(section.clone()).unwrap_or_default().iter().copied();
+        let mut settings =
+            inherited_defaults(&config_lines, section.start).into_iter().chain(section_lines);
         settings.any(|line| keyword(line) == "load-server-state-from-file")
     });
     let mut lines = Vec::from_iter(text.lines().map(str::to_owned));
     if let Some(section) =
-        backend_range(&Vec::from_iter(text.lines()), backend).filter(|_| !is_chosen)
+        backend_range(&Vec::from_iter(text.lines()), backend).filter(|_| !has_state_file_setting)
     {
         let added = [
             "    load-server-state-from-file local # keeps dead servers out after a reload"

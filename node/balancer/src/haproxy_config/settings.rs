@@ -13,9 +13,9 @@ const DEFAULT_FALL: u32 = 3;
 /// Returns the lines that the section at line `at` inherits. They come from the `defaults` section
 /// that it names with `from`, or else from the last one before it.
 pub fn inherited_defaults<'a>(lines: &[&'a str], at: usize) -> Vec<&'a str> {
-    let named =
+    let parent_name =
         |head: &str| words(head).skip(1).skip_while(|it| *it != "from").nth(1).map(str::to_owned);
-    let find = |before: usize, name: Option<String>| {
+    let find_defaults = |before: usize, name: Option<String>| {
         let is_match = |line: &&str| {
             starts_section(line)
                 && words(line).next() == Some("defaults")
@@ -24,10 +24,13 @@ pub fn inherited_defaults<'a>(lines: &[&'a str], at: usize) -> Vec<&'a str> {
         lines.iter().take(before).rposition(is_match)
     };
     // A `defaults` section may itself inherit from an earlier one.
-    let first =
-        find(at, lines.get(at).filter(|it| starts_section(it)).and_then(|head| named(head)));
-    let starts =
-        Vec::from_iter(std::iter::successors(first, |at| find(*at, Some(named(lines.get(*at)?)?))));
+    let nearest_defaults = find_defaults(
+        at,
+        lines.get(at).filter(|it| starts_section(it)).and_then(|head| parent_name(head)),
+    );
+    let starts = Vec::from_iter(std::iter::successors(nearest_defaults, |at| {
+        find_defaults(*at, Some(parent_name(lines.get(*at)?)?))
+    }));
     starts
         .iter()
         .rev()
@@ -52,26 +55,29 @@ fn mode<'a>(lines: &[&'a str], section: Range<usize>) -> &'a str {
 /// refuses.
 pub fn needs_http_mode(config: &str, backend: &str) -> bool {
     let lines: Vec<_> = config.lines().collect();
-    let sends = |section: &Range<usize>| {
+    let sends_to_backend = |section: &Range<usize>| {
         super::syntax::is_used(&lines.get(section.clone()).unwrap_or_default().join("\n"), backend)
     };
     backend_range(&lines, backend).is_some_and(|section| mode(&lines, section) == "tcp")
-        && sections(&lines).into_iter().filter(sends).any(|it| mode(&lines, it) == "http")
+        && sections(&lines)
+            .into_iter()
+            .filter(sends_to_backend)
+            .any(|it| mode(&lines, it) == "http")
 }
 
 /// Returns how long HAProxy needs to check each server of a backend `fall` times, and for a hanging
 /// check to time out.
 pub fn check_duration(config: &str, backend: &str) -> Duration {
     let lines: Vec<_> = config.lines().collect();
-    let all = with_defaults(&lines, backend_range(&lines, backend).unwrap_or_default());
-    let (mut common, mut longest) = ((DEFAULT_INTER, DEFAULT_FALL), Duration::ZERO);
+    let backend_lines = with_defaults(&lines, backend_range(&lines, backend).unwrap_or_default());
+    let (mut default_timing, mut longest) = ((DEFAULT_INTER, DEFAULT_FALL), Duration::ZERO);
     let timeout = |line: &&str| match words(line).collect::<Vec<_>>()[..] {
         ["timeout", "check", value] => parse_time(value),
         _ => None,
     };
-    let timeout = all.iter().rev().find_map(timeout);
-    for line in all {
-        let (mut inter, mut fall) = common;
+    let timeout = backend_lines.iter().rev().find_map(timeout);
+    for line in backend_lines {
+        let (mut inter, mut fall) = default_timing;
         for (option, value) in words(line).zip(words(line).skip(1)) {
             match option {
                 "inter" => inter = parse_time(value).unwrap_or(inter),
@@ -80,13 +86,15 @@ pub fn check_duration(config: &str, backend: &str) -> Duration {
             }
         }
         match words(line).next() {
-            Some("default-server") => common = (inter, fall),
+            Some("default-server") => default_timing = (inter, fall),
             Some("server") => {
                 // The first check begins within `inter`, may take as long to connect, and then has
                 // `timeout check`.
-                let first = timeout
+                let first_check_duration = timeout
                     .map(|check_timeout| inter.saturating_mul(2).saturating_add(check_timeout));
-                longest = longest.max(inter.saturating_mul(fall)).max(first.unwrap_or_default());
+                longest = longest
+                    .max(inter.saturating_mul(fall))
+                    .max(first_check_duration.unwrap_or_default());
             }
             _ => {}
         }

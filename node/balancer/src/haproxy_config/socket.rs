@@ -15,27 +15,28 @@ pub async fn choose(
     file_text: &str,
     view: &BalancerView,
 ) -> Option<PathBuf> {
-    let configured = Vec::from_iter(
+    let socket_paths = Vec::from_iter(
         configured_sockets(&haproxy.files, file_text).into_iter().map(|(_, path)| path),
     );
-    if configured.iter().any(|socket| is_same_path(socket, &view.socket)) {
+    if socket_paths.iter().any(|socket| is_same_path(socket, &view.socket)) {
         return Some(view.socket.clone());
     }
     // An HAProxy in a container configures a different path than the one at which the node already
     // reads it.
-    for socket in configured.iter().chain(view.read_here.then_some(&view.socket)) {
+    for socket in socket_paths.iter().chain(view.read_here.then_some(&view.socket)) {
         if HealthSnapshot::read(socket).await.is_ok() {
             return Some(socket.clone());
         }
     }
-    configured.into_iter().next()
+    socket_paths.into_iter().next()
 }
 
 /// Resolves only the directories: `/var/run` is a link to `/run`, and the socket exists only while
 /// HAProxy runs.
 fn is_same_path(a: &Path, b: &Path) -> bool {
-    let real = |path: &Path| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
-    a == b || real(a).is_some_and(|a| Some(a) == real(b))
+    let resolve_directory =
+        |path: &Path| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    a == b || resolve_directory(a).is_some_and(|a| Some(a) == resolve_directory(b))
 }
 
 /// Returns whether the socket has `level user`, and so hides some columns.

@@ -79,9 +79,9 @@ pub fn with_word_at(line: &str, position: usize, word: &str) -> String {
 /// Adds words to a line, before its comment.
 pub fn append_words(line: &str, words: &[String]) -> String {
     let end = word_ranges(line).last().map_or(0, |range| range.end);
-    let (code, rest) = line.split_at(end);
-    let gap = if rest.starts_with('#') && !words.is_empty() { " " } else { "" };
-    words.iter().fold(code.to_owned(), |line, word| format!("{line} {word}")) + gap + rest
+    let (code, trailer) = line.split_at(end);
+    let gap = if trailer.starts_with('#') && !words.is_empty() { " " } else { "" };
+    words.iter().fold(code.to_owned(), |line, word| format!("{line} {word}")) + gap + trailer
 }
 
 /// Splits a line at the `#` that begins its comment.
@@ -109,7 +109,7 @@ pub struct ConfigVariables(BTreeMap<String, String>);
 impl ConfigVariables {
     /// Applies `setenv` and `presetenv` to the variables with which HAProxy is started.
     pub fn from_config(config: &str, environment: &BTreeMap<String, String>) -> Self {
-        let mut known = Self(environment.clone());
+        let mut variables = Self(environment.clone());
         let lines = Vec::from_iter(config.lines());
         for (line, depth) in lines.iter().zip(condition_depths(&lines)) {
             let [setting @ ("setenv" | "presetenv"), name, word] =
@@ -118,25 +118,27 @@ impl ConfigVariables {
                 continue;
             };
             let name = name.trim_matches(['"', '\'']);
-            if setting == "setenv" || !known.0.contains_key(name) {
-                match known.expand(word).filter(|_| depth == 0) {
-                    Some(value) => known.0.insert(name.to_owned(), value),
-                    None => known.0.remove(name),
+            if setting == "setenv" || !variables.0.contains_key(name) {
+                // The value is unknown if the line is inside an `.if`, whose condition baton does
+                // not evaluate.
+                match variables.expand(word).filter(|_| depth == 0) {
+                    Some(value) => variables.0.insert(name.to_owned(), value),
+                    None => variables.0.remove(name),
                 };
             }
         }
-        known
+        variables
     }
 
     /// Expands the quotes, escapes and variables of a word as HAProxy does; `None` if a variable is
     /// unknown.
     pub fn expand(&self, word: &str) -> Option<String> {
-        let (mut text, mut quote, mut rest) = (String::new(), None, word.chars());
-        while let Some(c) = rest.next() {
+        let (mut text, mut quote, mut chars) = (String::new(), None, word.chars());
+        while let Some(c) = chars.next() {
             match (quote, c) {
                 (None, '"' | '\'') => quote = Some(c),
                 (Some(open), _) if c == open => quote = None,
-                (None | Some('"'), '\\') => match rest.next()? {
+                (None | Some('"'), '\\') => match chars.next()? {
                     'n' => text.push('\n'),
                     'r' => text.push('\r'),
                     't' => text.push('\t'),
@@ -144,16 +146,17 @@ impl ConfigVariables {
                     next => text.extend([c, next]),
                 },
                 (Some('"'), '$') => {
-                    let (after, is_end) =
-                        (rest.as_str(), |it: char| !it.is_ascii_alphanumeric() && it != '_');
-                    let (inside, after) = match after.strip_prefix('{') {
+                    let (after_dollar, is_end) =
+                        (chars.as_str(), |it: char| !it.is_ascii_alphanumeric() && it != '_');
+                    let (reference, after_reference) = match after_dollar.strip_prefix('{') {
                         Some(after) => after.split_once('}')?,
-                        None => after.split_at(after.find(is_end).unwrap_or(after.len())),
+                        None => after_dollar
+                            .split_at(after_dollar.find(is_end).unwrap_or(after_dollar.len())),
                     };
                     let (name, default) =
-                        inside.split_once('-').map_or((inside, None), |(a, b)| (a, Some(b)));
+                        reference.split_once('-').map_or((reference, None), |(a, b)| (a, Some(b)));
                     text.push_str(self.0.get(name).map(String::as_str).or(default)?);
-                    rest = after.chars();
+                    chars = after_reference.chars();
                 }
                 _ => text.push(c),
             }
@@ -167,7 +170,7 @@ impl ConfigVariables {
 
 /// Returns how many `.if` blocks enclose each line. baton does not evaluate their conditions.
 pub fn condition_depths(lines: &[&str]) -> Vec<usize> {
-    let after = |depth: &mut usize, line: &&str| {
+    let depth_after = |depth: &mut usize, line: &&str| {
         *depth = match keyword(line) {
             ".if" => *depth + 1,
             ".endif" => depth.saturating_sub(1),
@@ -175,7 +178,7 @@ pub fn condition_depths(lines: &[&str]) -> Vec<usize> {
         };
         Some(*depth)
     };
-    lines.iter().scan(0, after).collect()
+    lines.iter().scan(0, depth_after).collect()
 }
 
 /// Returns whether a line is the first one of a section.

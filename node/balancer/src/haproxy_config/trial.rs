@@ -32,7 +32,7 @@ pub struct ReloadTrial<'a> {
     pub socket: &'a Path,
     pub backend: &'a str,
     /// State before any change, if HAProxy ran.
-    pub before: Option<&'a HealthSnapshot>,
+    pub health_before: Option<&'a HealthSnapshot>,
 }
 
 pub enum ReloadOutcome {
@@ -51,10 +51,10 @@ impl ReloadTrial<'_> {
         let (started, mut loaded_at) = (Instant::now(), None);
         let mut warnings = Vec::new();
         loop {
-            let checks =
+            let snapshot =
                 HealthSnapshot::read(self.socket).await.ok().filter(|it| Some(it.pid) != old_pid);
-            if let Some(checks) = checks {
-                let servers: Vec<_> = self.servers(&checks).collect();
+            if let Some(snapshot) = snapshot {
+                let servers: Vec<_> = self.servers(&snapshot).collect();
                 if let Some(harm) = self.find_harmed_server(&servers).await {
                     return ReloadOutcome::Harmful(harm);
                 }
@@ -64,7 +64,7 @@ impl ReloadTrial<'_> {
                     .collect();
                 // With a server-state file, a server stays up until `fall` checks have failed.
                 let is_falling =
-                    servers.iter().any(|(_, it)| it.status.sends && it.status.fails_check);
+                    servers.iter().any(|(_, it)| it.status.gets_requests && it.status.fails_check);
                 if loaded_at.get_or_insert_with(Instant::now).elapsed() > check_duration
                     && !is_falling
                 {
@@ -87,9 +87,9 @@ impl ReloadTrial<'_> {
     /// Returns the servers of the group that the backend has.
     pub fn servers<'a>(
         &'a self,
-        checks: &'a HealthSnapshot,
+        snapshot: &'a HealthSnapshot,
     ) -> impl Iterator<Item = (&'a BalancerServer, &'a CheckedServer)> {
-        let matching = checks.servers.iter().filter(|server| server.backend == self.backend);
+        let matching = snapshot.servers.iter().filter(|server| server.backend == self.backend);
         matching.filter_map(|checked| {
             let name = checked.name.to_string();
             Some((self.view.servers.iter().find(|server| server.name == name)?, checked))
@@ -106,8 +106,9 @@ impl ReloadTrial<'_> {
                 (earlier.address.is_some() && earlier.address == checked.address)
                     || (earlier.backend == checked.backend && earlier.name == checked.name)
             };
-            let before = self.before.into_iter().flat_map(|checks| &checks.servers);
-            let was_up = before.filter(is_same).any(|it| it.status.sends);
+            let servers_before =
+                self.health_before.into_iter().flat_map(|snapshot| &snapshot.servers);
+            let was_up = servers_before.filter(is_same).any(|it| it.status.gets_requests);
             if was_up && checked.status.state.starts_with("DOWN") && self.is_ready(checked).await {
                 return Some(format!("{} is {}", server.name, checked.status.state));
             }
@@ -121,25 +122,27 @@ impl ReloadTrial<'_> {
         let rollout = match self.client.rollout(&self.view.group, &RolloutQuery::default()).await {
             Ok(rollout) => rollout,
             // The group has no release yet.
-            Err(failed) => return failed.exit != Exit::Refused,
+            Err(error) => return error.exit != Exit::Refused,
         };
         let node = &server.name.name;
-        let second = Slot::Second.with_name(node).to_string();
-        let has_second = self.view.servers.iter().any(|it| it.name == second);
+        let second_slot_name = Slot::Second.with_name(node).to_string();
+        let has_second_slot = self.view.servers.iter().any(|it| it.name == second_slot_name);
         let mut matching = rollout.nodes.iter().filter(|it| it.name == node.as_str());
         matching.any(|member| match member.ready_in {
+            // A server with a permit may be restarting for a rollout, so it is expected to be down.
             _ if member.permit.is_some() => false,
-            Some(slot) => slot == server.name.slot || !has_second,
+            Some(slot) => slot == server.name.slot || !has_second_slot,
             // An older leader names no slot.
             None => matches!(member.condition.as_deref(), None | Some("available")),
         })
     }
 
     fn warning(&self, server: &BalancerServer, checked: &CheckedServer) -> Option<String> {
-        let (name, seen) = (&server.name, &checked.status);
+        let (name, status) = (&server.name, &checked.status);
         match server.agent_port {
             Some(port)
-                if seen.agent == AgentCheckState::Unreachable && server.slot == Slot::First =>
+                if status.agent_check == AgentCheckState::Unreachable
+                    && server.slot == Slot::First =>
             {
                 Some(format!(
                     "HAProxy cannot reach the agent of {name}, so it does not learn whether the service is ready, and no drain \
@@ -148,8 +151,8 @@ impl ReloadTrial<'_> {
             }
             // The agent itself takes an empty slot down. So this service should get requests,
             // provided that the group has a release.
-            _ if legacy_text::fails_check(&seen.state) && self.view.has_process.is_some() => {
-                Some(format!("{name} is {}, so HAProxy sends nothing to it", seen.state))
+            _ if legacy_text::fails_check(&status.state) && self.view.has_process.is_some() => {
+                Some(format!("{name} is {}, so HAProxy sends nothing to it", status.state))
             }
             _ => None,
         }

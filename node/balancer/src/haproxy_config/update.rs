@@ -31,30 +31,30 @@ pub struct ServerListUpdate<'a> {
 }
 
 impl ServerListUpdate<'_> {
-    /// Changes the backend's servers to `next`. HAProxy validates the file first. If a ready server
-    /// then goes down, the old file is restored. After an error, the list is unchanged.
-    pub(crate) async fn update_haproxy(&mut self, next: &ServerList) -> Result<(), String> {
+    /// Changes the backend's servers to `new_list`. HAProxy validates the file first. If a ready
+    /// server then goes down, the old file is restored. After an error, the list is unchanged.
+    pub(crate) async fn update_haproxy(&mut self, new_list: &ServerList) -> Result<(), String> {
         let haproxy = HaProxyInstallation::for_file(&self.managed.file).map_err(|it| it.message)?;
-        let before = haproxy.read().map_err(|it| it.message)?;
+        let old_text = haproxy.read().map_err(|it| it.message)?;
         let view = self.client.balancer(self.group).await.map_err(|it| it.message)?;
         // The reload would activate an admin's unfinished edit, and the text saved for an undo
         // would contain it too.
         if let Some(file) = haproxy.changed_after(config_loaded_by(&view.socket).await?) {
             return Err(format!("{} has an edit that HAProxy has not loaded", file.display()));
         }
-        let view = BalancerView { servers: server_list::to_servers(next), ..view };
-        let after = self.edit_file(&haproxy, &before, &view, next).await?;
-        let running = HealthSnapshot::read(&view.socket).await?;
+        let view = BalancerView { servers: server_list::to_servers(new_list), ..view };
+        let new_text = self.edit_file(&haproxy, &old_text, &view, new_list).await?;
+        let health_before = HealthSnapshot::read(&view.socket).await?;
         let states =
             HaProxy { socket: view.socket.clone(), backends: [].into() }.read().await?.states;
         let check_duration =
-            settings::check_duration(&haproxy.full_text(&after), &self.managed.backend);
-        self.managed.untried = Some([before, after.clone()]);
-        self.managed.untried_ports = new_ports(&self.managed.list, next);
+            settings::check_duration(&haproxy.full_text(&new_text), &self.managed.backend);
+        self.managed.unverified_edit = Some([old_text, new_text.clone()]);
+        self.managed.unverified_ports = new_ports(&self.managed.list, new_list);
         self.store()?;
-        let tried = async {
-            haproxy.write(&after).map_err(|it| it.message)?;
-            let ManagedUpstream { backend, untried_ports: ports, .. } = &self.managed;
+        let write_and_verify = async {
+            haproxy.write(&new_text).map_err(|it| it.message)?;
+            let ManagedUpstream { backend, unverified_ports: ports, .. } = &self.managed;
             state_file::write_pending(
                 &view.state_file,
                 &PendingChanges { backend, ports, states: &states },
@@ -66,9 +66,9 @@ impl ServerListUpdate<'_> {
                 view: &view,
                 socket: &view.socket,
                 backend,
-                before: Some(&running),
+                health_before: Some(&health_before),
             };
-            match trial.run(Some(running.pid), check_duration).await {
+            match trial.run(Some(health_before.pid), check_duration).await {
                 ReloadOutcome::Passed(_) => Ok(()),
                 ReloadOutcome::Harmful(failure) => {
                     Err(format!("with the new file, {failure}, although its service is ready"))
@@ -78,7 +78,7 @@ impl ServerListUpdate<'_> {
                 }
             }
         };
-        if let Err(reason) = tried.await {
+        if let Err(reason) = write_and_verify.await {
             return Err(match self.undo() {
                 Ok(()) => format!("{reason}. The old file stays in use"),
                 Err(undo_error) => {
@@ -86,12 +86,12 @@ impl ServerListUpdate<'_> {
                 }
             });
         }
-        self.managed.list.clone_from(next);
+        self.managed.list.clone_from(new_list);
         self.finish_trial()
     }
 
     fn finish_trial(&mut self) -> Result<(), String> {
-        (self.managed.untried, self.managed.untried_ports) = Default::default();
+        (self.managed.unverified_edit, self.managed.unverified_ports) = Default::default();
         self.store()
     }
 
@@ -100,9 +100,10 @@ impl ServerListUpdate<'_> {
         haproxy: &HaProxyInstallation,
         text: &str,
         view: &BalancerView,
-        next: &ServerList,
+        new_list: &ServerList,
     ) -> Result<String, String> {
-        let ManagedUpstream { backend, further, no_cookie, list, .. } = &self.managed;
+        let ManagedUpstream { backend, extra_backends: further, no_cookie, list, .. } =
+            &self.managed;
         let request = HaProxyRequest {
             group: self.group.clone(),
             backend: Some(backend.clone()),
@@ -121,16 +122,18 @@ impl ServerListUpdate<'_> {
             lookup: &resolver(),
         };
         let backends = Vec::from_iter([backend].into_iter().chain(further).map(String::as_str));
-        server_list::update_text(&edit, text, &backends, [list, next])
+        server_list::update_text(&edit, text, &backends, [list, new_list])
     }
 
     /// Reverts a change whose trial failed, or was interrupted when the daemon stopped. If an admin
     /// has edited the file since, it is left alone.
     pub fn undo(&mut self) -> Result<(), String> {
-        let Some([before, after]) = self.managed.untried.clone() else { return Ok(()) };
+        let Some([old_text, new_text]) = self.managed.unverified_edit.clone() else {
+            return Ok(());
+        };
         let haproxy = HaProxyInstallation::for_file(&self.managed.file).map_err(|it| it.message)?;
-        if haproxy.read().map_err(|it| it.message)? == after {
-            haproxy.write(&before).map_err(|it| it.message)?;
+        if haproxy.read().map_err(|it| it.message)? == new_text {
+            haproxy.write(&old_text).map_err(|it| it.message)?;
             run_reload(&self.managed.reload)?;
         }
         self.finish_trial()
@@ -144,21 +147,21 @@ impl ServerListUpdate<'_> {
 
 /// Returns the ports that change, and the ports of the slots that are added to a server with two
 /// slots.
-fn new_ports(list: &ServerList, next: &ServerList) -> NextPorts {
-    let slots = next.iter().flat_map(|(name, entry)| {
+fn new_ports(list: &ServerList, new_list: &ServerList) -> NextPorts {
+    let slots = new_list.iter().flat_map(|(name, entry)| {
         entry.ports.balanced_slots().map(move |slot| (name, entry, slot))
     });
-    let moved = slots.filter_map(|(name, entry, slot)| {
+    let changed_ports = slots.filter_map(|(name, entry, slot)| {
         let port = entry.ports.for_slot(slot)?;
-        let listed = list
+        let old_entry = list
             .get(name)
             .filter(|listed| listed.ports.balanced_slots().any(|other| other == slot));
-        let is_new = match listed {
-            Some(listed) => listed.ports.for_slot(slot)? != port,
+        let is_new = match old_entry {
+            Some(old_entry) => old_entry.ports.for_slot(slot)? != port,
             // Only the agent knows which of two slots serves.
             None => entry.ports.agent_check.is_some() && entry.ports.balanced_slots().count() > 1,
         };
         is_new.then(|| (slot.with_name(name).to_string(), port))
     });
-    moved.collect_map()
+    changed_ports.collect_map()
 }

@@ -15,15 +15,16 @@ use rustix::fs::{Mode, OFlags};
 use super::site_template::OTHER_RELEASE_PREFIX;
 
 /// Size at which the file is truncated. Lines that arrive in that instant are not counted.
-const BYTES_MAX: u64 = 1024 * 1024;
+const LOG_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Bytes that one poll reads: about 100,000 requests.
-pub(super) const READ_BYTES_MAX: u64 = 8 * BYTES_MAX;
+pub(super) const READ_BYTES_MAX: u64 = 8 * LOG_BYTES_MAX;
 
 /// An aborted request counts as hung if the client waited at least this long. Browsers cancel many
 /// requests sooner.
 const HUNG_THRESHOLD_SECONDS: f64 = 1.0;
 
+/// Requests that one server has finished: in total, and by route and outcome.
 #[derive(Debug, Default)]
 pub(super) struct FinishedRequests {
     pub(super) count: RequestCount,
@@ -47,8 +48,10 @@ impl AccessLogReader {
         let metadata = file.metadata()?;
         let start = match self.position {
             None => metadata.len(),
-            Some((inode, counted)) if inode == metadata.ino() && counted <= metadata.len() => {
-                counted
+            Some((inode, counted_bytes))
+                if inode == metadata.ino() && counted_bytes <= metadata.len() =>
+            {
+                counted_bytes
             }
             Some(_) => 0, // it was rotated
         };
@@ -57,7 +60,7 @@ impl AccessLogReader {
         (&file).take(READ_BYTES_MAX).read_to_end(&mut bytes)?;
         bytes.truncate(bytes.iter().rposition(|it| *it == b'\n').map_or(0, |at| at + 1));
         let end = start + bytes.len() as u64;
-        let is_emptied = metadata.len() >= BYTES_MAX && file.set_len(0).is_ok();
+        let is_emptied = metadata.len() >= LOG_BYTES_MAX && file.set_len(0).is_ok();
         self.position = Some((metadata.ino(), if is_emptied { 0 } else { end }));
         Ok(count_lines(&String::from_utf8_lossy(&bytes), upstream))
     }
@@ -74,6 +77,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// Splits the value of an `$upstream_…` variable into one item per attempt.
 pub(super) fn split_list(list: &str) -> impl Iterator<Item = &str> {
     list.split(' ').filter(|it| *it != ":").map(|it| it.trim_end_matches(','))
 }
@@ -85,44 +89,52 @@ pub(super) fn count_lines(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, F
     let mut counts = BTreeMap::<_, FinishedRequests>::new();
     for line in lines.lines() {
         let mut fields = line.splitn(7, '|');
-        let [addresses, statuses, times, extra, client_status, last, request] =
+        let [addresses, statuses, header_times, extra, client_status, last_upstream, request] =
             [(); 7].map(|()| fields.next().unwrap_or_default());
-        let (durations, marks) = extra.split_once(';').unwrap_or((extra, ""));
+        let (durations, markers) = extra.split_once(';').unwrap_or((extra, ""));
         let has_waited = || {
             split_list(durations).any(|length| {
                 length.parse().is_ok_and(|seconds: f64| seconds >= HUNG_THRESHOLD_SECONDS)
             })
         };
         // After an internal redirect, a colon separates the attempts of the different upstreams.
-        // `last` names only the upstream of the last location.
-        let is_other_release =
-            last.starts_with(OTHER_RELEASE_PREFIX) && last.ends_with(&format!("-of-{upstream}"));
+        // `last_upstream` names only the upstream of the last location.
+        let is_other_release = last_upstream.starts_with(OTHER_RELEASE_PREFIX)
+            && last_upstream.ends_with(&format!("-of-{upstream}"));
         // A 404 is not counted if the other release has the file. A file that both releases lack
         // counts once, for the first server.
-        let is_found =
+        let other_release_has_file =
             is_other_release && client_status.parse().is_ok_and(|status: u16| status < 400);
-        let excused = if is_found { split_list(addresses).count().saturating_sub(1) } else { 0 };
-        let addresses =
-            match is_found || matches!(last, "-" | "") || last.eq_ignore_ascii_case(upstream) {
-                true => addresses,
-                false => addresses.rsplit_once(" : ").unwrap_or_default().0,
-            };
-        let times =
-            split_list(times).map(|it| it.parse::<f64>().ok()).chain(std::iter::repeat(None));
+        let skipped_attempts = if other_release_has_file {
+            split_list(addresses).count().saturating_sub(1)
+        } else {
+            0
+        };
+        let addresses = match other_release_has_file
+            || matches!(last_upstream, "-" | "")
+            || last_upstream.eq_ignore_ascii_case(upstream)
+        {
+            true => addresses,
+            false => addresses.rsplit_once(" : ").unwrap_or_default().0,
+        };
+        let header_times = split_list(header_times)
+            .map(|it| it.parse::<f64>().ok())
+            .chain(std::iter::repeat(None));
         for ((address, status), seconds) in
-            split_list(addresses).zip(split_list(statuses)).zip(times).skip(excused)
+            split_list(addresses).zip(split_list(statuses)).zip(header_times).skip(skipped_attempts)
         {
             let Ok(address) = address.parse() else { continue };
-            let timed = seconds
+            let timing = seconds
                 .map(|elapsed| Details::timed(1, (elapsed * 1_000.0).round() as u64))
                 .unwrap_or_default();
             let served = |refused, redirected| RequestCount {
                 served: 1,
                 failed: 0,
                 refused,
-                details: Details { redirected, ..timed },
+                details: Details { redirected, ..timing },
             };
             let count = match status.parse::<u16>() {
+                // nginx logs 499 if the client has aborted the request.
                 Err(_) if client_status == "499" => {
                     Details { unanswered: 1, ..Details::default() }.into()
                 }
@@ -136,7 +148,7 @@ pub(super) fn count_lines(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, F
             finished.count += count;
             let outcome = match status.parse::<u16>() {
                 Ok(status @ 400..) => RequestOutcome::Error(status),
-                Ok(_) if count.details.redirected > 0 && marks.starts_with("cookie") => {
+                Ok(_) if count.details.redirected > 0 && markers.starts_with("cookie") => {
                     RequestOutcome::CookieRedirect
                 }
                 Ok(_) => RequestOutcome::Served,

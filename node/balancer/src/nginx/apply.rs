@@ -46,21 +46,23 @@ pub struct NginxRequest {
     pub edits_sites: bool,
 }
 
+/// What `--apply` would write, with the inputs from which it was computed.
 struct PlannedChange {
     binary: NginxBinary,
     texts: ConfigFiles,
     view: BalancerView,
     managed: ManagedUpstream,
     /// Files that differ, with their old and new texts.
-    files: Vec<(PathBuf, String, String)>,
+    changed_files: Vec<(PathBuf, String, String)>,
     /// Files to write, in order.
-    steps: Vec<(PathBuf, String)>,
+    write_steps: Vec<(PathBuf, String)>,
     warnings: Vec<String>,
 }
 
 /// Returns how [`apply`] would change the files of nginx.
 pub async fn diff(context: &ClientContext, request: &NginxRequest) -> Result<String, CommandError> {
-    let PlannedChange { files, warnings, .. } = PlannedChange::plan(context, request).await?;
+    let PlannedChange { changed_files: files, warnings, .. } =
+        PlannedChange::plan(context, request).await?;
     warnings.iter().for_each(|warning| context.console.warn(&format!("warning: {warning}")));
     let lines = |(path, old, new): &(PathBuf, String, String)| {
         format!("{}:\n{}", path.display(), haproxy_config::files::diff(old, new))
@@ -83,12 +85,12 @@ pub async fn apply(
     let was_regenerated = regenerate_if_rejected(context, group).await?;
     let lock = managed_upstream::lock(data_dir).map_err(store_error)?;
     let PlannedChange {
-        binary: program,
+        binary: nginx_binary,
         texts,
         view,
-        managed: mandate,
-        files,
-        steps,
+        managed: record,
+        changed_files: files,
+        write_steps: steps,
         mut warnings,
     } = PlannedChange::plan(context, request).await?;
     if view.balancer.is_none() && !node_setup::can_configure_node(context) {
@@ -97,29 +99,29 @@ pub async fn apply(
              repeat this command. Nothing was changed"
         )));
     }
-    let workers = NginxWorkers::find(&program.pid_file(&texts));
-    let done = if was_regenerated {
+    let workers = NginxWorkers::find(&nginx_binary.pid_file(&texts));
+    let outcome_text = if was_regenerated {
         "It has written its files anew, so that nginx can start"
     } else {
         "Nothing was changed"
     };
     let workers = workers.map_err(|reason| {
-        CommandError::refused(format!("{reason}, and baton does not start it. {done}"))
+        CommandError::refused(format!("{reason}, and baton does not start it. {outcome_text}"))
     })?;
     FileAccess::Public
         .ensure_directory(paths.log.with_file_name(""))
         .map_err(|error| CommandError::error(format!("{}: {error}", paths.log.display())))?;
-    let is_read = |texts: &ConfigFiles| {
+    let check_file_is_loaded = |texts: &ConfigFiles| {
         match texts.iter().any(|(file, _)| *file == paths.http) {
         true => Ok(()),
         false => Err("nginx does not read baton's file. Add to the beginning of its block http: include /etc/nginx/conf.d/*.conf;".to_owned()),
     }
     };
     let changed = was_regenerated || !files.is_empty();
-    let texts = program
-        .apply(&steps, is_read)
+    let texts = nginx_binary
+        .apply(&steps, check_file_is_loaded)
         .map_err(|reason| CommandError::refused(format!("{reason}\nNothing was changed")))?;
-    mandate.store(data_dir, group).map_err(store_error)?;
+    record.store(data_dir, group).map_err(store_error)?;
     if changed {
         workers.reload().await.map_err(CommandError::error)?;
     }
@@ -128,27 +130,28 @@ pub async fn apply(
     node_setup::wait_until_seen(&context.client, &view).await?;
     node_setup::wait_until_reported(&context.client, group).await?;
 
-    let (config, default_log) = (&syntax::parse(&texts), program.default_log());
-    let (layout, list) = (&GroupLayout::from_config(config, &paths, default_log), &mandate.list);
-    let has_cookie = !request.no_cookie && program.can_set_cookies();
+    let (config, default_log) = (&syntax::parse(&texts), nginx_binary.default_log());
+    let (layout, list) = (&GroupLayout::from_config(config, &paths, default_log), &record.list);
+    let has_cookie = !request.no_cookie && nginx_binary.can_set_cookies();
     let lookup = &resolver_with_nodes(&context.client.nodes().await?);
-    let review =
+    let linter =
         ConfigLinter { config, paths: &paths, layout, list, lookup, default_log, has_cookie };
-    let first_step = layout.upstream.as_ref().map(|upstream| review.unused_upstream_hint(upstream));
-    let backend = mandate.backend;
+    let next_step_hint =
+        layout.upstream.as_ref().map(|upstream| linter.unused_upstream_hint(upstream));
+    let backend = record.backend;
     let mut message = format!(
         "nginx has the servers of {group} in the upstream {backend}, and this node keeps them up to date"
     );
-    for config_warning in review.warnings() {
-        let is_first_step = first_step.as_ref() == Some(&config_warning);
-        let BalancerConfigWarning { effect, problem, fix } = config_warning;
+    for config_warning in linter.warnings() {
+        let is_next_step_hint = next_step_hint.as_ref() == Some(&config_warning);
+        let BalancerConfigWarning { impact: effect, problem, fix } = config_warning;
         match effect {
             // The hint to add the include is a next step, and not a warning.
             ConfigImpact::Unused if view.is_http2 => {
                 message +=
                     &format!("\nFor gRPC, write in a location of your site:  grpc_pass {backend};")
             }
-            ConfigImpact::Unused if is_first_step => message += &format!("\nnext, {fix}"),
+            ConfigImpact::Unused if is_next_step_hint => message += &format!("\nnext, {fix}"),
             _ if effect == ConfigImpact::Unused
                 || effect.matters(view.has_process, view.strategy) =>
             {
@@ -191,27 +194,28 @@ impl PlannedChange {
         let text_of = |path: &PathBuf| {
             binary::read(path).map(Option::unwrap_or_default).map_err(CommandError::error)
         };
-        let (announced, node_resolver) =
+        let (announced_servers, node_resolver) =
             (server_list_from_view(&view, &nodes), resolver_with_nodes(&nodes));
         let grant = SiteGrant::load(group).map_err(CommandError::error)?;
-        let custom = match grant.as_ref().is_some_and(|it| it.behind.is_some()) {
+        let custom_upstream = match grant.as_ref().is_some_and(|it| it.external_balancer.is_some())
+        {
             true => None,
-            false => choose_upstream(&config, &layout, request, &announced, &node_resolver)
+            false => choose_upstream(&config, &layout, request, &announced_servers, &node_resolver)
                 .map_err(CommandError::refused)?,
         };
-        let members = custom
-            .map(|upstream| takeover::members(upstream, &announced, &node_resolver))
+        let members = custom_upstream
+            .map(|upstream| takeover::members(upstream, &announced_servers, &node_resolver))
             .unwrap_or_default();
         let on_disk = parse_servers(&text_of(&paths.servers)?);
         let mut states = UpstreamStates::from_servers(&on_disk);
         choose_addresses(&mut view, &nodes, &members, &mut states).await;
         let list = server_list_from_view(&view, &nodes);
         check_list(&view, &list).map_err(CommandError::refused)?;
-        let earlier = ManagedUpstream::load(&context.data_dir, group).ok().flatten();
+        let old_record = ManagedUpstream::load(&context.data_dir, group).ok().flatten();
         let is_shared =
-            earlier.as_ref().is_some_and(|it| it.is_shared) || (view.watched && !view.read_here);
-        let maintenance = earlier.as_ref().and_then(|managed| managed.maintenance);
-        let site = earlier.as_ref().and_then(|it| it.site.clone());
+            old_record.as_ref().is_some_and(|it| it.is_shared) || (view.watched && !view.read_here);
+        let maintenance = old_record.as_ref().and_then(|managed| managed.maintenance);
+        let site = old_record.as_ref().and_then(|it| it.site.clone());
         let site = match grant {
             Some(grant) => {
                 Some(site.unwrap_or_else(|| ManagedSite::empty(&grant)).with_grant(group, &grant))
@@ -222,11 +226,11 @@ impl PlannedChange {
 
         let (mut backend, mut file, mut takeover) =
             (generated_upstream_name(group), paths.http.clone(), UpstreamTakeover::default());
-        if let Some(known) = &layout.upstream {
-            backend.clone_from(known);
-            (takeover.server_options, takeover.shares) =
-                earlier.map(|it| (it.server_options, it.shares)).unwrap_or_default();
-        } else if let Some(upstream) = custom {
+        if let Some(upstream_name) = &layout.upstream {
+            backend.clone_from(upstream_name);
+            (takeover.server_options, takeover.hash_weights) =
+                old_record.map(|it| (it.server_options, it.hash_weights)).unwrap_or_default();
+        } else if let Some(upstream) = custom_upstream {
             if states.desired().values().all(|(_, weight)| weight.is_none()) {
                 return Err(CommandError::refused(format!(
                     "no server of {group} says that its service is ready, so the upstream {} would serve nobody. Adopt or deploy the \
@@ -238,27 +242,33 @@ impl PlannedChange {
             (backend, file) = (upstream.word(1).to_owned(), upstream.file.to_owned());
             layout.method = layout::balancing_method(upstream).map(|it| it.word(0).to_owned());
         }
-        let UpstreamTakeover { files: mut custom, server_options, shares, warnings } = takeover;
+        let UpstreamTakeover {
+            files: mut custom_files,
+            server_options,
+            hash_weights: shares,
+            warnings,
+        } = takeover;
         let generated = GroupFiles {
             group,
             upstream: &backend,
             server_options: &server_options,
-            shares: &shares,
+            hash_weights: &shares,
             in_maintenance: maintenance.is_some(),
             has_cookie: !request.no_cookie && binary.can_set_cookies(),
             layout: &layout,
             servers: &states.for_disk(&on_disk),
             site: site.as_ref(),
             health: super::HealthSource { agent: first_agent_address(&list), is_drained: false },
-            custom: &CustomDirectives::read(&own_lines(group)),
-            sources: &FileSources::new(),
+            snippets: &CustomDirectives::read(&own_lines(group)),
+            file_sources: &FileSources::new(),
         };
         if request.edits_sites {
-            let next = overlay(texts.clone(), [generated.render_all(), custom.clone()].concat());
-            let (config, default_log) = (&syntax::parse(&next), binary.default_log());
+            let new_texts =
+                overlay(texts.clone(), [generated.render_all(), custom_files.clone()].concat());
+            let (config, default_log) = (&syntax::parse(&new_texts), binary.default_log());
             let (layout, has_cookie) =
                 (&GroupLayout::from_config(config, &paths, default_log), generated.has_cookie);
-            let review = ConfigLinter {
+            let linter = ConfigLinter {
                 config,
                 paths: &paths,
                 layout,
@@ -267,43 +277,53 @@ impl PlannedChange {
                 default_log,
                 has_cookie,
             };
-            custom =
-                overlay(custom, super::includes::apply_edits(&next, &review.missing_includes()));
+            custom_files = overlay(
+                custom_files,
+                super::includes::apply_edits(&new_texts, &linter.missing_includes()),
+            );
         }
         let mut files = Vec::new();
-        for (path, new) in generated.render_all().into_iter().chain(custom.iter().cloned()) {
+        for (path, new) in generated.render_all().into_iter().chain(custom_files.iter().cloned()) {
             let old = text_of(&path)?;
             files.extend((old != new).then_some((path, old, new)));
         }
-        let steps = [generated.write_steps(&text_of(&paths.http)?), custom].concat();
+        let steps = [generated.write_steps(&text_of(&paths.http)?), custom_files].concat();
         let mut ports = Vec::from_iter(list.values().map(|entry| entry.ports));
         ports.dedup();
         let managed = ManagedUpstream {
             balancer: BalancerKind::Nginx,
             server_options,
-            shares,
+            hash_weights: shares,
             is_shared,
             site,
             file,
             backend,
-            further: Vec::new(),
+            extra_backends: Vec::new(),
             no_cookie: request.no_cookie,
             reload: String::new(),
             ports,
             list,
-            untried: None,
+            unverified_edit: None,
             maintenance,
-            untried_ports: Default::default(),
+            unverified_ports: Default::default(),
             problems: Vec::new(),
         };
-        Ok(Self { binary, texts, view, managed, files, steps, warnings })
+        Ok(Self {
+            binary,
+            texts,
+            view,
+            managed,
+            changed_files: files,
+            write_steps: steps,
+            warnings,
+        })
     }
 }
 
 /// Returns the files after these changes.
 fn overlay(mut texts: ConfigFiles, changes: ConfigFiles) -> ConfigFiles {
     for (file, text) in changes {
-        match texts.iter_mut().find(|(known, _)| *known == file) {
+        match texts.iter_mut().find(|(path, _)| *path == file) {
             Some((_, old)) => *old = text,
             None => texts.push((file, text)),
         }
@@ -319,7 +339,7 @@ async fn choose_addresses(
     members: &[MemberLine<'_>],
     states: &mut UpstreamStates,
 ) {
-    let (lookup, listed) = (resolver(), address_probe::hosts_in_use(view));
+    let (lookup, is_in_balancer) = (resolver(), address_probe::hosts_in_use(view));
     let address_of = |member: &MemberLine<'_>| {
         let (host, port) = takeover::split_address(member.line.word(1))?;
         Some((member.name.clone(), SocketAddr::new(*lookup(host).first()?, port)))
@@ -327,7 +347,7 @@ async fn choose_addresses(
     let addresses = Vec::from_iter(members.iter().filter_map(address_of));
     let is_in_use = |name: &str, host: &str| {
         let mut candidates = addresses.iter().filter(|(server, _)| server.name.as_str() == name);
-        listed(name, host)
+        is_in_balancer(name, host)
             || candidates
                 .any(|(_, at)| lookup(host.trim_matches(['[', ']'])).first() == Some(&at.ip()))
     };
@@ -360,11 +380,12 @@ fn choose_upstream<'a>(
     list: &ServerList,
     lookup: HostResolver<'_>,
 ) -> Result<Option<&'a Directive<'a>>, String> {
-    if let Some(known) = &layout.upstream {
-        return match request.upstream.as_ref().is_some_and(|it| it != known) {
-            true => {
-                Err(format!("the upstream {known} has the servers of {} already", request.group))
-            }
+    if let Some(upstream_name) = &layout.upstream {
+        return match request.upstream.as_ref().is_some_and(|it| it != upstream_name) {
+            true => Err(format!(
+                "the upstream {upstream_name} has the servers of {} already",
+                request.group
+            )),
             false => Ok(None),
         };
     }
@@ -380,7 +401,7 @@ fn choose_upstream<'a>(
     }))[..]
     {
         [] => Ok(None),
-        [only] => Ok(Some(only)),
+        [upstream] => Ok(Some(upstream)),
         [first, second, ..] => Err(format!(
             "the upstreams {} and {} both have servers of {}. Name one with --upstream, and let all sites of the group use it",
             first.word(1),

@@ -44,7 +44,8 @@ pub struct NginxController {
     /// Workers that are known to have loaded the current files.
     current_workers: BTreeSet<u32>,
     /// Servers to which each worker sends.
-    targets: BTreeMap<u32, BTreeSet<SocketAddr>>,
+    worker_targets: BTreeMap<u32, BTreeSet<SocketAddr>>,
+    /// Time and reason of the last failed [`Self::reconcile`].
     failure: Option<(Instant, String)>,
     /// Whether the machine is known to be shutting down.
     is_shutting_down: bool,
@@ -58,18 +59,21 @@ pub(super) fn test_or_regenerate(
     groups: &[NginxGroup],
     data_dir: &Path,
 ) -> Result<ConfigFiles, String> {
-    binary.test().or_else(|why| {
+    binary.test().or_else(|reason| {
         // nginx names the file that has an error, except for an undefined variable and for
         // inconsistent buffer sizes.
-        if !why.contains("baton") && !why.ends_with(" variable") && !why.contains("\"proxy_") {
-            return Err(why);
+        if !reason.contains("baton")
+            && !reason.ends_with(" variable")
+            && !reason.contains("\"proxy_")
+        {
+            return Err(reason);
         }
         let _lock = managed_upstream::lock(data_dir).map_err(|error| error.to_string())?;
         let fallback = Vec::from_iter(groups.iter().flat_map(|it| it.fallback_files(binary)));
         // If the admin's files have an error too, report that one, even if nginx hit baton's first.
         let texts = binary.apply(&fallback, |_| Ok(()))?;
         tracing::warn!(
-            why,
+            why = reason,
             "nginx has refused its configuration, and accepts it with baton's files written anew"
         );
         Ok(texts)
@@ -86,7 +90,7 @@ impl NginxController {
             tested_mtimes: BTreeMap::new(),
             needs_reload: true,
             current_workers: BTreeSet::new(),
-            targets: BTreeMap::new(),
+            worker_targets: BTreeMap::new(),
             failure: None,
             is_shutting_down: false,
             next_count_at: Instant::now(),
@@ -105,30 +109,30 @@ impl NginxController {
     async fn reconcile(&mut self) -> Result<BTreeMap<u32, WorkerConnections>, String> {
         let (binary, pid_file) = match &mut self.nginx {
             Some(nginx) => nginx,
-            none => {
+            nginx_slot => {
                 let binary = NginxBinary::find()?;
                 let pid_file =
                     binary.pid_file(&test_or_regenerate(&binary, &self.groups, &self.data_dir)?);
-                none.insert((binary, pid_file))
+                nginx_slot.insert((binary, pid_file))
             }
         };
         let workers = NginxWorkers::find(pid_file);
-        let current = workers.as_ref().map(|it| it.current.clone()).unwrap_or_default();
-        let is_reloaded = current != self.current_workers || self.tested_mtimes.is_empty();
+        let worker_pids = workers.as_ref().map(|it| it.current.clone()).unwrap_or_default();
+        let is_reloaded = worker_pids != self.current_workers || self.tested_mtimes.is_empty();
         if is_reloaded {
             self.groups.iter_mut().for_each(NginxGroup::on_external_reload);
         }
-        // Test after each edit: an admin's mistake must block the next permit, and not only the
-        // next drain.
+        // Test after each edit: an admin's mistake must block a rollout before it starts on the
+        // next server, and not only when it drains that server.
         if is_reloaded
             || self.tested_mtimes.iter().any(|(path, changed)| *changed != modified_at(path))
         {
             // If the files had to be regenerated, the admin's reload has failed, and no group may
             // write the rejected files again.
-            let tested = binary.test();
-            let is_rejected = tested.is_err();
-            let texts =
-                tested.or_else(|_| test_or_regenerate(binary, &self.groups, &self.data_dir))?;
+            let test_result = binary.test();
+            let is_rejected = test_result.is_err();
+            let texts = test_result
+                .or_else(|_| test_or_regenerate(binary, &self.groups, &self.data_dir))?;
             self.needs_reload |= is_rejected;
             let paths = texts.iter().flat_map(|(file, _)| [file.clone(), file.with_file_name("")]);
             let paths = paths.chain(self.groups.iter().map(NginxGroup::snippets_directory));
@@ -138,30 +142,33 @@ impl NginxController {
                 self.groups.iter_mut().for_each(|it| it.read_layout(binary, &texts));
             }
         }
-        for worker in &current {
-            self.targets
+        for worker in &worker_pids {
+            self.worker_targets
                 .entry(*worker)
                 .or_insert_with(|| self.groups.iter().flat_map(NginxGroup::targets).collect_set());
         }
-        let empty = |is_shutting_down: bool| match workers.is_ok() && !is_shutting_down {
+        let empty_list_policy = |is_shutting_down: bool| match workers.is_ok() && !is_shutting_down
+        {
             true => EmptyList::Allowed,
             false => EmptyList::Forbidden,
         };
-        self.needs_reload |=
-            self.groups.iter().any(|group| group.is_outdated(binary, empty(self.is_shutting_down)));
+        self.needs_reload |= self
+            .groups
+            .iter()
+            .any(|group| group.is_outdated(binary, empty_list_policy(self.is_shutting_down)));
         let workers = if self.needs_reload {
             if !self.is_shutting_down && self.groups.iter().any(NginxGroup::differs_from_disk) {
                 self.is_shutting_down = shutdown::is_in_progress().await;
             }
-            let empty = empty(self.is_shutting_down);
+            let empty_list = empty_list_policy(self.is_shutting_down);
             let _lock =
                 managed_upstream::lock(&self.data_dir).map_err(|error| error.to_string())?;
             let reloaded = async {
                 let is_due = |group: &&mut NginxGroup| {
-                    group.differs_from_disk() || group.is_outdated(binary, empty)
+                    group.differs_from_disk() || group.is_outdated(binary, empty_list)
                 };
                 for group in self.groups.iter_mut().filter(is_due) {
-                    group.write(binary, &self.data_dir, empty)?;
+                    group.write(binary, &self.data_dir, empty_list)?;
                 }
                 NginxWorkers::find(pid_file)?.reload().await
             };
@@ -172,7 +179,8 @@ impl NginxController {
             workers?
         };
         self.needs_reload = false;
-        self.targets.retain(|id, _| workers.current.contains(id) || workers.old.contains(id));
+        self.worker_targets
+            .retain(|id, _| workers.current.contains(id) || workers.old.contains(id));
         self.current_workers.clone_from(&workers.current);
         workers.old_worker_connections()
     }
@@ -185,14 +193,17 @@ fn modified_at(path: &Path) -> Option<SystemTime> {
 impl LocalBalancer for NginxController {
     async fn poll(&mut self) -> Vec<BalancerObservation> {
         join_all(self.groups.iter_mut().map(|it| it.probe_servers(&self.data_dir))).await;
-        let open = self.count_connections();
-        self.groups.iter_mut().for_each(|it| it.count_requests(open.as_ref()));
+        let connection_counts = self.count_connections();
+        self.groups.iter_mut().for_each(|it| it.count_requests(connection_counts.as_ref()));
         let old_workers = match &self.failure {
             Some((at, reason)) if at.elapsed() < RETRY_DELAY => Err(reason.clone()),
             _ => {
                 let old_workers = self.reconcile().await;
                 if let Err(error) = &old_workers
-                    && self.failure.as_ref().is_none_or(|(_, earlier)| earlier != error)
+                    && self
+                        .failure
+                        .as_ref()
+                        .is_none_or(|(_, previous_error)| previous_error != error)
                 {
                     tracing::error!(error, "nginx does not follow the servers");
                 }
@@ -208,7 +219,7 @@ impl LocalBalancer for NginxController {
             let servers = old_workers
                 .as_ref()
                 .map_err(Clone::clone)
-                .and_then(|old_workers| group.server_states(old_workers, &self.targets));
+                .and_then(|old_workers| group.server_states(old_workers, &self.worker_targets));
             let status = servers
                 .map_or_else(|reason| BalancerStatus::Unreadable { reason }, BalancerStatus::Seen);
             BalancerObservation {
@@ -225,10 +236,10 @@ impl LocalBalancer for NginxController {
     /// Only stores the list; the next poll writes it. A new server gets traffic only after a check,
     /// so the change cannot harm the others.
     async fn update_servers(
-        backend: &mut ServerListUpdate<'_>,
-        next: &ServerList,
+        update: &mut ServerListUpdate<'_>,
+        new_list: &ServerList,
     ) -> Result<(), String> {
-        backend.managed.list.clone_from(next);
-        backend.store()
+        update.managed.list.clone_from(new_list);
+        update.store()
     }
 }

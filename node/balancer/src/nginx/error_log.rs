@@ -25,8 +25,9 @@ const READ_BYTES_MAX: u64 = 256 * 1024;
 const ACTIVE_CONFIG_TTL: Duration = Duration::from_secs(30);
 const IDLE_CONFIG_TTL: Duration = Duration::from_secs(600);
 
-/// Messages that mean that nginx's own machine is faulty or out of resources. Any client can cause
-/// other lines of the same levels. A full disk is left to the disk check.
+/// Messages that mean that nginx's own machine is faulty or out of resources. The numbers are
+/// `ENOMEM`, `EMFILE`, `EROFS` and `EADDRNOTAVAIL`. Any client can cause other lines of the same
+/// log levels. A full disk is left to the disk check.
 const FAULT_MESSAGES: [&str; 6] = [
     "worker_connections are not enough",
     "exited on signal",
@@ -68,7 +69,8 @@ impl ErrorLogReader {
         Self { groups, positions: BTreeMap::new(), config_read_at: None }
     }
 
-    /// Returns the lines of each group since the last call. The first call finds none. Blocks.
+    /// Returns the lines of each group since the last call. The first call finds none. Does
+    /// blocking I/O.
     pub fn read(&mut self) -> Vec<(GroupName, Vec<ErrorLine>)> {
         self.refresh_config(IDLE_CONFIG_TTL);
         let text = String::from_iter(
@@ -79,8 +81,9 @@ impl ErrorLogReader {
         if !text.is_empty() {
             self.refresh_config(ACTIVE_CONFIG_TTL);
         }
-        let lines_for =
-            |sites: &SiteFilter| text.lines().filter_map(|line| sites.select(line)).collect();
+        let lines_for = |sites: &SiteFilter| {
+            text.lines().filter_map(|line| sites.parse_if_relevant(line)).collect()
+        };
         self.groups.iter().map(|(group, sites)| (group.clone(), lines_for(sites))).collect()
     }
 
@@ -110,7 +113,7 @@ impl ErrorLogReader {
             logs.extend(
                 blocks
                     .iter()
-                    .flat_map(|block| block.effective("error_log", |_| true))
+                    .flat_map(|block| block.effective_directives("error_log", |_| true))
                     .map(|log| log.word(1)),
             );
             let names = blocks.iter().map(|block| {
@@ -137,7 +140,8 @@ impl ErrorLogReader {
 
 impl SiteFilter {
     /// Parses a line, if it is an error of these sites or a fault of nginx as a whole.
-    fn select(&self, line: &str) -> Option<ErrorLine> {
+    fn parse_if_relevant(&self, line: &str) -> Option<ErrorLine> {
+        // A line looks like `DATE [level] PID#TID: *CONNECTION message, client: …`.
         let text = line.get(line.find('[')?..)?;
         let (level, rest) = text.split_once(' ')?;
         let message = rest.split_once(": ")?.1;
@@ -181,7 +185,9 @@ fn read_new_lines(path: &Path, position: &mut Option<(u64, u64)>) -> io::Result<
     }
     let start = match *position {
         None => metadata.len(),
-        Some((inode, read)) if inode == metadata.ino() && read <= metadata.len() => read,
+        Some((inode, read_bytes)) if inode == metadata.ino() && read_bytes <= metadata.len() => {
+            read_bytes
+        }
         Some(_) => 0, // it was rotated
     };
     let (start, mut bytes) = (start.max(metadata.len().saturating_sub(READ_BYTES_MAX)), Vec::new());
@@ -228,7 +234,8 @@ mod tests {
             ("crit", "*1 SSL_do_handshake() failed, client: ::1, server: 0.0.0.0:443", None),
             ("notice", "signal process started", None),
         ] {
-            let line = sites.select(&format!("2027/01/02 03:04:05 [{level}] 7#7: {message}"));
+            let line =
+                sites.parse_if_relevant(&format!("2027/01/02 03:04:05 [{level}] 7#7: {message}"));
             assert_eq!(line.map(|line| line.fault.is_some()), is_fault, "{message}");
         }
     }

@@ -48,23 +48,23 @@ pub(super) struct HealthSource {
 pub(super) fn site_lines(
     group: &GroupName,
     external: &ExternalBalancer,
-    HealthSource { agent, is_drained: is_withdrawn }: HealthSource,
+    HealthSource { agent, is_drained: is_server_drained }: HealthSource,
 ) -> String {
-    let fallback = if is_withdrawn {
+    let fallback = if is_server_drained {
         "return 503".to_owned()
     } else {
         format!("proxy_pass http://{}", generated_upstream_name(group))
     };
-    let mut text = String::new();
+    let mut real_ip_lines = String::new();
     for network in &external.networks {
-        let _ = write!(text, "set_real_ip_from {network};\n    ");
+        let _ = write!(real_ip_lines, "set_real_ip_from {network};\n    ");
     }
     let agent_pass = agent.map_or_else(
         || "return 502".to_owned(),
         |address| format!("proxy_pass http://{address}/{group}"),
     );
     format!(
-        "{text}real_ip_header X-Forwarded-For;\n    real_ip_recursive on;\n    absolute_redirect off;\n    \
+        "{real_ip_lines}real_ip_header X-Forwarded-For;\n    real_ip_recursive on;\n    absolute_redirect off;\n    \
          location = {HEALTH_PATH} {{\n        access_log off;\n        {agent_pass};\n        proxy_method GET;\n        proxy_connect_timeout 1s;\n        \
          proxy_read_timeout 1s;\n        proxy_intercept_errors off;\n        recursive_error_pages on;\n        error_page 502 504 = {SERVICE_CHECK_LOCATION};\n    }}\n    \
          location {SERVICE_CHECK_LOCATION} {{\n        access_log off;\n        {fallback};\n        proxy_intercept_errors on;\n        \

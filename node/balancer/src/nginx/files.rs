@@ -24,7 +24,8 @@ use baton_host::site::SiteEdition;
 /// no query, and a request that the client aborted has the status 499.
 ///
 /// The fourth field also shows whether the response sets a cookie, and which server responded to a
-/// visit. baton 0.4 reads up to the second `|`, and 0.5 skips the fourth field.
+/// visit (baton's own test requests). baton 0.4 reads up to the second `|`, and 0.5 skips the
+/// fourth field.
 const LOG_FORMAT: &str = "$@_to|$upstream_status |$upstream_header_time|$upstream_response_time;$@_sets;$@_visited|$status|$proxy_host|$request_method $@_path";
 
 /// Header that baton's location include sets.
@@ -110,8 +111,9 @@ impl GroupPaths {
                     .chain(line.descendants())
                     .any(|inner| inner.words.last() == Some(&"break"))
         };
-        let first = location.block.iter().find(|line| is_closing(line) || breaks(line));
-        first.is_some_and(is_closing) || block.site().includes(&self.maintenance)
+        let first_return_or_break =
+            location.block.iter().find(|line| is_closing(line) || breaks(line));
+        first_return_or_break.is_some_and(is_closing) || block.site().includes(&self.maintenance)
     }
 
     /// Returns whether a block includes `location` or `proxy`. These files lead to the group, and
@@ -129,13 +131,13 @@ pub fn group_files(group: &GroupName) -> (Vec<PathBuf>, PathBuf) {
         servers,
         location,
         proxy,
-        log_include: count,
+        log_include: log_include_file,
         cookie,
         maintenance,
         challenge,
         log,
     } = GroupPaths::for_group(group);
-    (vec![http, location, proxy, servers, count, cookie, maintenance, challenge], log)
+    (vec![http, location, proxy, servers, log_include_file, cookie, maintenance, challenge], log)
 }
 
 /// Address of each server, and its weight if it gets traffic.
@@ -162,13 +164,13 @@ pub(super) fn generated_upstream_name(group: &GroupName) -> String {
 /// Parses the output of [`GroupFiles::render_servers`].
 pub(super) fn parse_servers(text: &str) -> UpstreamServers {
     let server = |line: &str| {
-        let (words, name) =
+        let (arguments, name) =
             line.trim_start_matches("# ").strip_prefix("server ")?.split_once("; # ")?;
         let weight =
-            words.split(' ').find_map(|word| word.strip_prefix("weight=")?.parse::<u32>().ok());
+            arguments.split(' ').find_map(|word| word.strip_prefix("weight=")?.parse::<u32>().ok());
         let weight = weight
             .map(|number| u8::try_from(number).map_or(Weight::FULL, Weight).min(Weight::FULL));
-        Some((name.parse().ok()?, (words.split(' ').next()?.parse().ok()?, weight)))
+        Some((name.parse().ok()?, (arguments.split(' ').next()?.parse().ok()?, weight)))
     };
     text.lines().filter_map(server).collect_map()
 }
@@ -178,7 +180,7 @@ pub(super) struct GroupFiles<'a> {
     pub(super) group: &'a GroupName,
     pub(super) upstream: &'a str,
     pub(super) server_options: &'a [String],
-    pub(super) shares: &'a [(NodeName, u32)],
+    pub(super) hash_weights: &'a [(NodeName, u32)],
     /// Whether a cookie may keep each user on one version.
     pub(super) has_cookie: bool,
     pub(super) in_maintenance: bool,
@@ -187,53 +189,55 @@ pub(super) struct GroupFiles<'a> {
     pub(super) site: Option<&'a ManagedSite>,
     pub(super) health: external_balancer::HealthSource,
     /// The admin's config snippets for `site`.
-    pub(super) custom: &'a CustomDirectives,
-    pub(super) sources: &'a FileSources,
+    pub(super) snippets: &'a CustomDirectives,
+    pub(super) file_sources: &'a FileSources,
 }
 
 impl GroupFiles<'_> {
     /// Returns the files with their texts.
     pub(super) fn render_all(&self) -> Vec<(PathBuf, String)> {
         let paths = GroupPaths::for_group(self.group);
-        let mut all = vec![
+        let mut files = vec![
             (paths.servers, self.render_servers()),
             (paths.http, self.render_http()),
             (paths.log_include, format!("{MANAGED_HEADER}{}", self.access_log_line())),
-            (paths.cookie, format!("{MANAGED_HEADER}{}", self.cookie())),
+            (paths.cookie, format!("{MANAGED_HEADER}{}", self.cookie_lines())),
             (paths.maintenance, format!("{MANAGED_HEADER}{}", self.maintenance_lines())),
             (paths.location, self.render_location() + &self.location_log_lines()),
         ];
         let template = self.template();
-        all.extend(self.proxy().map(|text| (paths.proxy, text + &self.location_log_lines())));
-        all.extend(
+        files.extend(
+            self.render_proxy().map(|text| (paths.proxy, text + &self.location_log_lines())),
+        );
+        files.extend(
             self.site.into_iter().flat_map(|site| {
                 site::render_files(self.group, site, template.as_ref(), self.health)
             }),
         );
-        all
+        files
     }
 
     /// Returns the files in a write order that keeps the configuration valid after each step.
-    /// `current` is the old text of the `http` file.
-    pub(super) fn write_steps(&self, current: &str) -> Vec<(PathBuf, String)> {
-        let changes = !current.is_empty() && current != self.render_http();
+    /// `old_http_text` is the old text of the `http` file.
+    pub(super) fn write_steps(&self, old_http_text: &str) -> Vec<(PathBuf, String)> {
+        let http_file_changes = !old_http_text.is_empty() && old_http_text != self.render_http();
         let GroupPaths { location, proxy, .. } = GroupPaths::for_group(self.group);
-        let without_logs = [(location, Some(self.render_location())), (proxy, self.proxy())];
+        let without_logs = [(location, Some(self.render_location())), (proxy, self.render_proxy())];
         let without_logs = without_logs.into_iter().filter_map(|(path, text)| Some((path, text?)));
-        without_logs.filter(|_| changes).chain(self.render_all()).collect()
+        without_logs.filter(|_| http_file_changes).chain(self.render_all()).collect()
     }
 
     /// Returns the site's template; `None` unless the site has the current edition.
     fn template(&self) -> Option<SiteTemplate<'_>> {
         let site = self.site.filter(|site| site.edition == SiteEdition::Second)?;
         Some(
-            SiteTemplate::new(self.group, self.upstream, site, self.custom, self.sources)
+            SiteTemplate::new(self.group, self.upstream, site, self.snippets, self.file_sources)
                 .with_maintenance(self.in_maintenance),
         )
     }
 
-    fn proxy(&self) -> Option<String> {
-        Some(format!("{MANAGED_HEADER}{}{}", self.template()?.proxy_lines(), self.cookie()))
+    fn render_proxy(&self) -> Option<String> {
+        Some(format!("{MANAGED_HEADER}{}{}", self.template()?.proxy_lines(), self.cookie_lines()))
     }
 
     fn maintenance_lines(&self) -> &'static str {
@@ -241,7 +245,7 @@ impl GroupFiles<'_> {
     }
 
     fn external_balancer(&self) -> Option<&ExternalBalancer> {
-        self.site?.behind.as_ref()
+        self.site?.external_balancer.as_ref()
     }
 
     fn prefix(&self) -> String {
@@ -272,30 +276,35 @@ impl GroupFiles<'_> {
             .map(String::as_str)
             .chain((!counts_failures).then_some("max_fails=0"));
         let options = Vec::from_iter(options).join(" ");
-        let shares = if self.layout.has_hash() { self.shares } else { &[] };
-        let position = |name: &ServerName| shares.iter().position(|(node, _)| *node == name.name);
+        let hash_weights = if self.layout.has_hash() { self.hash_weights } else { &[] };
+        let position =
+            |name: &ServerName| hash_weights.iter().position(|(node, _)| *node == name.name);
         let mut servers = Vec::from_iter(self.servers);
         servers.sort_by_key(|(name, _)| position(name).unwrap_or(usize::MAX));
         for (name, (address, weight)) in servers {
-            let share = shares.get(position(name).unwrap_or(0)).map(|(_, share)| *share);
-            let (start, weight) = match weight {
-                Some(weight) => ("", format!("weight={}", share.unwrap_or(weight.0.into()))),
+            let hash_weight =
+                hash_weights.get(position(name).unwrap_or(0)).map(|(_, share)| *share);
+            let (comment_prefix, weight) = match weight {
+                Some(weight) => ("", format!("weight={}", hash_weight.unwrap_or(weight.0.into()))),
                 None if !self.layout.has_hash() => ("", "down".to_owned()),
                 // A hash also depends on the servers that are down. So each one keeps its weight,
                 // and an idle slot is commented out. The quotes hide that weight from
                 // `parse_servers`.
                 None if self.is_idle(name) => ("# ", "down".to_owned()),
-                None => ("", format!("down \"weight={}\"", share.unwrap_or(Weight::FULL.0.into()))),
+                None => (
+                    "",
+                    format!("down \"weight={}\"", hash_weight.unwrap_or(Weight::FULL.0.into())),
+                ),
             };
-            let _ = writeln!(text, "{start}server {address} {weight} {options}; # {name}");
+            let _ = writeln!(text, "{comment_prefix}server {address} {weight} {options}; # {name}");
         }
         text
     }
 
     /// Returns whether the server's other slot represents it in the upstream.
     fn is_idle(&self, name: &ServerName) -> bool {
-        let other = self.servers.get(&name.slot.other().with_name(&name.name));
-        other.is_some_and(|(_, weight)| weight.is_some() || name.slot == Slot::Second)
+        let other_slot = self.servers.get(&name.slot.other().with_name(&name.name));
+        other_slot.is_some_and(|(_, weight)| weight.is_some() || name.slot == Slot::Second)
     }
 
     fn access_log_line(&self) -> String {
@@ -305,7 +314,7 @@ impl GroupFiles<'_> {
 
     /// Uses `userid` to set the cookie, because an `add_header` would disable the headers that the
     /// site adds.
-    fn cookie(&self) -> String {
+    fn cookie_lines(&self) -> String {
         match self.is_sticky() {
             true => format!("userid on;\nuserid_name baton-{};\nuserid_path /;\n", self.group),
             false => String::new(),
@@ -317,21 +326,21 @@ impl GroupFiles<'_> {
     /// A POST fails if its server closes the idle connection at that moment, which gunicorn does
     /// after 2 s. So `keepalive_timeout` makes nginx close it first.
     fn render_http(&self) -> String {
-        let (name, generated) = (self.prefix(), generated_upstream_name(self.group));
-        let (fields, template) = (LOG_FORMAT.replace('@', &name), self.template());
+        let (prefix, generated_upstream) = (self.prefix(), generated_upstream_name(self.group));
+        let (fields, template) = (LOG_FORMAT.replace('@', &prefix), self.template());
         // Exclude h2c: after an upgrade to HTTP/2, a client could send any request past the site's
         // rules.
         let protocols = if template.is_some() { "'~*^(?!.*h2c).'" } else { "~*^websocket$" };
         let mut text = format!(
-            "{MANAGED_HEADER}log_format {name} '{fields}';\n\
-             map $http_user_agent ${name}_to {{ default $upstream_addr; baton-visit -; }}\n\
-             map $http_user_agent ${name}_visited {{ default ''; baton-visit $upstream_addr; }}\n\
-             map $upstream_http_set_cookie ${name}_sets {{ default cookie; '' ''; }}\n\
-             map $request_uri ${name}_path {{ default ''; '~^(?<baton_path>[^?;#]{{0,100}})' $baton_path; }}\n\
-             map $http_upgrade ${name}_upgrade {{ default ''; {protocols} upgrade; }}\n\
-             map $http_host ${name}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
+            "{MANAGED_HEADER}log_format {prefix} '{fields}';\n\
+             map $http_user_agent ${prefix}_to {{ default $upstream_addr; baton-visit -; }}\n\
+             map $http_user_agent ${prefix}_visited {{ default ''; baton-visit $upstream_addr; }}\n\
+             map $upstream_http_set_cookie ${prefix}_sets {{ default cookie; '' ''; }}\n\
+             map $request_uri ${prefix}_path {{ default ''; '~^(?<baton_path>[^?;#]{{0,100}})' $baton_path; }}\n\
+             map $http_upgrade ${prefix}_upgrade {{ default ''; {protocols} upgrade; }}\n\
+             map $http_host ${prefix}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );
-        text.extend(self.external_balancer().map(|it| external_balancer::http_lines(&name, it)));
+        text.extend(self.external_balancer().map(|it| external_balancer::http_lines(&prefix, it)));
         text.extend(template.map(|template| template.http_lines()));
         if self.layout.logging.is_in_http {
             text += &self.access_log_line();
@@ -339,7 +348,7 @@ impl GroupFiles<'_> {
         for (number, (log, sites)) in self.layout.logging.in_locations.iter().flatten().enumerate()
         {
             if let Some(format) = &log.format {
-                let _ = writeln!(text, "log_format {name}_log{number} {format};");
+                let _ = writeln!(text, "log_format {prefix}_log{number} {format};");
             }
             let condition = log.condition.as_deref().unwrap_or("1");
             // nginx tries no pattern on an empty name.
@@ -350,17 +359,17 @@ impl GroupFiles<'_> {
                 }
             };
             let keys = String::from_iter(sites.iter().map(key));
-            let others = if sites.is_empty() { condition } else { "0" };
+            let default_value = if sites.is_empty() { condition } else { "0" };
             let _ = writeln!(
                 text,
-                "map $server_name ${name}_log{number} {{ default {others}; {keys}}}"
+                "map $server_name ${prefix}_log{number} {{ default {default_value}; {keys}}}"
             );
         }
-        if self.upstream == generated {
+        if self.upstream == generated_upstream {
             let servers = GroupPaths::for_group(self.group).servers;
             let _ = writeln!(
                 text,
-                "upstream {generated} {{\n    include {};\n    keepalive 32;\n    keepalive_timeout 1s;\n}}",
+                "upstream {generated_upstream} {{\n    include {};\n    keepalive 32;\n    keepalive_timeout 1s;\n}}",
                 servers.display()
             );
         }
@@ -368,26 +377,26 @@ impl GroupFiles<'_> {
     }
 
     fn render_location(&self) -> String {
-        let (name, upstream) = (self.prefix(), self.upstream);
+        let (prefix, upstream) = (self.prefix(), self.upstream);
         let header = |header: &ProxyHeader| {
-            let other = external_balancer::HEADERS
+            let external_override = external_balancer::HEADERS
                 .iter()
                 .find(|(name, _)| *name == header.name && self.external_balancer().is_some());
             format!(
                 "proxy_set_header {} {};\n",
                 header.name,
-                other.map_or(header.value, |(_, value)| value).replace('@', &name)
+                external_override.map_or(header.value, |(_, value)| value).replace('@', &prefix)
             )
         };
-        let dropped = self
+        let dropped_headers = self
             .external_balancer()
             .into_iter()
             .flat_map(|_| external_balancer::DROPPED_HEADERS)
             .map(|it| format!("proxy_set_header {it} '';\n"));
         format!(
             "{MANAGED_HEADER}proxy_pass http://{upstream};\nproxy_http_version 1.1;\nproxy_connect_timeout 5s;\n{}{}",
-            String::from_iter(HEADERS.iter().map(header).chain(dropped)),
-            self.cookie() + self.maintenance_lines()
+            String::from_iter(HEADERS.iter().map(header).chain(dropped_headers)),
+            self.cookie_lines() + self.maintenance_lines()
         )
     }
 

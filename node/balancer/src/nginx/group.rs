@@ -48,15 +48,15 @@ pub(super) struct NginxGroup {
     /// How far the sites are closed, during a maintenance.
     pub(super) closure: Option<ClosureReport>,
     /// Servers that nginx loaded last.
-    loaded: UpstreamServers,
+    loaded_servers: UpstreamServers,
     /// Servers in the group's file. They differ from `loaded` while no loaded server gets traffic.
-    on_disk: UpstreamServers,
+    servers_on_disk: UpstreamServers,
     /// Instances that serve the static files missing from another release: the desired ones, and
     /// those that nginx loaded last.
-    sources: FileSources,
-    loaded_sources: FileSources,
+    file_sources: FileSources,
+    loaded_file_sources: FileSources,
     layout: GroupLayout,
-    custom: CustomDirectives,
+    snippets: CustomDirectives,
     pub(super) warnings: Vec<BalancerConfigWarning>,
     log: AccessLogReader,
     routes: RouteTable<()>,
@@ -69,7 +69,7 @@ struct ServerRequests {
     /// Requests seen in the last poll, by route.
     routes: Vec<RouteCount>,
     stalled: Option<u32>,
-    open: Backlog,
+    open_requests: Backlog,
 }
 
 /// Whether nginx may load a list in which no server gets traffic. Such a list is on disk only
@@ -93,12 +93,12 @@ impl NginxGroup {
             states: UpstreamStates::from_servers(&on_disk),
             is_drained: false,
             closure: None,
-            loaded: on_disk.clone(),
-            on_disk,
-            sources: FileSources::new(),
-            loaded_sources: FileSources::new(),
+            loaded_servers: on_disk.clone(),
+            servers_on_disk: on_disk,
+            file_sources: FileSources::new(),
+            loaded_file_sources: FileSources::new(),
             layout: GroupLayout::default(),
-            custom: CustomDirectives::default(),
+            snippets: CustomDirectives::default(),
             warnings: Vec::new(),
             log: AccessLogReader::default(),
             routes: RouteTable::default(),
@@ -106,7 +106,7 @@ impl NginxGroup {
         }
     }
 
-    fn load(&self, data_dir: &Path) -> Result<ManagedUpstream, String> {
+    fn load_managed_upstream(&self, data_dir: &Path) -> Result<ManagedUpstream, String> {
         let managed = ManagedUpstream::load(data_dir, &self.name)
             .map_err(|error| format!("its record of --apply: {error}"))?;
         managed
@@ -123,14 +123,14 @@ impl NginxGroup {
 
     /// Reloads the group's record, and queries the agents of its servers.
     pub(super) async fn probe_servers(&mut self, data_dir: &Path) {
-        self.managed = self.load(data_dir);
+        self.managed = self.load_managed_upstream(data_dir);
         if let Ok(managed) = &self.managed {
             self.states.probe_all(&self.name, &managed.list, managed.is_shared).await;
             self.is_drained = (self.is_drained
                 || self.states.0.values().any(|(_, state)| state.is_draining()))
                 && self.states.desired().values().all(|(_, weight)| weight.is_none());
         }
-        self.sources =
+        self.file_sources =
             if self.uses_site_template() { self.states.file_sources() } else { FileSources::new() };
     }
 
@@ -153,37 +153,40 @@ impl NginxGroup {
         }
     }
 
-    /// Counts the finished requests. `open` has the connections to each address, if they were
-    /// counted in this poll.
-    pub(super) fn count_requests(&mut self, open: Option<&ConnectionCounts>) {
+    /// Counts the finished requests. `connections` has the connections to each address, if they
+    /// were counted in this poll.
+    pub(super) fn count_requests(&mut self, connections: Option<&ConnectionCounts>) {
         let upstream = self.layout.upstream.as_deref().unwrap_or_default();
-        let Some(mut new) =
+        let Some(mut finished_by_address) =
             self.log.read(&self.paths.log, upstream).ok().filter(|_| self.layout.is_logged)
         else {
             self.requests = None;
             return;
         };
-        let (mut earlier, now) = (self.requests.take().unwrap_or_default(), Instant::now());
-        let servers = new.len();
-        let sum = |(name, (at, _)): (&ServerName, &(SocketAddr, _))| {
-            let (mut requests, new) =
-                (earlier.remove(name).unwrap_or_default(), new.remove(at).unwrap_or_default());
-            requests.finished += new.count;
-            requests.routes = self.routes.summarize(new.routes, servers);
-            if let Some(ConnectionCounts { open, stalled }) = open {
-                requests.open.observe(now, open.get(at).copied().unwrap_or(0));
+        let (mut previous_requests, now) =
+            (self.requests.take().unwrap_or_default(), Instant::now());
+        let server_count = finished_by_address.len();
+        let updated_requests = |(name, (at, _)): (&ServerName, &(SocketAddr, _))| {
+            let (mut requests, just_finished) = (
+                previous_requests.remove(name).unwrap_or_default(),
+                finished_by_address.remove(at).unwrap_or_default(),
+            );
+            requests.finished += just_finished.count;
+            requests.routes = self.routes.summarize(just_finished.routes, server_count);
+            if let Some(ConnectionCounts { open, stalled }) = connections {
+                requests.open_requests.observe(now, open.get(at).copied().unwrap_or(0));
                 requests.stalled =
                     stalled.as_ref().map(|counts| counts.get(at).copied().unwrap_or(0));
             }
             (name.clone(), requests)
         };
-        self.requests = Some(self.loaded.iter().map(sum).collect_map());
+        self.requests = Some(self.loaded_servers.iter().map(updated_requests).collect_map());
     }
 
     pub(super) fn read_layout(&mut self, binary: &NginxBinary, texts: &ConfigFiles) {
         let (config, paths, default_log) =
             (&syntax::parse(texts), &self.paths, binary.default_log());
-        (self.layout, self.custom) =
+        (self.layout, self.snippets) =
             (GroupLayout::from_config(config, paths, default_log), self.read_snippets());
         let (layout, lookup) = (&self.layout, &resolver());
         let warnings = |ManagedUpstream { list, no_cookie, .. }: &ManagedUpstream| {
@@ -199,7 +202,7 @@ impl NginxGroup {
 
     /// Returns the servers to which nginx sends.
     pub(super) fn targets(&self) -> impl Iterator<Item = SocketAddr> {
-        self.loaded.values().filter(|(_, weight)| weight.is_some()).map(|(at, _)| *at)
+        self.loaded_servers.values().filter(|(_, weight)| weight.is_some()).map(|(at, _)| *at)
     }
 
     /// Returns the inputs for rendering the files; `None` if nginx should not have the group.
@@ -214,7 +217,7 @@ impl NginxGroup {
             group: &self.name,
             upstream: layout.upstream.as_ref()?,
             server_options: &managed.server_options,
-            shares: &managed.shares,
+            hash_weights: &managed.hash_weights,
             in_maintenance: managed.maintenance.is_some(),
             has_cookie: !managed.no_cookie && binary.can_set_cookies(),
             layout,
@@ -224,8 +227,8 @@ impl NginxGroup {
                 agent: first_agent_address(&managed.list),
                 is_drained: self.is_drained,
             },
-            custom: &self.custom,
-            sources: &self.sources,
+            snippets: &self.snippets,
+            file_sources: &self.file_sources,
         })
     }
 
@@ -233,29 +236,30 @@ impl NginxGroup {
     /// configuration, and so does not print it.
     pub(super) fn fallback_files(&self, binary: &NginxBinary) -> Vec<(PathBuf, String)> {
         let upstream = self.managed.as_ref().ok().map(|it| it.backend.clone());
-        let has_hash = self.managed.as_ref().is_ok_and(|it| !it.shares.is_empty());
+        let has_hash = self.managed.as_ref().is_ok_and(|it| !it.hash_weights.is_empty());
         let method = has_hash.then(|| "hash".to_owned());
         let layout =
             GroupLayout { upstream, method, rejects_cookie: true, ..GroupLayout::default() };
-        let (servers, custom) = (self.states.for_disk(&self.on_disk), &self.read_snippets());
+        let (servers, custom) =
+            (self.states.for_disk(&self.servers_on_disk), &self.read_snippets());
         self.files(binary, &layout, &servers)
-            .map(|files| GroupFiles { custom, ..files }.render_all())
+            .map(|files| GroupFiles { snippets: custom, ..files }.render_all())
             .unwrap_or_default()
     }
 
-    fn servers_to_load(&self, empty: EmptyList) -> UpstreamServers {
-        match empty {
+    fn servers_to_load(&self, empty_list: EmptyList) -> UpstreamServers {
+        match empty_list {
             EmptyList::Allowed if !self.has_external_balancer() => self.states.desired(),
-            _ => self.states.for_disk(&self.on_disk),
+            _ => self.states.for_disk(&self.servers_on_disk),
         }
     }
 
     /// Returns whether nginx serves only the local server. It then keeps sending to the last slot
     /// while the external balancer takes the server out.
     fn has_external_balancer(&self) -> bool {
-        self.managed
-            .as_ref()
-            .is_ok_and(|managed| managed.site.as_ref().is_some_and(|it| it.behind.is_some()))
+        self.managed.as_ref().is_ok_and(|managed| {
+            managed.site.as_ref().is_some_and(|it| it.external_balancer.is_some())
+        })
     }
 
     /// Returns whether nginx should load a different list than the one that stays on disk.
@@ -265,20 +269,21 @@ impl NginxGroup {
 
     /// Records that something else has reloaded nginx.
     pub(super) fn on_external_reload(&mut self) {
-        self.loaded.clone_from(&self.on_disk);
+        self.loaded_servers.clone_from(&self.servers_on_disk);
         // If the files still list other sources, they are outdated, and the next reload comes
         // before the next report.
-        self.loaded_sources.clone_from(&self.sources);
+        self.loaded_file_sources.clone_from(&self.file_sources);
     }
 
     /// Returns whether the files or the loaded servers differ from the desired ones.
-    pub(super) fn is_outdated(&self, binary: &NginxBinary, empty: EmptyList) -> bool {
+    pub(super) fn is_outdated(&self, binary: &NginxBinary, empty_list: EmptyList) -> bool {
         let differs = |(path, text): &(PathBuf, String)| {
             binary::read(path).ok().flatten().as_ref() != Some(text)
         };
         let servers = self.servers_to_load(EmptyList::Forbidden);
         self.files(binary, &self.layout, &servers).is_some_and(|files| {
-            files.render_all().iter().any(differs) || self.loaded != self.servers_to_load(empty)
+            files.render_all().iter().any(differs)
+                || self.loaded_servers != self.servers_to_load(empty_list)
         })
     }
 
@@ -288,26 +293,29 @@ impl NginxGroup {
         &mut self,
         binary: &NginxBinary,
         data_dir: &Path,
-        empty: EmptyList,
+        empty_list: EmptyList,
     ) -> Result<(), String> {
         // An admin may have run `--apply` or edited a site since the last poll.
-        self.managed = self.load(data_dir);
+        self.managed = self.load_managed_upstream(data_dir);
         self.read_layout(binary, &binary.test()?);
-        let servers = self.servers_to_load(empty);
+        let servers = self.servers_to_load(empty_list);
         let Some(files) = self.files(binary, &self.layout, &servers) else { return Ok(()) };
-        let current = binary::read(&self.paths.http).ok().flatten().unwrap_or_default();
-        let texts = binary.apply(&files.write_steps(&current), |_| Ok(()))?;
+        let old_http_text = binary::read(&self.paths.http).ok().flatten().unwrap_or_default();
+        let texts = binary.apply(&files.write_steps(&old_http_text), |_| Ok(()))?;
         // baton's generated site may have become the preferred frontend.
         self.read_layout(binary, &texts);
-        (self.on_disk, self.loaded) = (self.servers_to_load(EmptyList::Forbidden), servers);
-        self.loaded_sources.clone_from(&self.sources);
+        (self.servers_on_disk, self.loaded_servers) =
+            (self.servers_to_load(EmptyList::Forbidden), servers);
+        self.loaded_file_sources.clone_from(&self.file_sources);
         Ok(())
     }
 
     /// Leaves a list on disk with which nginx can serve if it starts without this node.
     pub(super) fn write_fallback_list(&self, binary: &NginxBinary) -> Result<(), String> {
-        let files = self.files(binary, &self.layout, &self.on_disk);
-        let Some(files) = files.filter(|_| self.on_disk != self.loaded) else { return Ok(()) };
+        let files = self.files(binary, &self.layout, &self.servers_on_disk);
+        let Some(files) = files.filter(|_| self.servers_on_disk != self.loaded_servers) else {
+            return Ok(());
+        };
         let path = &self.paths.servers;
         file::replace(path, &files.render_servers())
             .map_err(|error| format!("{}: {error}", path.display()))
@@ -316,25 +324,29 @@ impl NginxGroup {
     /// Updates how far a maintenance has closed the sites. Call it once nginx has loaded the
     /// current files: only old workers can then still forward requests.
     pub(super) fn update_closure(&mut self, old_workers: &BTreeMap<u32, WorkerConnections>) {
-        let is_open = |worker: &WorkerConnections| {
-            worker.waiting > 0
+        let has_open_requests = |worker: &WorkerConnections| {
+            worker.waiting_clients > 0
                 || self
-                    .loaded
+                    .loaded_servers
                     .values()
                     .any(|(at, _)| worker.servers.get(at).is_some_and(|count| *count > 0))
         };
         let is_bypassed = self
             .warnings
             .iter()
-            .any(|warning| matches!(warning.effect, ConfigImpact::Around | ConfigImpact::Unused));
-        let state = |id| match self.closure {
-            _ if !self.layout.can_close || is_bypassed => (id, SiteClosure::Incomplete),
-            Some((known, SiteClosure::Closed)) if known == id => (id, SiteClosure::Closed),
-            _ if old_workers.values().any(is_open) => (id, SiteClosure::Draining),
-            _ => (id, SiteClosure::Closed),
+            .any(|warning| matches!(warning.impact, ConfigImpact::Around | ConfigImpact::Unused));
+        let closure_for = |maintenance_id| match self.closure {
+            _ if !self.layout.can_close || is_bypassed => (maintenance_id, SiteClosure::Incomplete),
+            Some((reported_id, SiteClosure::Closed)) if reported_id == maintenance_id => {
+                (maintenance_id, SiteClosure::Closed)
+            }
+            _ if old_workers.values().any(has_open_requests) => {
+                (maintenance_id, SiteClosure::Draining)
+            }
+            _ => (maintenance_id, SiteClosure::Closed),
         };
         self.closure =
-            self.managed.as_ref().ok().and_then(|managed| managed.maintenance).map(state);
+            self.managed.as_ref().ok().and_then(|managed| managed.maintenance).map(closure_for);
     }
 
     /// Returns the state of each loaded server, for the report to the leader.
@@ -349,10 +361,12 @@ impl NginxGroup {
         // If this server stops, nginx sends a waiting client to the next one, unless the client's
         // worker knows no other server in use.
         let depends_on = |worker: u32, at: SocketAddr| {
-            targets
-                .get(&worker)
-                .is_some_and(|known| known.contains(&at) && known.is_disjoint(&in_use))
+            targets.get(&worker).is_some_and(|worker_targets| {
+                worker_targets.contains(&at) && worker_targets.is_disjoint(&in_use)
+            })
         };
+        // Behind an external balancer, nginx keeps its last slot loaded even if that slot should
+        // get no traffic. Report it without a weight.
         let is_last_resort = self.has_external_balancer()
             && self.states.desired().values().all(|(_, weight)| weight.is_none());
         let server = |(name, (at, weight)): (&ServerName, &(SocketAddr, Option<_>))| {
@@ -362,23 +376,26 @@ impl NginxGroup {
                 .get(name)?
                 .1
                 .to_backend_server(*at, weight.filter(|_| !is_last_resort));
-            if !server.sends && self.loaded_sources.values().any(|instances| instances.contains(at))
+            if !server.gets_requests
+                && self.loaded_file_sources.values().any(|instances| instances.contains(at))
             {
-                (server.sends, server.state) = (true, "UP, for the files of its pages".to_owned());
+                (server.gets_requests, server.state) =
+                    (true, "UP, for the files of its pages".to_owned());
             }
             server.sessions = old_workers.values().filter_map(|it| it.servers.get(at)).sum();
-            server.waiting = old_workers
+            server.waiting_requests = old_workers
                 .iter()
                 .filter(|(worker, _)| depends_on(**worker, *at))
-                .map(|(_, it)| it.waiting)
+                .map(|(_, it)| it.waiting_clients)
                 .sum();
             let server_requests = self.requests.as_ref().and_then(|it| it.get(name));
             let count = server_requests.map(|requests| {
                 requests.finished
-                    + Details { lingering: requests.open.growth, ..Details::default() }.into()
+                    + Details { lingering: requests.open_requests.growth, ..Details::default() }
+                        .into()
             });
             server.requests = self.requests.as_ref().map(|_| count.unwrap_or_default());
-            (server.routes, server.stalled) = (
+            (server.routes, server.stalled_requests) = (
                 server_requests.map(|requests| requests.routes.clone()),
                 server_requests.and_then(|requests| requests.stalled),
             );
@@ -388,6 +405,6 @@ impl NginxGroup {
             }
             Some((name.clone(), server))
         };
-        Ok(self.loaded.iter().filter_map(server).collect_map())
+        Ok(self.loaded_servers.iter().filter_map(server).collect_map())
     }
 }

@@ -18,8 +18,8 @@ pub(super) enum DirectiveEdit<'a> {
 impl fmt::Display for DirectiveEdit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Add(line, new) => write!(f, "after {line}, add:  {new}"),
-            Self::Replace(line, new) => write!(f, "replace {line} by:  {new}"),
+            Self::Add(line, new_text) => write!(f, "after {line}, add:  {new_text}"),
+            Self::Replace(line, new_text) => write!(f, "replace {line} by:  {new_text}"),
         }
     }
 }
@@ -29,22 +29,26 @@ pub(super) fn apply_edits(
     texts: &ConfigFiles,
     edits: &[DirectiveEdit<'_>],
 ) -> Vec<(PathBuf, String)> {
-    let edit_file = |(file, old): &(PathBuf, String)| {
+    let edit_file = |(file, old_text): &(PathBuf, String)| {
         // Many blocks may ask for the same edit.
         let mut changes = BTreeMap::new();
-        for edit @ (DirectiveEdit::Add(line, new) | DirectiveEdit::Replace(line, new)) in edits {
+        for edit @ (DirectiveEdit::Add(line, new_text) | DirectiveEdit::Replace(line, new_text)) in
+            edits
+        {
             match edit {
                 _ if line.file != file => None,
-                DirectiveEdit::Add(..) => {
-                    changes.insert((line.span.end, separator(old, line) + new), line.span.end)
-                }
+                DirectiveEdit::Add(..) => changes
+                    .insert((line.span.end, separator(old_text, line) + new_text), line.span.end),
                 DirectiveEdit::Replace(..) => {
-                    changes.insert((line.span.start, new.clone()), line.span.end)
+                    changes.insert((line.span.start, new_text.clone()), line.span.end)
                 }
             };
         }
-        let mut text = old.clone();
-        changes.iter().rev().for_each(|((start, new), end)| text.replace_range(start..end, new));
+        let mut text = old_text.clone();
+        changes
+            .iter()
+            .rev()
+            .for_each(|((start, new_text), end)| text.replace_range(start..end, new_text));
         (!changes.is_empty()).then(|| (file.clone(), text))
     };
     texts.iter().filter(|(file, _)| !is_managed(file)).filter_map(edit_file).collect()
@@ -53,10 +57,10 @@ pub(super) fn apply_edits(
 /// Returns the white space to put before a new directive, in the style of its neighbor.
 fn separator(text: &str, line: &Directive<'_>) -> String {
     let neighbor = line.block.first().filter(|inner| inner.file == line.file).unwrap_or(line);
-    let before =
+    let line_prefix =
         text.get(..neighbor.span.start).unwrap_or_default().rsplit('\n').next().unwrap_or_default();
-    match before.trim().is_empty() {
-        true => format!("{}{before}", if text.contains("\r\n") { "\r\n" } else { "\n" }),
+    match line_prefix.trim().is_empty() {
+        true => format!("{}{line_prefix}", if text.contains("\r\n") { "\r\n" } else { "\n" }),
         false => " ".to_owned(),
     }
 }

@@ -50,7 +50,7 @@ impl GroupLayout {
             rejects_cookie: directives.any(|it| it.words.contains(&"backup"))
                 || Block::all(config)
                     .iter()
-                    .any(|it| duplicate_cookie(it.directive, paths).is_some()),
+                    .any(|block| duplicate_cookie(block.directive, paths).is_some()),
             is_used: !blocks.is_empty(),
             can_close: blocks.iter().all(|block| paths.closes_in_maintenance(block)),
             is_logged: blocks.iter().any(|it| logging.covers(it, paths)),
@@ -75,17 +75,20 @@ pub(super) fn balancing_method<'a>(upstream: &'a Directive<'a>) -> Option<&'a Di
 
 /// Returns the blocks that send requests to an upstream.
 pub(super) fn proxying_blocks<'a>(config: &'a Directive<'a>, upstream: &str) -> Vec<Block<'a>> {
-    let names = |directive: &Directive<'_>| {
+    let mentions_upstream = |directive: &Directive<'_>| {
         let value = directive.word(directive.words.len().saturating_sub(1));
         value.split('/').any(|part| part.eq_ignore_ascii_case(upstream))
     };
-    let is_named = config.descendants().into_iter().any(|directive| match directive.word(0) {
-        "set" => names(directive),
-        "map" | "geo" | "split_clients" => directive.block.iter().any(names),
-        _ => false,
-    });
-    let leads = |block: &Block<'_>| block.pass().is_some_and(|it| it.leads_to(upstream, is_named));
-    Block::all(config).into_iter().filter(leads).collect()
+    let is_in_variable =
+        config.descendants().into_iter().any(|directive| match directive.word(0) {
+            "set" => mentions_upstream(directive),
+            "map" | "geo" | "split_clients" => directive.block.iter().any(mentions_upstream),
+            _ => false,
+        });
+    let leads_to_upstream = |block: &Block<'_>| {
+        block.pass_directive().is_some_and(|it| it.leads_to(upstream, is_in_variable))
+    };
+    Block::all(config).into_iter().filter(leads_to_upstream).collect()
 }
 
 /// Returns a directive that would set the `userid` cookie a second time in a block.
@@ -97,10 +100,11 @@ pub(super) fn duplicate_cookie<'a>(
         matches!(directive.word(0), "userid" | "userid_name" | "userid_path")
             && !is_managed(directive.file)
     };
-    let whole = block.find_include(&paths.location).or_else(|| block.find_include(&paths.proxy));
-    match [whole, block.find_include(&paths.cookie)] {
+    let location_include =
+        block.find_include(&paths.location).or_else(|| block.find_include(&paths.proxy));
+    match [location_include, block.find_include(&paths.cookie)] {
         [None, None] => None,
-        [Some(_), Some(second)] => Some(second),
+        [Some(_), Some(cookie_include)] => Some(cookie_include),
         _ => block.block.iter().find(is_cookie),
     }
 }

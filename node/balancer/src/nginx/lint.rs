@@ -1,5 +1,7 @@
 //! Finds directives in an admin's nginx configuration that interfere with baton, or that one of
-//! baton's includes duplicates or overrides.
+//! baton's includes duplicates or overrides. The *location include* has everything that a location
+//! needs to proxy to the group. The *small includes* add only the log, the cookie for canaries, or
+//! the maintenance page.
 //!
 //! Each warning suggests a fix. The fix keeps the paths and headers that the service receives, or
 //! else the warning says what changes.
@@ -15,7 +17,7 @@ use super::blocks::{Block, PassDirective};
 use super::files::{GroupPaths, HEADERS, is_managed};
 use super::includes::DirectiveEdit;
 use super::layout::{self, GroupLayout};
-use super::log_placement::{self, is_off};
+use super::log_placement::{self, has_log_off};
 use super::syntax::Directive;
 use super::takeover;
 use crate::haproxy_config::HostResolver;
@@ -37,7 +39,7 @@ pub(super) struct ConfigLinter<'a> {
 }
 
 fn warning(effect: ConfigImpact, problem: String, fix: String) -> BalancerConfigWarning {
-    BalancerConfigWarning { effect, problem, fix }
+    BalancerConfigWarning { impact: effect, problem, fix }
 }
 
 fn include(file: &Path) -> String {
@@ -54,25 +56,26 @@ fn advise_add(line: &Directive<'_>, new: &str) -> String {
 
 /// Returns the `proxy_set_header` lines that would apply in a block without baton's include.
 fn custom_headers<'a>(block: &Block<'a>) -> Vec<&'a Directive<'a>> {
-    block.effective("proxy_set_header", |it| !is_managed(it.file))
+    block.effective_directives("proxy_set_header", |it| !is_managed(it.file))
 }
 
 fn sets_header(headers: &[&Directive<'_>], name: &str) -> bool {
     headers.iter().any(|it| it.word(1).eq_ignore_ascii_case(name))
 }
 
-/// Returns the lines that add the `new` headers to a location. They repeat the inherited headers,
-/// which nginx would otherwise drop.
-fn with_headers(block: &Block<'_>, new: &[(&str, &str)]) -> String {
+/// Returns the lines that add the `new_headers` headers to a location. They repeat the inherited
+/// headers, which nginx would otherwise drop.
+fn with_headers(block: &Block<'_>, new_headers: &[(&str, &str)]) -> String {
     let is_in_block = |header: &Directive<'_>| {
         block.location().block.iter().any(|other| std::ptr::eq(other, header))
     };
     let repeated = custom_headers(block)
         .into_iter()
-        .filter(|it| !new.is_empty() && !is_in_block(it))
+        .filter(|it| !new_headers.is_empty() && !is_in_block(it))
         .map(Directive::text);
-    let new = new.iter().map(|(name, value)| format!("proxy_set_header {name} {value};"));
-    String::from_iter(new.chain(repeated).map(|it| format!(" {it}")))
+    let new_lines =
+        new_headers.iter().map(|(name, value)| format!("proxy_set_header {name} {value};"));
+    String::from_iter(new_lines.chain(repeated).map(|it| format!(" {it}")))
 }
 
 /// Returns whether `line` is in a file that blocks with different headers include, so that an edit
@@ -94,29 +97,29 @@ impl<'a> ConfigLinter<'a> {
     /// Returns the warnings, the most severe first.
     pub(super) fn warnings(&self) -> Vec<BalancerConfigWarning> {
         let Some(upstream) = &self.layout.upstream else { return Vec::new() };
-        let (blocks, proxying) =
+        let (blocks, proxying_blocks) =
             (Block::all(self.config), layout::proxying_blocks(self.config, upstream));
-        let mut all =
+        let mut warnings =
             Vec::from_iter(blocks.iter().filter_map(|it| self.check_bypass(it, &blocks, upstream)));
-        if proxying.is_empty() && all.is_empty() {
-            all.push(self.unused_upstream_hint(upstream));
+        if proxying_blocks.is_empty() && warnings.is_empty() {
+            warnings.push(self.unused_upstream_hint(upstream));
         }
-        all.extend(
+        warnings.extend(
             blocks.iter().flat_map(|block| self.check_location_include(block, &blocks, upstream)),
         );
-        all.extend(blocks.iter().filter_map(|block| self.check_generated_site(block)));
-        all.extend(blocks.iter().filter_map(|it| self.check_small_includes(it)));
-        let uncounted = proxying.iter().flat_map(|it| self.check_logging(it));
-        all.extend(
-            uncounted
-                .map(|(problem, edit)| warning(ConfigImpact::Uncounted, problem, edit.to_string())),
-        );
-        all.extend(proxying.iter().filter_map(|it| self.check_cookie(it)));
-        all.sort_by_key(|it| it.effect);
+        warnings.extend(blocks.iter().filter_map(|block| self.check_generated_site(block)));
+        warnings.extend(blocks.iter().filter_map(|it| self.check_small_includes(it)));
+        let uncounted = proxying_blocks.iter().flat_map(|it| self.check_logging(it));
+        warnings
+            .extend(uncounted.map(|(problem, edit)| {
+                warning(ConfigImpact::Uncounted, problem, edit.to_string())
+            }));
+        warnings.extend(proxying_blocks.iter().filter_map(|it| self.check_cookie(it)));
+        warnings.sort_by_key(|it| it.impact);
         // One edit may fix many locations.
         let mut seen_fixes = BTreeSet::new();
-        all.retain(|it| seen_fixes.insert(it.fix.clone()));
-        all
+        warnings.retain(|it| seen_fixes.insert(it.fix.clone()));
+        warnings
     }
 
     /// Returns the edits after which baton counts all requests of the group, keeps each user on one
@@ -130,7 +133,7 @@ impl<'a> ConfigLinter<'a> {
             .flat_map(|upstream| layout::proxying_blocks(self.config, upstream))
         {
             let has_own_cookie =
-                !block.effective("userid", |line| !is_managed(line.file)).is_empty();
+                !block.effective_directives("userid", |line| !is_managed(line.file)).is_empty();
             let cookie =
                 self.check_cookie(&block).filter(|_| !has_own_cookie).map(|_| &self.paths.cookie);
             let page =
@@ -164,17 +167,17 @@ impl<'a> ConfigLinter<'a> {
         blocks: &[Block<'_>],
         upstream: &str,
     ) -> Option<BalancerConfigWarning> {
-        let PassDirective { directive, scheme, target, rest } = block.pass()?;
-        let mut settings = block.self_and_ancestors().flat_map(|it| it.children_named("set"));
-        let setting = settings.find(|it| it.word(1) == target);
-        let address =
-            setting.map_or(target, |set| set.word(2).rsplit("://").next().unwrap_or_default());
+        let PassDirective { directive, scheme, target, path: rest } = block.pass_directive()?;
+        let mut set_directives = block.self_and_ancestors().flat_map(|it| it.children_named("set"));
+        let set_directive = set_directives.find(|it| it.word(1) == target);
+        let address = set_directive
+            .map_or(target, |set| set.word(2).rsplit("://").next().unwrap_or_default());
         let mut upstreams =
             self.config.children_named("http").flat_map(|it| it.children_named("upstream"));
         let bypasses = match upstreams.find(|it| it.word(1).eq_ignore_ascii_case(address)) {
-            Some(other) => {
-                takeover::is_unmanaged(other)
-                    && !takeover::members(other, self.list, self.lookup).is_empty()
+            Some(other_upstream) => {
+                takeover::is_unmanaged(other_upstream)
+                    && !takeover::members(other_upstream, self.list, self.lookup).is_empty()
             }
             None => takeover::node_at(address, self.list, self.lookup).is_some(),
         };
@@ -182,46 +185,51 @@ impl<'a> ConfigLinter<'a> {
         if !bypasses || !is_in_block {
             return None;
         }
-        let (line, new) = match setting {
+        let (line, replacement) = match set_directive {
             Some(line) => (line, line.text().replacen(address, upstream, 1)),
             None => (directive, format!("{} {scheme}{upstream}{rest};", directive.word(0))),
         };
         // nginx derives the default `Host` header and the default `proxy_redirect` from this
         // directive.
-        let (custom, is_http) = (custom_headers(block), directive.word(0) == "proxy_pass");
-        let names_target = custom.iter().any(|header| {
+        let (admin_headers, is_http) = (custom_headers(block), directive.word(0) == "proxy_pass");
+        let header_uses_target = admin_headers.iter().any(|header| {
             header.word(2).contains("$proxy_host") || header.word(2).contains("$proxy_port")
         });
-        let mut others = blocks
+        let mut location_passes = blocks
             .iter()
             .filter(|other_block| std::ptr::eq(other_block.location(), block.location()))
-            .filter_map(Block::pass);
-        let is_alone = others.all(|it| std::ptr::eq(it.directive, directive)) && setting.is_none();
+            .filter_map(Block::pass_directive);
+        let is_only_pass = location_passes.all(|it| std::ptr::eq(it.directive, directive))
+            && set_directive.is_none();
         let redirect = match rest {
-            _ if rest.contains('$') || !block.effective("proxy_redirect", |_| true).is_empty() => {
+            _ if rest.contains('$')
+                || !block.effective_directives("proxy_redirect", |_| true).is_empty() =>
+            {
                 String::new()
             }
             "" => format!(" proxy_redirect {scheme}{target}/ /;"),
             _ => format!(" proxy_redirect {scheme}{target}{rest} {};", block.pattern().1),
         };
-        let kept = with_headers(block, &[("Host", target)]) + &redirect;
+        let preserving_lines = with_headers(block, &[("Host", target)]) + &redirect;
         let fix = if !is_http
-            || (sets_header(&custom, "Host") && !names_target && !is_shared(line, blocks))
+            || (sets_header(&admin_headers, "Host")
+                && !header_uses_target
+                && !is_shared(line, blocks))
         {
-            advise_replace(line, &new)
-        } else if names_target || !is_alone || is_shared(line, blocks) {
+            advise_replace(line, &replacement)
+        } else if header_uses_target || !is_only_pass || is_shared(line, blocks) {
             let caveat = "where the header Host is nginx's default or $proxy_host, it then becomes";
             format!(
                 "{caveat} {upstream}. If the service needs {address}, set that there. Then {}",
-                advise_replace(line, &new)
+                advise_replace(line, &replacement)
             )
         } else if block.directive.word(0) == "location" {
-            advise_replace(line, &(new + &kept))
+            advise_replace(line, &(replacement + &preserving_lines))
         } else {
             format!(
                 "{}\n    {}",
-                advise_replace(line, &new),
-                advise_add(block.location(), kept.trim_start())
+                advise_replace(line, &replacement),
+                advise_add(block.location(), preserving_lines.trim_start())
             )
         };
         let effect = if self.layout.is_used { ConfigImpact::Around } else { ConfigImpact::Unused };
@@ -241,14 +249,15 @@ impl<'a> ConfigLinter<'a> {
         let Some(line) = block.directive.find_include(&self.paths.location) else {
             return Vec::new();
         };
-        let custom = custom_headers(block);
+        let admin_headers = custom_headers(block);
         // The fix must keep the headers that the include provides, above all those for WebSockets.
-        let missing = HEADERS.iter().filter(|it| !sets_header(&custom, it.name));
-        let missing =
-            Vec::from_iter(missing.filter_map(|it| Some((it.name, *it.equivalents.first()?))));
+        let missing_headers = HEADERS.iter().filter(|it| !sets_header(&admin_headers, it.name));
+        let missing_headers = Vec::from_iter(
+            missing_headers.filter_map(|header| Some((header.name, *header.equivalents.first()?))),
+        );
         let inline_fix = format!(
             "proxy_pass http://{upstream}; proxy_http_version 1.1;{}",
-            with_headers(block, &missing)
+            with_headers(block, &missing_headers)
         );
         let is_shared = is_shared(line, blocks);
         let inline_fix = match is_shared {
@@ -260,37 +269,37 @@ impl<'a> ConfigLinter<'a> {
         let has_local_headers =
             block.directive.children_named("proxy_set_header").any(|it| !is_managed(it.file));
         let is_equivalent = |header: &Directive<'_>| {
-            let known = HEADERS
+            let baton_header = HEADERS
                 .iter()
                 .find(|proxy_header| proxy_header.name.eq_ignore_ascii_case(header.word(1)));
-            known.map(|it| it.equivalents.contains(&header.word(2)))
+            baton_header.map(|it| it.equivalents.contains(&header.word(2)))
         };
-        let hidden = Vec::from_iter(
-            custom.iter().filter(|it| is_equivalent(it).is_none()).map(|it| it.text()),
+        let cancelled_headers = Vec::from_iter(
+            admin_headers.iter().filter(|it| is_equivalent(it).is_none()).map(|it| it.text()),
         );
         // Next to the include, a site can add headers, but cannot change those of baton.
         let fix = match has_local_headers
             || is_shared
-            || custom.iter().any(|it| is_equivalent(it) == Some(false))
+            || admin_headers.iter().any(|it| is_equivalent(it) == Some(false))
         {
             true => inline_fix.clone(),
-            false => advise_add(line, &hidden.join(" ")),
+            false => advise_add(line, &cancelled_headers.join(" ")),
         };
         let is_affected = |header: &&&Directive<'_>| match has_local_headers {
             true => is_equivalent(header).is_some(),
             false => is_equivalent(header) != Some(true),
         };
         let lines = Vec::from_iter(
-            custom.iter().filter(is_affected).take(LINES_MAX).map(ToString::to_string),
+            admin_headers.iter().filter(is_affected).take(LINES_MAX).map(ToString::to_string),
         );
         let verb = if has_local_headers { "doubles" } else { "cancels" };
         let problem = format!("baton's include {verb} {}", lines.join(", "));
-        let mut all =
+        let mut warnings =
             Vec::from_iter((!lines.is_empty()).then(|| warning(ConfigImpact::Harm, problem, fix)));
         let ends_with_status = |try_files: &&Directive<'_>| {
             try_files.words.last().is_some_and(|it| it.starts_with('='))
         };
-        all.extend(block.directive.children_named("try_files").filter(ends_with_status).map(|try_files| {
+        warnings.extend(block.directive.children_named("try_files").filter(ends_with_status).map(|try_files| {
             let problem = format!(
                 "{try_files} answers each request that names no file, so the service never gets it"
             );
@@ -298,19 +307,21 @@ impl<'a> ConfigLinter<'a> {
         }));
         for name in ["proxy_http_version", "proxy_connect_timeout"] {
             let included_value = block.directive.children_named(name).next().map(|it| it.word(1));
-            let outer = block.effective(name, |it| !is_managed(it.file));
-            all.extend(outer.iter().filter(|it| Some(it.word(1)) != included_value).map(
-                |directive| {
-                    let fix = format!("if that matters, {inline_fix}");
-                    warning(
-                        ConfigImpact::Overridden,
-                        format!("baton's include cancels {directive}"),
-                        fix,
-                    )
-                },
-            ));
+            let admin_directives = block.effective_directives(name, |it| !is_managed(it.file));
+            warnings.extend(
+                admin_directives.iter().filter(|it| Some(it.word(1)) != included_value).map(
+                    |directive| {
+                        let fix = format!("if that matters, {inline_fix}");
+                        warning(
+                            ConfigImpact::Overridden,
+                            format!("baton's include cancels {directive}"),
+                            fix,
+                        )
+                    },
+                ),
+            );
         }
-        all
+        warnings
     }
 
     /// Warns about an admin's header that does not reach the service through baton's generated
@@ -336,10 +347,10 @@ impl<'a> ConfigLinter<'a> {
 
     /// Warns about directives that the includes for the log and the cookie duplicate or override.
     fn check_small_includes(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
-        if let Some(second) = layout::duplicate_cookie(block.directive, self.paths) {
+        if let Some(duplicate) = layout::duplicate_cookie(block.directive, self.paths) {
             let problem =
-                format!("baton's cookie for canaries would double {second}, so no site gets it");
-            return Some(warning(ConfigImpact::NoCookie, problem, format!("remove {second}")));
+                format!("baton's cookie for canaries would double {duplicate}, so no site gets it");
+            return Some(warning(ConfigImpact::NoCookie, problem, format!("remove {duplicate}")));
         }
         let line = block.directive.find_include(&self.paths.log_include)?;
         if self.layout.logging.in_locations.is_some() && self.paths.is_included_by(block.directive)
@@ -347,8 +358,10 @@ impl<'a> ConfigLinter<'a> {
             let problem = format!("{line} doubles the log in baton's other include");
             return Some(warning(ConfigImpact::Overridden, problem, format!("remove {line}")));
         }
-        let is_alone = block.directive.children_named("access_log").all(|it| is_managed(it.file));
-        let overridden = *log_placement::custom_logs(block)?.first().filter(|_| is_alone)?;
+        let has_only_baton_log =
+            block.directive.children_named("access_log").all(|it| is_managed(it.file));
+        let overridden =
+            *log_placement::custom_logs(block)?.first().filter(|_| has_only_baton_log)?;
         Some(warning(
             ConfigImpact::Harm,
             format!("{line} cancels {overridden}"),
@@ -359,36 +372,45 @@ impl<'a> ConfigLinter<'a> {
     /// Returns a problem and a fix for each way in which baton's log misses requests that a block
     /// sends to the group.
     fn check_logging(&self, block: &Block<'a>) -> Vec<(String, DirectiveEdit<'a>)> {
-        let kind = block.pass().map_or("", |pass| pass.directive.word(0).trim_end_matches("_pass"));
-        let switch = format!("{kind}_intercept_errors");
-        let mut switches =
-            block.self_and_ancestors().flat_map(|it| &it.block).filter(|it| it.word(0) == switch);
-        let intercepts = switches.next().is_some_and(|it| it.word(1) == "on");
+        let kind = block
+            .pass_directive()
+            .map_or("", |pass| pass.directive.word(0).trim_end_matches("_pass"));
+        let intercept_directive = format!("{kind}_intercept_errors");
+        let mut intercept_lines = block
+            .self_and_ancestors()
+            .flat_map(|it| &it.block)
+            .filter(|it| it.word(0) == intercept_directive);
+        let intercepts = intercept_lines.next().is_some_and(|it| it.word(1) == "on");
         // nginx generates 502 and 504 itself, so their error pages apply even without interception.
         let applies = |page: &&Directive<'_>| {
             intercepts || page.words.iter().any(|it| matches!(*it, "502" | "504"))
         };
-        let mut ends = vec![(None, block.clone())];
-        for page in
-            block.effective("error_page", |line| !is_managed(line.file)).into_iter().filter(applies)
+        let mut final_blocks = vec![(None, block.clone())];
+        for page in block
+            .effective_directives("error_page", |line| !is_managed(line.file))
+            .into_iter()
+            .filter(applies)
         {
             let uri = page.word(page.words.len() - 1);
-            let inner = uri.starts_with(['/', '@', '$']).then(|| block.redirect_targets(uri));
-            ends.extend(inner.into_iter().flatten().map(|it| (Some(page), it)));
+            let page_targets =
+                uri.starts_with(['/', '@', '$']).then(|| block.redirect_targets(uri));
+            final_blocks.extend(page_targets.into_iter().flatten().map(|it| (Some(page), it)));
         }
         // The service can send a request to these by `X-Accel-Redirect`.
-        let internal = block
+        let internal_locations = block
             .redirect_targets("$any")
             .into_iter()
-            .filter(|it| it.directive.children_named("internal").next().is_some());
-        ends.extend(
-            internal
-                .filter(|location| location.pass().is_none() && location.pattern().0 != "=")
+            .filter(|target| target.directive.children_named("internal").next().is_some());
+        final_blocks.extend(
+            internal_locations
+                .filter(|location| {
+                    location.pass_directive().is_none() && location.pattern().0 != "="
+                })
                 .map(|it| (None, it)),
         );
-        ends.retain(|(_, end)| !self.layout.logging.covers(end, self.paths));
-        let gap = |(page, end): (Option<&Directive<'_>>, Block<'a>)| {
-            let (cause, fix) = self.missing_log(&end);
+        final_blocks.retain(|(_, end)| !self.layout.logging.covers(end, self.paths));
+        let describe_gap = |(page, final_block): (Option<&Directive<'_>>, Block<'a>)| {
+            let (cause, fix) = self.missing_log(&final_block);
             let problem = match page {
                 Some(page) => {
                     format!("{page} leads failed requests to where baton does not count them")
@@ -397,23 +419,23 @@ impl<'a> ConfigLinter<'a> {
             };
             (problem, fix)
         };
-        ends.into_iter().map(gap).collect()
+        final_blocks.into_iter().map(describe_gap).collect()
     }
 
     /// Returns the directive that keeps baton's log out of a block, and the edit that adds the log.
-    fn missing_log(&self, end: &Block<'a>) -> (String, DirectiveEdit<'a>) {
+    fn missing_log(&self, final_block: &Block<'a>) -> (String, DirectiveEdit<'a>) {
         let line = include(&self.paths.log_include);
-        let Some(source) = self.layout.logging.logging_block(end, self.paths) else {
-            let site = end.site();
+        let Some(source) = self.layout.logging.logging_block(final_block, self.paths) else {
+            let site = final_block.site();
             return (
                 site.to_string(),
                 DirectiveEdit::Add(site, format!("access_log {}; {line}", self.default_log)),
             );
         };
         let mut logs = source.children_named("access_log").filter(|it| !is_managed(it.file));
-        let cause = logs.find(|it| !is_off(source) || it.word(1) == "off").unwrap_or(source);
-        let fix = match (source.word(0), is_off(source)) {
-            ("http", _) => DirectiveEdit::Add(end.site(), line),
+        let cause = logs.find(|it| !has_log_off(source) || it.word(1) == "off").unwrap_or(source);
+        let fix = match (source.word(0), has_log_off(source)) {
+            ("http", _) => DirectiveEdit::Add(final_block.site(), line),
             // `off` would turn off baton's log, too.
             (_, true) => DirectiveEdit::Replace(cause, format!("access_log /dev/null; {line}")),
             (_, false) => DirectiveEdit::Add(cause, line),
@@ -426,11 +448,11 @@ impl<'a> ConfigLinter<'a> {
         let has_cookie = |ancestor: &Directive<'_>| {
             self.paths.is_included_by(ancestor) || ancestor.includes(&self.paths.cookie)
         };
-        let could_have =
+        let is_cookie_possible =
             self.has_cookie && self.layout.method.is_none() && !self.layout.rejects_cookie;
         let line = block
-            .pass()
-            .filter(|_| could_have && !block.self_and_ancestors().any(has_cookie))?
+            .pass_directive()
+            .filter(|_| is_cookie_possible && !block.self_and_ancestors().any(has_cookie))?
             .directive;
         let problem = format!("during a canary, the users of {line} see both versions");
         Some(warning(

@@ -42,14 +42,12 @@ impl LogPlacement {
     ) -> Self {
         let Some(http) = config.children_named("http").next() else { return Self::default() };
         let is_in_http = http.children_named("access_log").any(|it| !is_managed(it.file));
-        let plain = Self { is_in_http, in_locations: None };
-        let blocks = Vec::from_iter(
-            Block::all(config)
-                .into_iter()
-                .filter(|block| paths.is_included_by(block.directive) && !is_off(block.directive)),
-        );
-        if blocks.iter().all(|it| plain.covers(it, paths)) {
-            return plain;
+        let without_location_logs = Self { is_in_http, in_locations: None };
+        let blocks = Vec::from_iter(Block::all(config).into_iter().filter(|block| {
+            paths.is_included_by(block.directive) && !has_log_off(block.directive)
+        }));
+        if blocks.iter().all(|it| without_location_logs.covers(it, paths)) {
+            return without_location_logs;
         }
         Self { is_in_http, in_locations: logs_to_repeat(http, &blocks, paths, default_log) }
     }
@@ -61,21 +59,23 @@ impl LogPlacement {
         paths: &GroupPaths,
     ) -> Option<&'a Directive<'a>> {
         block.self_and_ancestors().find(|ancestor| {
-            let is_other = |log: &Directive<'_>| {
+            let is_unrelated_log = |log: &Directive<'_>| {
                 ![&paths.location, &paths.proxy, &paths.http]
                     .iter()
                     .any(|generated| log.file == *generated)
             };
-            self.is_in(ancestor, paths) || ancestor.children_named("access_log").any(is_other)
+            self.has_baton_log(ancestor, paths)
+                || ancestor.children_named("access_log").any(is_unrelated_log)
         })
     }
 
     /// Whether baton's log gets a request that ends in `block`.
     pub(super) fn covers(&self, block: &Block<'_>, paths: &GroupPaths) -> bool {
-        self.logging_block(block, paths).is_some_and(|it| self.is_in(it, paths) && !is_off(it))
+        self.logging_block(block, paths)
+            .is_some_and(|it| self.has_baton_log(it, paths) && !has_log_off(it))
     }
 
-    fn is_in(&self, block: &Directive<'_>, paths: &GroupPaths) -> bool {
+    fn has_baton_log(&self, block: &Directive<'_>, paths: &GroupPaths) -> bool {
         (self.is_in_http && block.word(0) == "http")
             || (self.in_locations.is_some() && paths.is_included_by(block))
             || block.includes(&paths.log_include)
@@ -83,14 +83,14 @@ impl LogPlacement {
 }
 
 /// Returns whether a block has `access_log off`, which also disables the other logs in that block.
-pub(super) fn is_off(block: &Directive<'_>) -> bool {
+pub(super) fn has_log_off(block: &Directive<'_>) -> bool {
     block.children_named("access_log").any(|it| it.word(1) == "off")
 }
 
 /// Returns the admin's logs that apply in a block, ignoring baton's lines; `None` if nginx's
 /// default applies.
 pub(super) fn custom_logs<'a>(block: &Block<'a>) -> Option<Vec<&'a Directive<'a>>> {
-    let logs = block.effective("access_log", |it| !is_managed(it.file));
+    let logs = block.effective_directives("access_log", |it| !is_managed(it.file));
     let is_off = logs.iter().any(|it| it.word(1) == "off");
     (!logs.is_empty()).then(|| if is_off { Vec::new() } else { logs })
 }
@@ -102,7 +102,7 @@ fn logs_to_repeat(
     paths: &GroupPaths,
     default_log: &str,
 ) -> Option<BTreeMap<SiteLog, BTreeSet<String>>> {
-    let (defined, mut sites) = (defined_variables(http), Vec::new());
+    let (custom_variables, mut sites) = (defined_variables(http), Vec::new());
     for block in blocks {
         let name = block.site().children_named("server_name").next().map_or("", |it| it.word(1));
         let logs = match custom_logs(block) {
@@ -112,7 +112,7 @@ fn logs_to_repeat(
             None => vec![SiteLog { path: default_log.to_owned(), format: None, condition: None }],
             Some(logs) => logs
                 .into_iter()
-                .map(|it| standalone_log(it, http, &defined, paths))
+                .map(|log| standalone_log(log, http, &custom_variables, paths))
                 .collect::<Option<_>>()?,
         };
         sites.push((name.trim_start_matches('.').to_lowercase(), logs));
@@ -127,12 +127,12 @@ fn logs_to_repeat(
     if !sites.iter().all(is_unambiguous) {
         return None;
     }
-    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut sites_by_log = BTreeMap::<_, BTreeSet<_>>::new();
     for (name, log) in sites.iter().flat_map(|(name, logs)| logs.iter().map(move |it| (name, it))) {
         let is_for_all = sites.iter().all(|(_, logs)| logs.contains(log));
-        all.entry(log.clone()).or_default().extend((!is_for_all).then(|| name.clone()));
+        sites_by_log.entry(log.clone()).or_default().extend((!is_for_all).then(|| name.clone()));
     }
-    Some(all)
+    Some(sites_by_log)
 }
 
 /// Returns a log with its format inlined, and without its buffer, which all lines for one file
@@ -141,7 +141,7 @@ fn logs_to_repeat(
 fn standalone_log(
     log: &Directive<'_>,
     http: &Directive<'_>,
-    defined: &BTreeSet<&str>,
+    custom_variables: &BTreeSet<&str>,
     paths: &GroupPaths,
 ) -> Option<SiteLog> {
     let (path, directory) = (log.word(1), Path::new(log.word(1)).parent());
@@ -155,7 +155,7 @@ fn standalone_log(
         .into_iter()
         .flatten()
         .flat_map(|it| it.split('$').skip(1).map(variable_name))
-        .any(|name| defined.iter().any(|it| it.eq_ignore_ascii_case(name)));
+        .any(|name| custom_variables.iter().any(|it| it.eq_ignore_ascii_case(name)));
     let path = (*log.words.get(1)?).to_owned();
     (is_stable && uses_no_custom_variable).then(|| SiteLog {
         path,
@@ -168,13 +168,13 @@ fn standalone_log(
 fn defined_variables<'a>(http: &'a Directive<'a>) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
     for directive in http.descendants() {
-        let defined = match directive.word(0) {
+        let variable = match directive.word(0) {
             "map" | "geo" | "split_clients" => directive.word(directive.words.len() - 1),
             name if name.split('_').any(|part| part == "set") => directive.word(1),
             // The blocks of geoip2 begin their lines with the variable.
             name => name,
         };
-        names.extend(defined.strip_prefix('$').map(variable_name));
+        names.extend(variable.strip_prefix('$').map(variable_name));
         let captures = directive.words.iter().flat_map(|word| word.split("(?").skip(1));
         names.extend(
             captures

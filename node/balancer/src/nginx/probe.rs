@@ -79,12 +79,12 @@ impl UpstreamStates {
                 .into_iter()
                 .chain([ip]);
             let mut addresses = Vec::from_iter(ips.map(|ip| SocketAddr::new(ip, port)));
-            let (old, state) = self
+            let (previous_address, state) = self
                 .0
                 .remove(&name)
                 .map_or((None, UpstreamState::new(slot)), |(at, state)| (Some(at), state));
-            addresses.sort_by_key(|it| Some(*it) != old);
-            let usual = addresses.first().copied().unwrap_or(SocketAddr::new(ip, port));
+            addresses.sort_by_key(|it| Some(*it) != previous_address);
+            let fallback_address = addresses.first().copied().unwrap_or(SocketAddr::new(ip, port));
             // The hash for canaries depends on the address, so all balancers must use the same one.
             if is_shared {
                 addresses.sort_by_key(|it| it.ip() != ip);
@@ -92,11 +92,11 @@ impl UpstreamStates {
             let agent = entry.ports.agent_check.map(|port| SocketAddr::new(ip, port));
             probes.push(async move {
                 let (mut state, instance) = (state, slot.with_name(group).to_string());
-                let ((response, release), open) =
+                let ((response, release), reachable_address) =
                     tokio::join!(query_agent(agent, &instance), first_reachable(&addresses));
-                state.observe(&response, open.is_some());
+                state.observe(&response, reachable_address.is_some());
                 state.observe_release(clock::now(), release);
-                (name, (open.unwrap_or(usual), state))
+                (name, (reachable_address.unwrap_or(fallback_address), state))
             });
         }
         self.0 =
@@ -123,17 +123,17 @@ impl UpstreamStates {
         sources
     }
 
-    /// Returns the list to store on disk, where at least one server always gets traffic. `before`
-    /// is the previous list on disk.
-    pub(super) fn for_disk(&self, before: &UpstreamServers) -> UpstreamServers {
+    /// Returns the list to store on disk, where at least one server always gets traffic.
+    /// `old_on_disk` is the previous list on disk.
+    pub(super) fn for_disk(&self, old_on_disk: &UpstreamServers) -> UpstreamServers {
         let mut servers = self.desired();
         if servers_with_traffic(&servers).is_empty() {
-            let chosen = fallback_servers(
+            let fallback_names = fallback_servers(
                 &servers.keys().cloned().collect_set(),
-                &servers_with_traffic(before),
+                &servers_with_traffic(old_on_disk),
             );
             for (name, (_, weight)) in &mut servers {
-                *weight = chosen.contains(name).then_some(Weight::FULL);
+                *weight = fallback_names.contains(name).then_some(Weight::FULL);
             }
         }
         servers
@@ -165,10 +165,10 @@ async fn query_agent(
     let Some(agent) = agent else {
         return (AgentCheckResponse::Unknown(AgentCheckState::Missing), None);
     };
-    let query = async |end: &str| {
+    let query = async |suffix: &str| {
         let started = Instant::now();
         let (mut stream, mut response) = (TcpStream::connect(agent).await?, String::new());
-        stream.write_all(format!("{instance}{end}\n").as_bytes()).await?;
+        stream.write_all(format!("{instance}{suffix}\n").as_bytes()).await?;
         // If this daemon stalled before sending the instance name, the agent may have responded
         // without it, about another instance.
         if started.elapsed() > PROBE_TIMEOUT {
@@ -177,6 +177,7 @@ async fn query_agent(
         stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.map(|_| response)
     };
     let mut result = timeout(PROBE_TIMEOUT, query(RELEASE_QUERY_SUFFIX)).await;
+    // An agent of baton 0.5 does not respond to a query with the suffix, so ask again without it.
     if matches!(&result, Ok(Ok(response)) if response.is_empty()) {
         result = timeout(PROBE_TIMEOUT, query("")).await;
     }

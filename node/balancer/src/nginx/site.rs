@@ -20,7 +20,7 @@ use baton_host::nginx::custom_directives::CustomDirectives;
 use baton_host::site::SiteEdition;
 
 /// Returns the files of a site, in a write order that keeps the configuration valid after each
-/// step. `template` is `None` for a site of the first edition.
+/// step. `template` is `None` for a site of the first edition (as baton 0.5 wrote it).
 pub(super) fn render_files(
     group: &GroupName,
     site: &ManagedSite,
@@ -42,7 +42,7 @@ pub(super) fn render_files(
     });
     let header_limits =
         template.map(|_| SiteTemplate::default_header_limits() + "\n    ").unwrap_or_default();
-    if let Some(external) = &site.behind {
+    if let Some(external) = &site.external_balancer {
         let (listen, lines) = (
             listen(&format!("{} default_server", external.port)),
             super::external_balancer::site_lines(group, external, health),
@@ -63,8 +63,8 @@ pub(super) fn render_files(
         true => ("443 ssl", "http2 on;\n    "),
         false => ("443 ssl http2", ""),
     };
-    let tls = |(pair, checksum): &(CertificateFiles, String)| {
-        let (chain, key) = (pair.chain.display(), pair.key.display());
+    let tls_lines = |(files, checksum): &(CertificateFiles, String)| {
+        let (chain, key) = (files.chain.display(), files.key.display());
         format!(
             "{http2}ssl_certificate {chain}; # {checksum}\n    ssl_certificate_key {key};\n    ssl_protocols TLSv1.2 TLSv1.3;\n    "
         )
@@ -78,10 +78,10 @@ pub(super) fn render_files(
             "# The first site of a port gets the unknown names.\nserver {{\n    {}\n    server_name \"~^unknown-to-{}$\";\n    {}{header_limits}return 421;\n}}",
             listen(port),
             group,
-            tls(certificate)
+            tls_lines(certificate)
         );
     }
-    let mut server = |listen: &str, domain: &Domain, lines: &str| {
+    let mut write_server_block = |listen: &str, domain: &Domain, lines: &str| {
         let _ = writeln!(
             text,
             "server {{\n    {listen}\n    server_name {domain};\n    include {};\n    {lines}\n}}",
@@ -90,52 +90,57 @@ pub(super) fn render_files(
     };
     for (domain, certificate) in &site.domains {
         let Some(certificate) = certificate else {
-            server(&listen("80"), domain, &server_lines);
+            write_server_block(&listen("80"), domain, &server_lines);
             continue;
         };
         // After a 301, a client would repeat a POST as a GET.
-        server(
+        write_server_block(
             &listen("80"),
             domain,
             &format!("{header_limits}location / {{ return 308 https://$host$request_uri; }}"),
         );
-        server(&listen(port), domain, &(tls(certificate) + &server_lines));
+        write_server_block(&listen(port), domain, &(tls_lines(certificate) + &server_lines));
     }
-    let others = format!("challenges-of-baton-{group}");
+    let challenge_upstream = format!("challenges-of-baton-{group}");
     // nginx needs a server in each upstream, even in one that is never used.
     let lines = site
-        .others
+        .other_balancers
         .values()
         .flatten()
         .map(|ip| format!("    server {} max_fails=0;\n", SocketAddr::new(*ip, 80)));
     let lines = Some(String::from_iter(lines)).filter(|it| !it.is_empty());
-    let is_alone = if lines.is_some() { "$http_baton_challenge" } else { "$scheme" };
+    // `$scheme` is never empty, so a balancer without others always responds with 404.
+    let not_found_condition = if lines.is_some() { "$http_baton_challenge" } else { "$scheme" };
     let _ = writeln!(
         text,
-        "upstream {others} {{\n{}}}",
+        "upstream {challenge_upstream} {{\n{}}}",
         lines.unwrap_or_else(|| "    server 127.0.0.1:80 down;\n".to_owned())
     );
     let challenge_text = format!(
         "{MANAGED_HEADER}location ^~ /{CHALLENGE_PATH}/ {{\n    root {WEBROOT};\n    try_files $uri @baton-challenge;\n}}\n\
          # Another balancer of the group may have the answer. That one does not pass the request on again.\n\
-         location @baton-challenge {{\n    if ({is_alone}) {{ return 404; }}\n    proxy_pass http://{others};\n    \
+         location @baton-challenge {{\n    if ({not_found_condition}) {{ return 404; }}\n    proxy_pass http://{challenge_upstream};\n    \
          proxy_set_header Host $host;\n    proxy_set_header Baton-Challenge passed;\n    proxy_connect_timeout 2s;\n    \
          proxy_read_timeout 2s;\n    proxy_next_upstream error timeout http_404;\n}}\n"
     );
     vec![(challenge, challenge_text), (site.file.clone(), text)]
 }
 
-/// Returns the `server` blocks that a grant would produce for its first domain, assuming a
-/// certificate. Blocks.
+/// Returns the `server` blocks that a grant (root's permission to serve the group's domains) would
+/// produce for its first domain, assuming a certificate. Does blocking I/O.
 pub fn preview(group: &GroupName, grant: &SiteGrant) -> String {
     let with_certificate = |domain: &Domain| {
-        let [pair, _] = grant.certificate_files(group, domain);
-        (domain.clone(), Some((pair, "its checksum".to_owned())))
+        let [files, _] = grant.certificate_files(group, domain);
+        (domain.clone(), Some((files, "its checksum".to_owned())))
     };
     let domains = Vec::from_iter(grant.domains.names.first().map(with_certificate));
-    let (external, is_default_server) = (grant.behind.clone(), grant.is_default_server);
-    let site =
-        ManagedSite { domains, behind: external, is_default_server, ..ManagedSite::empty(grant) };
+    let (external, is_default_server) = (grant.external_balancer.clone(), grant.is_default_server);
+    let site = ManagedSite {
+        domains,
+        external_balancer: external,
+        is_default_server,
+        ..ManagedSite::empty(grant)
+    };
     let (upstream, snippets, sources) = (
         generated_upstream_name(group),
         CustomDirectives::read(&own_lines(group)),
@@ -183,7 +188,7 @@ impl NginxSurvey {
     }
 
     /// Reads the configuration. If `domains` is empty, the site is for an external balancer.
-    /// Blocks.
+    /// Does blocking I/O.
     ///
     /// # Errors
     /// nginx lacks a required module, or an admin's site already has one of the domains.
@@ -208,13 +213,14 @@ impl NginxSurvey {
         domains: &[Domain],
     ) -> Result<Self, String> {
         let http = || config.children_named("http");
-        let reads_sites = http().flat_map(|it| it.children_named("include")).any(|include| {
-            ["sites-enabled/*", "sites-enabled/*.conf"]
-                .iter()
-                .any(|end| include.word(1).ends_with(end))
-        });
+        let includes_sites_enabled =
+            http().flat_map(|it| it.children_named("include")).any(|include| {
+                ["sites-enabled/*", "sites-enabled/*.conf"]
+                    .iter()
+                    .any(|end| include.word(1).ends_with(end))
+            });
         let mut survey = Self::debian_default(group);
-        if !reads_sites {
+        if !includes_sites_enabled {
             survey.file =
                 Path::new("/etc/nginx/conf.d").join(survey.file.file_name().unwrap_or_default());
         }

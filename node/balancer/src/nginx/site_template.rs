@@ -79,10 +79,13 @@ pub(super) fn is_internal(words: &[&str]) -> bool {
 /// `X_Real-IP` for `X-Real-IP`.
 fn underscore_spellings(header: &str) -> Vec<String> {
     let Some((first, rest)) = header.split_once('-') else { return Vec::new() };
-    let others = underscore_spellings(rest);
-    let after_dash = others.iter().map(|rest| format!("{first}-{rest}"));
-    let after_underscore =
-        others.iter().map(String::as_str).chain([rest]).map(|rest| format!("{first}_{rest}"));
+    let rest_spellings = underscore_spellings(rest);
+    let after_dash = rest_spellings.iter().map(|rest| format!("{first}-{rest}"));
+    let after_underscore = rest_spellings
+        .iter()
+        .map(String::as_str)
+        .chain([rest])
+        .map(|rest| format!("{first}_{rest}"));
     after_dash.chain(after_underscore).collect()
 }
 
@@ -93,8 +96,8 @@ pub(super) struct SiteTemplate<'a> {
     prefix: String,
     upstream: &'a str,
     site: &'a ManagedSite,
-    custom: &'a CustomDirectives,
-    sources: &'a FileSources,
+    snippets: &'a CustomDirectives,
+    file_sources: &'a FileSources,
     in_maintenance: bool,
 }
 
@@ -103,16 +106,16 @@ impl<'a> SiteTemplate<'a> {
         group: &'a GroupName,
         upstream: &'a str,
         site: &'a ManagedSite,
-        custom: &'a CustomDirectives,
-        sources: &'a FileSources,
+        snippets: &'a CustomDirectives,
+        file_sources: &'a FileSources,
     ) -> Self {
         Self {
             group,
             prefix: variable_prefix(group),
             upstream,
             site,
-            custom,
-            sources,
+            snippets,
+            file_sources,
             in_maintenance: false,
         }
     }
@@ -142,7 +145,7 @@ impl<'a> SiteTemplate<'a> {
              '~^\\S+ 50[24] 0 ' {upstream};\n    \
              '~^(?:GET|HEAD) 502 \\d+ 0\\.0[0-4]\\d (?<baton_server>\\S+) ' $baton_server;\n}}"
         );
-        if self.site.behind.is_some() {
+        if self.site.external_balancer.is_some() {
             let _ = writeln!(
                 text,
                 "map ${prefix}_scheme/$http_host ${prefix}_public {{ default 80; '~:(?<baton_public>[0-9]+)$' $baton_public; ~^https/ 443; }}"
@@ -161,16 +164,19 @@ impl<'a> SiteTemplate<'a> {
     /// An inner route sends the decoded path, so a path whose encoding may matter takes no inner
     /// route.
     fn route_map(&self) -> String {
-        let path = r"^\S+ \S* \S+ [^? ]*";
-        let files = (!self.sources.is_empty())
+        let path_pattern = r"^\S+ \S* \S+ [^? ]*";
+        let static_file_route = (!self.file_sources.is_empty())
             .then(|| (format!(r"~*^(GET|HEAD) \S* \S+ [^? ]*\.({ASSET_EXTENSIONS})[? ]"), "file"));
-        let patterns = [(format!("~*{path}(%2f|//)"), "''")].into_iter().chain(files).chain([
-            (format!(r"~{path}(/\.|[^-\w/.~:@,;=+*!&()? ])"), "''"),
-            (r"~* \S*text/event-stream".to_owned(), "stream"),
-            (format!(r"~{path}\.\w{{2,5}}[? ]"), "''"),
-            (r"~^\S+ on HTTP/1".to_owned(), "stream"),
-        ]);
-        let patterns = patterns.filter(|_| !self.custom.has_uninherited_directive());
+        let patterns = [(format!("~*{path_pattern}(%2f|//)"), "''")]
+            .into_iter()
+            .chain(static_file_route)
+            .chain([
+                (format!(r"~{path_pattern}(/\.|[^-\w/.~:@,;=+*!&()? ])"), "''"),
+                (r"~* \S*text/event-stream".to_owned(), "stream"),
+                (format!(r"~{path_pattern}\.\w{{2,5}}[? ]"), "''"),
+                (r"~^\S+ on HTTP/1".to_owned(), "stream"),
+            ]);
+        let patterns = patterns.filter(|_| !self.snippets.has_uninherited_directive());
         let lines = String::from_iter(
             patterns.map(|(pattern, route)| format!("    '{pattern}' {route};\n")),
         );
@@ -184,31 +190,31 @@ impl<'a> SiteTemplate<'a> {
     /// from an instance to that upstream.
     fn other_release_upstreams(&self) -> String {
         let Self { prefix, upstream, .. } = self;
-        let (mut text, mut choices) = (String::new(), String::new());
-        for (number, (release, instances)) in self.sources.iter().enumerate() {
+        let (mut text, mut map_entries) = (String::new(), String::new());
+        for (number, (release, instances)) in self.file_sources.iter().enumerate() {
             let name = format!("{OTHER_RELEASE_PREFIX}{number}-of-{upstream}");
-            let others = self
-                .sources
+            let other_instances = self
+                .file_sources
                 .iter()
                 .filter(|(other, _)| *other != release)
                 .flat_map(|(_, others)| others);
             let servers = String::from_iter(
-                others.map(|address| format!("    server {address} max_fails=0;\n")),
+                other_instances.map(|address| format!("    server {address} max_fails=0;\n")),
             );
             let _ = writeln!(text, "upstream {name} {{\n{servers}}}");
-            choices.extend(
+            map_entries.extend(
                 instances.iter().map(|address| format!("    '~(^| )\\Q{address}\\E$' {name};\n")),
             );
         }
         format!(
-            "{text}map $upstream_addr ${prefix}_other {{\n    default {upstream};\n{choices}}}\n"
+            "{text}map $upstream_addr ${prefix}_other {{\n    default {upstream};\n{map_entries}}}\n"
         )
     }
 
     /// Returns the lines by which the middle location reaches the service.
     pub(super) fn proxy_lines(&self) -> String {
         let prefix = &self.prefix;
-        let (scheme, port) = match self.site.behind.is_some() {
+        let (scheme, port) = match self.site.external_balancer.is_some() {
             true => (format!("${prefix}_scheme"), format!("${prefix}_public")),
             false => ("$scheme".to_owned(), "$server_port".to_owned()),
         };
@@ -223,15 +229,15 @@ impl<'a> SiteTemplate<'a> {
         let client_headers =
             client_headers.into_iter().chain(DROPPED_HEADERS.map(|name| (name, "''")));
         let upgrade = format!("${prefix}_upgrade");
-        let others =
+        let connection_headers =
             [("Host", host.as_str()), ("Upgrade", "$http_upgrade"), ("Connection", &upgrade)];
         let mut text = format!("proxy_pass http://{};\n", self.upstream);
         text.extend(
             self.in_maintenance
-                .then(|| maintenance::error_page(self.custom) + maintenance::REJECT_DIRECTIVE),
+                .then(|| maintenance::error_page(self.snippets) + maintenance::REJECT_DIRECTIVE),
         );
-        for (name, value) in others.into_iter().chain(client_headers.clone()) {
-            if !self.custom.has_header(NginxContext::Location, "proxy_set_header", name) {
+        for (name, value) in connection_headers.into_iter().chain(client_headers.clone()) {
+            if !self.snippets.has_header(NginxContext::Location, "proxy_set_header", name) {
                 let _ = writeln!(text, "proxy_set_header {name} {value};");
             }
         }
@@ -244,15 +250,15 @@ impl<'a> SiteTemplate<'a> {
     /// Returns the lines of the outer location.
     fn default_lines(&self) -> Vec<String> {
         let mut lines = Vec::from_iter(
-            self.custom.applicable_defaults(&DEFAULTS).into_iter().map(str::to_owned),
+            self.snippets.applicable_defaults(&DEFAULTS).into_iter().map(str::to_owned),
         );
         // Debian's nginx compresses pages, which delays a page that is streamed in parts.
-        lines.extend((!self.custom.has_in_site(&["gzip"])).then(|| "gzip off;".to_owned()));
+        lines.extend((!self.snippets.has_any_in_site(&["gzip"])).then(|| "gzip off;".to_owned()));
         if self.controls_retries() {
             lines.push(format!(
                 "proxy_next_upstream off;\n        error_page 502 504 = {NAMED_LOCATION_PREFIX}again;"
             ));
-        } else if !self.custom.has(&RETRY_DIRECTIVES) {
+        } else if !self.snippets.has_any(&RETRY_DIRECTIVES) {
             lines.push(
                 "proxy_next_upstream_tries 2;\n        proxy_next_upstream_timeout 6s;".to_owned(),
             );
@@ -264,50 +270,51 @@ impl<'a> SiteTemplate<'a> {
     /// a request that has just crashed a service. baton's rules need `error_page`, which would
     /// disable an admin's error pages, and leave the location in which the admin's `if` applies.
     fn controls_retries(&self) -> bool {
-        !self.custom.has(&RETRY_DIRECTIVES)
-            && !self.custom.has(&["error_page", "proxy_intercept_errors"])
-            && !self.custom.has_uninherited_directive()
+        !self.snippets.has_any(&RETRY_DIRECTIVES)
+            && !self.snippets.has_any(&["error_page", "proxy_intercept_errors"])
+            && !self.snippets.has_uninherited_directive()
     }
 
     /// Returns the lines of a `server` block that serve the group.
     pub(super) fn server_lines(&self) -> String {
         let Self { prefix, upstream, .. } = self;
-        let (custom, proxy) = (own_lines(self.group), GroupPaths::for_group(self.group).proxy);
-        let (custom, proxy, defaults) =
-            (custom.display(), proxy.display(), self.default_lines().join("\n        "));
-        let again = match self.controls_retries() {
+        let (snippet_directory, proxy) =
+            (own_lines(self.group), GroupPaths::for_group(self.group).proxy);
+        let (snippet_directory, proxy, defaults) =
+            (snippet_directory.display(), proxy.display(), self.default_lines().join("\n        "));
+        let retry_line = match self.controls_retries() {
             true => format!("\n                error_page 502 504 = {NAMED_LOCATION_PREFIX}again;"),
             false => String::new(),
         };
-        let unbuffered = if self.custom.has(&["proxy_buffering"]) {
+        let buffering_off_line = if self.snippets.has_any(&["proxy_buffering"]) {
             ""
         } else {
             "\n                proxy_buffering off;"
         };
-        let head = String::from_iter(
-            self.custom
+        let leading_lines = String::from_iter(
+            self.snippets
                 .request_header_defaults()
                 .into_iter()
                 .map(|line| format!("{line}\n    "))
                 .chain(self.in_maintenance.then(|| maintenance::location() + "    ")),
         );
         format!(
-            "{head}include {custom}/*.conf;
+            "{leading_lines}include {snippet_directory}/*.conf;
     location / {{
         {defaults}
         location / {{
             include {proxy};
-            include {custom}/*.location;
+            include {snippet_directory}/*.location;
             if (${prefix}_way) {{ set $baton_uri $uri; rewrite ^ {INNER_PATH_PREFIX}${prefix}_way last; }}
             location = {INNER_PATH_PREFIX}stream {{
                 internal; rewrite ^ $baton_uri break;
-                proxy_pass http://{upstream};{unbuffered}
+                proxy_pass http://{upstream};{buffering_off_line}
             }}
             location = {INNER_PATH_PREFIX}file {{
                 internal; rewrite ^ $baton_uri break;
                 proxy_pass http://{upstream};
                 proxy_intercept_errors on;
-                error_page 404 = {NAMED_LOCATION_PREFIX}other;{again}
+                error_page 404 = {NAMED_LOCATION_PREFIX}other;{retry_line}
             }}
             location = {INNER_PATH_PREFIX}other {{
                 internal; rewrite ^ $baton_uri break;

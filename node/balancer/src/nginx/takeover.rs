@@ -22,7 +22,7 @@ pub(super) struct UpstreamTakeover {
     pub(super) files: Vec<(PathBuf, String)>,
     /// Options of the first server of the group, which all of them get.
     pub(super) server_options: Vec<String>,
-    pub(super) shares: HashWeights,
+    pub(super) hash_weights: HashWeights,
     pub(super) warnings: Vec<String>,
 }
 
@@ -82,38 +82,42 @@ pub(super) fn plan(
     servers: &Path,
 ) -> UpstreamTakeover {
     let hash = layout::balancing_method(upstream).filter(|it| it.word(0).ends_with("hash"));
-    let shares = hash.map(|_| hash_weights(members)).unwrap_or_default();
+    let weights = hash.map(|_| hash_weights(members)).unwrap_or_default();
     let members = &Vec::from_iter(members.iter().map(|it| it.line));
     // A hash depends on the order of the servers, so the include takes the first member's position.
-    let replaced = members.first().filter(|_| hash.is_some());
+    let line_to_replace = members.first().filter(|_| hash.is_some());
     let include = format!("include {};", servers.display());
-    let mut takeover = UpstreamTakeover { shares, ..UpstreamTakeover::default() };
-    for (file, old) in texts {
-        let mut text = old.clone();
+    let mut takeover = UpstreamTakeover { hash_weights: weights, ..UpstreamTakeover::default() };
+    for (file, old_text) in texts {
+        let mut text = old_text.clone();
         for line in members.iter().rev().filter(|it| it.file == file) {
-            if replaced.is_some_and(|it| std::ptr::eq(*it, *line)) {
+            if line_to_replace.is_some_and(|it| std::ptr::eq(*it, *line)) {
                 text.replace_range(line.span.clone(), &include);
                 continue;
             }
             // Remove the whole line with its comment, unless it has other directives.
-            let start = old
+            let start = old_text
                 .get(..line.span.start)
                 .map_or(0, |before_line| before_line.rfind('\n').map_or(0, |at| at + 1));
-            let end = old
+            let end = old_text
                 .get(line.span.end..)
                 .and_then(|it| it.find('\n'))
-                .map_or(old.len(), |at| line.span.end + at + 1);
+                .map_or(old_text.len(), |at| line.span.end + at + 1);
             let [before, after] = [start..line.span.start, line.span.end..end]
-                .map(|it| old.get(it).unwrap_or_default().trim());
-            let is_alone = before.is_empty() && (after.is_empty() || after.starts_with('#'));
-            text.replace_range(if is_alone { start..end } else { line.span.clone() }, "");
+                .map(|it| old_text.get(it).unwrap_or_default().trim());
+            let is_alone_on_line =
+                before.is_empty() && (after.is_empty() || after.starts_with('#'));
+            text.replace_range(if is_alone_on_line { start..end } else { line.span.clone() }, "");
         }
         if file == upstream.file {
             // The include goes first, because it may contain `hash`, which must come before
             // `keepalive`.
-            let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
-            let mut lines =
-                if replaced.is_some() { String::new() } else { format!("{line_end}    {include}") };
+            let line_end = if old_text.contains("\r\n") { "\r\n" } else { "\n" };
+            let mut lines = if line_to_replace.is_some() {
+                String::new()
+            } else {
+                format!("{line_end}    {include}")
+            };
             // A POST fails if its server closes the idle connection at that moment, so nginx must
             // close it first.
             if upstream.children_named("keepalive").next().is_some()
@@ -123,16 +127,17 @@ pub(super) fn plan(
             }
             text.insert_str(upstream.span.end, &lines);
         }
-        takeover.files.extend((text != *old).then(|| (file.clone(), text)));
+        takeover.files.extend((text != *old_text).then(|| (file.clone(), text)));
     }
-    let is_managed = |word: &&&str| MANAGED_OPTIONS.iter().any(|it| word.starts_with(it));
+    let is_managed_option = |word: &&&str| MANAGED_OPTIONS.iter().any(|it| word.starts_with(it));
     let options = members.first().into_iter().flat_map(|it| it.words.iter().skip(2));
     takeover.server_options =
-        options.filter(|it| !is_managed(it)).map(|it| (*it).to_owned()).collect();
+        options.filter(|it| !is_managed_option(it)).map(|it| (*it).to_owned()).collect();
     for line in upstream.children_named("server") {
         let (address, is_member) = (line.word(1), members.iter().any(|it| std::ptr::eq(*it, line)));
-        let is_lost =
-            |word: &&&str| is_managed(word) && (hash.is_none() || !word.starts_with("weight="));
+        let is_lost = |word: &&&str| {
+            is_managed_option(word) && (hash.is_none() || !word.starts_with("weight="))
+        };
         takeover.warnings.extend(match line.words.iter().skip(2).find(is_lost) {
             Some(word) if is_member => Some(format!("{address} loses `{word}`: baton sets the weights of the group's servers")),
             Some(word) if !word.starts_with("weight=") => None,
@@ -146,14 +151,14 @@ pub(super) fn plan(
 
 /// Returns the weight of each node, in the order of the lines.
 fn hash_weights(members: &[MemberLine<'_>]) -> HashWeights {
-    let mut shares = HashWeights::new();
+    let mut weights = HashWeights::new();
     for MemberLine { line, name } in members {
         let weight = line.words.iter().find_map(|it| it.strip_prefix("weight=")?.parse().ok());
-        if shares.iter().all(|(known, _)| *known != name.name) {
-            shares.push((name.name.clone(), weight.unwrap_or(1)));
+        if weights.iter().all(|(node, _)| *node != name.name) {
+            weights.push((name.name.clone(), weight.unwrap_or(1)));
         }
     }
-    shares
+    weights
 }
 
 /// Returns a warning if the hash will send some users to a different server after the takeover.
@@ -163,13 +168,13 @@ fn rehash_warning(
     members: &[&Directive<'_>],
 ) -> Option<String> {
     let [first, last] = [members.first()?, members.last()?].map(|it| it.span.start);
-    let between =
+    let lines_in_span =
         upstream.children_named("server").filter(|it| (first..=last).contains(&it.span.start));
     let has_names = members.iter().any(|member| member.word(1).parse::<SocketAddr>().is_err());
     let reason = match hash.words.contains(&"consistent") {
         true => has_names
             .then_some("it goes by the names of the servers, and baton writes their IP addresses"),
-        false => (between.count() > members.len()).then_some(
+        false => (lines_in_span.count() > members.len()).then_some(
             "it goes by the order of the servers, and another one stood between those of the group",
         ),
     };

@@ -121,7 +121,7 @@ fn warnings(site: &str) -> Vec<String> {
         has_cookie: false,
     };
     let describe = |warning: BalancerConfigWarning| {
-        format!("{:?}: {}", warning.effect, warning.fix).replace(" (/etc/nginx/sites/shop:2)", "")
+        format!("{:?}: {}", warning.impact, warning.fix).replace(" (/etc/nginx/sites/shop:2)", "")
     };
     review.warnings().into_iter().map(describe).collect()
 }
@@ -206,7 +206,7 @@ fn hash_takeover_keeps_the_server_order_or_warns_that_users_move() {
         "upstream a { ip_hash; server other; server web2:8000 weight=3; server web1:8000; }",
     );
     assert_eq!(change.files[0].1, "upstream a { ip_hash; server other; include /s;  }");
-    assert_eq!(change.shares, [("web2".parse().unwrap(), 3), ("web1".parse().unwrap(), 1)]);
+    assert_eq!(change.hash_weights, [("web2".parse().unwrap(), 3), ("web1".parse().unwrap(), 1)]);
     assert_eq!(change.warnings, [""; 0]);
     for lines in [
         "ip_hash; server web2:8000; server other; server web1:8000;",
@@ -246,15 +246,15 @@ fn server_list_round_trips_through_its_file() {
             group,
             upstream: "x",
             server_options: &[],
-            shares: &[],
+            hash_weights: &[],
             has_cookie: true,
             in_maintenance: false,
             layout,
             servers: &servers,
             site: None,
             health: super::HealthSource::default(),
-            custom: &Default::default(),
-            sources: &Default::default(),
+            snippets: &Default::default(),
+            file_sources: &Default::default(),
         };
         assert_eq!(parse_servers(&files.render_servers()), servers);
     }

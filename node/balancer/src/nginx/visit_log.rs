@@ -13,19 +13,21 @@ pub struct VisitLog(File, u64);
 
 impl VisitLog {
     /// Opens the log at its current end.
-    pub fn mark(path: &Path) -> Option<Self> {
+    pub fn open_at_end(path: &Path) -> Option<Self> {
         let mut file = access_log::open(path).ok()?;
         let end = file.seek(SeekFrom::End(0)).ok()?;
         Some(Self(file, end))
     }
 
-    /// Returns the start of each path that a visit has requested since [`Self::mark`], with each
-    /// server that was tried. Returns `None` if the log was truncated meanwhile.
+    /// Returns the start of each path that a visit has requested since [`Self::open_at_end`], with
+    /// each server that was tried. Returns `None` if the log was truncated meanwhile.
     pub fn read_attempts(self) -> Option<Vec<(String, SocketAddr)>> {
-        let (Self(file, end), mut bytes) = (self, Vec::new());
+        let (Self(file, length_before), mut bytes) = (self, Vec::new());
         (&file).take(READ_BYTES_MAX).read_to_end(&mut bytes).ok()?;
         let mut attempts = Vec::new();
         for line in String::from_utf8_lossy(&bytes).lines() {
+            // The fields are those of `LOG_FORMAT`: the fourth ends with the visited servers, and
+            // the seventh is the request.
             let mut fields = line.splitn(7, '|');
             let servers =
                 fields.nth(3).and_then(|extra| extra.split(';').nth(2)).unwrap_or_default();
@@ -36,6 +38,6 @@ impl VisitLog {
                     .filter_map(|server| Some((path.to_owned(), server.parse().ok()?))),
             );
         }
-        (file.metadata().ok()?.len() >= end).then_some(attempts)
+        (file.metadata().ok()?.len() >= length_before).then_some(attempts)
     }
 }

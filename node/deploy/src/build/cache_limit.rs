@@ -26,20 +26,21 @@ const BYTES_MIN: u64 = 64 * 1024 * 1024;
 pub(super) fn enforce(context: &ClientContext, group: &GroupName) -> io::Result<()> {
     let (home, scratch) = (build_caches::home(group), ImageLayers::scratch_dir(group));
     // Files that an admin has put into the home, or mounted there, are neither counted nor deleted.
-    let made = match user::id(&user::build_user(group.as_str())) {
+    let owned_paths = match user::id(&user::build_user(group.as_str())) {
         Ok(user) => remove::list_by_owner(&home, user)?.owned,
         Err(_) => Vec::new(),
     };
-    // The runtimes are bounded by their number.
-    let in_home = made
+    // The runtimes are left out, because their number is limited separately.
+    let home_caches = owned_paths
         .iter()
         .filter(|path| !path.starts_with(runtime::CACHE_DIRECTORY))
         .map(|path| home.join(path));
     let install_dir = install_cache::ensure_directory(group)?;
-    let caches = in_home
+    let caches = home_caches
         .chain(ImageLayers::scratch_entries(group))
         .chain([install_dir.join(compiler_caches::DIRECTORY)]);
-    let Some(disk) = [&home, &scratch].into_iter().find_map(|top| rustix::fs::statvfs(top).ok())
+    let Some(disk) =
+        [&home, &scratch].into_iter().find_map(|directory| rustix::fs::statvfs(directory).ok())
     else {
         return Ok(());
     };
@@ -65,14 +66,15 @@ fn disk_usage(cache: &Path) -> u64 {
         return cache.symlink_metadata().map_or(0, |metadata| metadata.len());
     }
     let entries = WalkBuilder::new(cache).standard_filters(false).build().flatten();
+    // `blocks` counts units of 512 bytes.
     entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.blocks() * 512).sum()
 }
 
 /// Returns the caches to delete, so that the remaining ones take no more space than is free
 /// afterwards.
-fn caches_to_delete(mut sizes: Vec<(u64, PathBuf)>, free: u64) -> Vec<(u64, PathBuf)> {
+fn caches_to_delete(mut sizes: Vec<(u64, PathBuf)>, free_bytes: u64) -> Vec<(u64, PathBuf)> {
     let total: u64 = sizes.iter().map(|(size, _)| size).sum();
-    let limit = (free.saturating_add(total) / 2).clamp(BYTES_MIN, BYTES_MAX);
+    let limit = (free_bytes.saturating_add(total) / 2).clamp(BYTES_MIN, BYTES_MAX);
     let mut sum = 0;
     sizes.sort();
     sizes.retain(|(size, _)| {

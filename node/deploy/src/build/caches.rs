@@ -9,15 +9,17 @@ use baton_source::upload;
 use super::layers::ImageLayers;
 use super::taint;
 
-/// Returns the files and directories, apart from those of [`baton_host::build_caches`].
+/// Returns the files and directories that the group's builds leave, apart from those of
+/// [`baton_host::build_caches`].
 pub fn paths(group: &GroupName) -> Vec<PathBuf> {
-    let keys = Path::new(taint::DIRECTORY).join(group.as_str());
-    let lock_files = ["queue", "last"]
-        .map(|ending| Path::new(upload::cache::UPLOAD_CACHE_DIR).join(format!("{group}.{ending}")));
+    let build_keys_file = Path::new(taint::DIRECTORY).join(group.as_str());
+    let lock_files = ["queue", "last"].map(|extension| {
+        Path::new(upload::cache::UPLOAD_CACHE_DIR).join(format!("{group}.{extension}"))
+    });
     ImageLayers::scratch_entries(group)
         .into_iter()
         .chain(ImageLayers::paths(group))
-        .chain([keys])
+        .chain([build_keys_file])
         .chain(lock_files)
         .collect()
 }

@@ -15,54 +15,57 @@ use super::install_cache::{discard, is_directory};
 /// The home of a group's builds, and the directories to which its caches are moved.
 pub(super) struct CleanHome {
     home: PathBuf,
-    user: u32,
+    user_id: u32,
     /// Holds all old caches. While it exists, everything that the user owns in the home is from the
     /// clean build.
-    former: PathBuf,
+    old_caches_dir: PathBuf,
     /// Holds part of the caches while they move in either direction. The rest is then in the home.
-    moving: PathBuf,
+    transit_dir: PathBuf,
     install_dir: PathBuf,
 }
 
 impl CleanHome {
-    pub(super) fn new(home: PathBuf, user: u32, install_dir: &Path) -> Self {
-        let (former, moving) = (install_dir.join("former-home"), install_dir.join("moving-home"));
-        Self { home, user, former, moving, install_dir: install_dir.to_owned() }
+    pub(super) fn new(home: PathBuf, user_id: u32, install_dir: &Path) -> Self {
+        let (old_caches_dir, transit_dir) =
+            (install_dir.join("former-home"), install_dir.join("moving-home"));
+        Self { home, user_id, old_caches_dir, transit_dir, install_dir: install_dir.to_owned() }
     }
 
-    /// Sets aside what the builds have made.
+    /// Moves everything that earlier builds have written out of the home.
     pub(super) fn begin(&self) -> io::Result<()> {
-        FileAccess::Private.ensure_directory(&self.moving)?;
-        for path in remove::list_by_owner(&self.home, self.user)?.owned {
-            let aside = self.moving.join(&path);
-            aside.parent().map_or(Ok(()), |parent| FileAccess::Private.ensure_directory(parent))?;
-            match fs::rename(self.home.join(&path), aside) {
+        FileAccess::Private.ensure_directory(&self.transit_dir)?;
+        for path in remove::list_by_owner(&self.home, self.user_id)?.owned {
+            let destination = self.transit_dir.join(&path);
+            destination
+                .parent()
+                .map_or(Ok(()), |parent| FileAccess::Private.ensure_directory(parent))?;
+            match fs::rename(self.home.join(&path), destination) {
                 // The home is on another file system, so these files cannot be set aside and
                 // restored.
                 Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                     remove::tree(self.home.join(&path))?
                 }
-                moved => moved?,
+                result => result?,
             }
         }
-        fs::rename(&self.moving, &self.former)
+        fs::rename(&self.transit_dir, &self.old_caches_dir)
     }
 
     /// Deletes what was set aside, if anything.
     pub(super) fn commit(&self) -> io::Result<()> {
-        discard(&self.install_dir, &self.former)
+        discard(&self.install_dir, &self.old_caches_dir)
     }
 
     /// Brings the former caches back, if a clean installation has failed or was killed.
     pub(super) fn roll_back(&self) -> io::Result<()> {
-        if self.former.exists() {
-            remove::owned_by(&self.home, self.user)?;
-            fs::rename(&self.former, &self.moving)?;
+        if self.old_caches_dir.exists() {
+            remove::owned_by(&self.home, self.user_id)?;
+            fs::rename(&self.old_caches_dir, &self.transit_dir)?;
         }
-        if self.moving.exists() && self.home.exists() {
-            merge(&self.moving, &self.home)?;
+        if self.transit_dir.exists() && self.home.exists() {
+            merge(&self.transit_dir, &self.home)?;
         }
-        remove::tree(&self.moving)
+        remove::tree(&self.transit_dir)
     }
 }
 

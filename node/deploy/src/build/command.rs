@@ -116,9 +116,10 @@ impl<'a> BuildSandbox<'a> {
         let mut settings = Vec::from_iter(SANDBOX_SETTINGS.map(str::to_owned));
         settings.extend(self.confinement().into_iter().chain(self.build_settings(files)));
         if step == BuildStep::Build {
-            let relative = if self.runtimes.is_some() { MAKE_RELATIVE } else { "" };
-            script =
-                format!("{script}\nfind . -type l -lname '/*' \\( {relative} {COPY_LINKED} \\)");
+            let relative_link_actions = if self.runtimes.is_some() { MAKE_RELATIVE } else { "" };
+            script = format!(
+                "{script}\nfind . -type l -lname '/*' \\( {relative_link_actions} {COPY_LINKED} \\)"
+            );
             settings.push(format!("Environment=BATON_VERSION={}", job.version));
             settings.extend(job.commit.map(|commit| format!("Environment=BATON_COMMIT={commit}")));
         }
@@ -131,17 +132,17 @@ impl<'a> BuildSandbox<'a> {
         }
         args.extend_from_slice(command);
         let mut versions = BTreeMap::new();
-        let ran = unit::run(self.context, job, &settings, &args, |line| {
+        let run_future = unit::run(self.context, job, &settings, &args, |line| {
             runtime::record_version(line, self.tools, &mut versions)
         });
-        ran.await.map_err(|it| runtime::with_advice(it, &versions))?;
+        run_future.await.map_err(|it| runtime::with_advice(it, &versions))?;
         Ok(versions)
     }
 
     /// Returns the settings of a step that sees the finished build, and can neither write there nor
     /// reach a network.
     pub(super) fn read_only_settings(&self) -> Vec<String> {
-        let extra = [
+        let extra_settings = [
             "PrivateNetwork=yes".to_owned(),
             // This also holds where systemd may not make a network namespace. asyncio needs a pair
             // of sockets.
@@ -157,7 +158,7 @@ impl<'a> BuildSandbox<'a> {
             .map(str::to_owned)
             .into_iter()
             .chain(self.confinement())
-            .chain(extra)
+            .chain(extra_settings)
             .collect()
     }
 
@@ -194,25 +195,25 @@ impl<'a> BuildSandbox<'a> {
         let output =
             Command::new("chown").args(["-hR", &format!("{}:", self.user)]).arg(files).output();
         let output = output.map_err(|error| CommandError::error(format!("chown: {error}")))?;
-        let failed = || CommandError::error(String::from_utf8_lossy(&output.stderr).trim());
-        output.status.success().then_some(()).ok_or_else(failed)
+        let chown_error = || CommandError::error(String::from_utf8_lossy(&output.stderr).trim());
+        output.status.success().then_some(()).ok_or_else(chown_error)
     }
 }
 
-/// Returns the directory to release, and adds a `baton.toml` to it if there is none. `definition`
-/// is the text of the repository's `baton.toml`.
+/// Returns the directory to release, and adds a `baton.toml` to it if there is none. `output_dir`
+/// is the value of `build.output`, and `definition` is the text of the repository's `baton.toml`.
 pub(super) fn prepare_output(
     checkout: &Path,
-    inside: Option<&SafePath>,
+    output_dir: Option<&SafePath>,
     definition: &str,
 ) -> Result<PathBuf, CommandError> {
-    let Some(inside) = inside else { return Ok(checkout.to_owned()) };
+    let Some(relative_dir) = output_dir else { return Ok(checkout.to_owned()) };
     let checkout = checkout.canonicalize().map_err(CommandError::error)?;
-    let output = checkout.join(inside);
+    let output = checkout.join(relative_dir);
     // The path changes if any part of it is a link.
     if !output.is_dir() || output.canonicalize().ok().as_ref() != Some(&output) {
         return Err(CommandError::refused(format!(
-            "the build has made no directory {inside}, which build.output in its baton.toml names"
+            "the build has made no directory {relative_dir}, which build.output in its baton.toml names"
         )));
     }
     // This fails if there is a link of that name.

@@ -26,7 +26,7 @@ const FILES: &str = "files";
 const KEY: &str = "key";
 
 /// Files that mark the root of a project, each with the patterns of the caches below that root. `*`
-/// matches any name.
+/// matches any name, and `|` separates alternative names.
 ///
 /// No pattern covers a whole `.cache`: Puppeteer keeps its browser in `node_modules/.cache`, and
 /// Next.js keeps fetched data in its cache, which would give the next build stale pages.
@@ -62,6 +62,7 @@ pub(super) struct CompilerCaches {
     patterns: Vec<(PathBuf, &'static str)>,
     /// Paths that match a pattern, but belong to the sources or the installation.
     preexisting: Vec<PathBuf>,
+    /// Identifies the inputs of the build. Caches are reused only by a build with the same key.
     key: String,
 }
 
@@ -69,41 +70,49 @@ impl CompilerCaches {
     /// Finds the projects in the sources. Call it before the installed files are added.
     /// `install_dir` holds the group's installation.
     pub(super) fn find(install_dir: &Path, checkout: &Path) -> io::Result<Self> {
-        let files = |depth| {
+        let source_files = |depth| {
             let mut walk = WalkBuilder::new(checkout);
             walk.standard_filters(false).max_depth(depth);
             let entries = walk.filter_entry(|entry| entry.file_name() != "node_modules").build();
             entries.flatten().filter(|entry| entry.file_type().is_some_and(|kind| kind.is_file()))
         };
         let mut patterns = Vec::new();
-        for file in files(Some(DEPTH_MAX)) {
-            let top = file.path().parent().and_then(|top| top.strip_prefix(checkout).ok());
+        for file in source_files(Some(DEPTH_MAX)) {
+            let project_root = file
+                .path()
+                .parent()
+                .and_then(|project_root| project_root.strip_prefix(checkout).ok());
             let is_marker = |name: &&str| file.file_name() == *name;
             let caches = CACHES.iter().find(|(markers, _)| markers.iter().any(is_marker));
-            if let Some((top, (_, caches))) = top.zip(caches) {
-                patterns.extend(caches.iter().map(|cache| (top.to_owned(), *cache)));
+            if let Some((project_root, (_, caches))) = project_root.zip(caches) {
+                patterns.extend(caches.iter().map(|cache| (project_root.to_owned(), *cache)));
             }
         }
-        // Cargo skips a source that is older than its cache. Sources that have waited for another
-        // build are older than that build's cache, and would be released with its code.
+        // Touch all sources, because Cargo does not recompile a source that is older than its
+        // cache. Sources that have waited for another build are older than that build's cache, and
+        // would be released with its code.
         let now = SystemTime::now();
-        files(None).try_for_each(|file| File::open(file.path())?.set_modified(now))?;
+        source_files(None).try_for_each(|file| File::open(file.path())?.set_modified(now))?;
         let (directory, checkout) = (install_dir.join(DIRECTORY), checkout.to_owned());
         Ok(Self { directory, checkout, patterns, preexisting: Vec::new(), key: String::new() })
     }
 
     /// Moves the caches of the last build into the checkout, if that build had the same `key`.
     pub(super) fn restore(&mut self, key: &str) -> io::Result<()> {
-        // webpack trusts the version of a package, so a changed patch would ship the old code.
-        let patches = self.patterns.iter().map(|(top, _)| self.checkout.join(top).join("patches"));
-        let patches = patches.filter(|path| is_directory(path)).collect_set();
-        let patches: Result<Vec<_>, _> =
-            patches.iter().map(|path| super::sources::hash(path)).collect();
+        // Make the project's patches part of the key. webpack only looks at the version of a
+        // package, so it would otherwise ship the old code after a patch has changed.
+        let patch_paths = self
+            .patterns
+            .iter()
+            .map(|(project_root, _)| self.checkout.join(project_root).join("patches"));
+        let patch_dirs = patch_paths.filter(|path| is_directory(path)).collect_set();
+        let patch_hashes: Result<Vec<_>, _> =
+            patch_dirs.iter().map(|path| super::sources::hash(path)).collect();
         let key =
-            format!("{key} {:?}", patches.map_err(|failed| io::Error::other(failed.message))?);
+            format!("{key} {:?}", patch_hashes.map_err(|error| io::Error::other(error.message))?);
         (self.preexisting, self.key) = (self.caches_in(&self.checkout), key.clone());
         let (files, key_file) = (self.directory.join(FILES), self.directory.join(KEY));
-        if fs::read_to_string(&key_file).is_ok_and(|stored| stored == key) {
+        if fs::read_to_string(&key_file).is_ok_and(|stored_key| stored_key == key) {
             remove(&key_file)?;
             for cache in self.caches_in(&files) {
                 // A command may mistake an existing `node_modules` for a complete installation.
@@ -124,24 +133,27 @@ impl CompilerCaches {
         if caches.is_empty() {
             return Ok(());
         }
-        let saved = FileAccess::Private
+        let save_result = FileAccess::Private
             .ensure_directory(&files)
             .and_then(|()| {
                 caches.iter().try_for_each(|cache| transfer(&self.checkout, &files, cache))
             })
-            // A compiler would trust a file that a power cut has left incomplete.
+            // Sync before the key is written. Otherwise a compiler could use a file that a power
+            // cut has left incomplete.
             .and_then(|()| kernel::sync_file_system(&File::open(&files)?))
             .and_then(|()| FileAccess::Private.write(self.directory.join(KEY), &self.key));
         // A cache may hold secrets of the build, so it also stays out of the release if it cannot
         // be kept.
-        caches.iter().try_for_each(|cache| remove(self.checkout.join(cache))).and(saved)
+        caches.iter().try_for_each(|cache| remove(self.checkout.join(cache))).and(save_result)
     }
 
     /// Returns the paths of the caches below `root`, without following links.
     fn caches_in(&self, root: &Path) -> Vec<PathBuf> {
         let mut caches = Vec::new();
-        for (top, pattern) in self.patterns.iter().filter(|(top, _)| is_inside(root, top)) {
-            let mut paths = vec![top.clone()];
+        for (project_root, pattern) in
+            self.patterns.iter().filter(|(project_root, _)| is_inside(root, project_root))
+        {
+            let mut paths = vec![project_root.clone()];
             for names in pattern.split('/') {
                 paths.retain(|path| is_directory(&root.join(path)));
                 let matches = |parent: &PathBuf| match names {
@@ -193,7 +205,7 @@ fn transfer(from: &Path, to: &Path, path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::CrossesDevices => {
             copy(source.parent().unwrap_or(from), &parent, &[path.file_name().unwrap_or_default()])
         }
-        moved => moved,
+        result => result,
     }
 }
 

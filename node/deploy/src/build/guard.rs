@@ -1,5 +1,6 @@
-//! A watchdog process that stops a build and deletes its files when the command that started the
-//! build ends, even if it is killed. The build may have written secrets into these files.
+//! The guard: a watchdog process that stops a build and deletes its files when the command that
+//! started the build ends, even if it is killed. The build may have written secrets into these
+//! files.
 
 use std::fmt::Display;
 use std::fs::{File, TryLockError};
@@ -85,9 +86,9 @@ impl BuildGuard {
     pub(super) async fn stop_build(&mut self) {
         // These fail only if somebody has killed the guard. The command of the build has ended in
         // any case.
-        if let Some((input, errors)) = self.0.stdin.as_mut().zip(self.0.stderr.as_mut()) {
-            let _ = input.write_all(b"ended\n").await;
-            let _ = errors.read_to_end(&mut Vec::new()).await;
+        if let Some((stdin, stderr)) = self.0.stdin.as_mut().zip(self.0.stderr.as_mut()) {
+            let _ = stdin.write_all(b"ended\n").await;
+            let _ = stderr.read_to_end(&mut Vec::new()).await;
         }
     }
 }

@@ -73,7 +73,7 @@ pub(super) struct ImageBuild<'a> {
     job: &'a BuildContext<'a>,
     recipe: &'a ImageRecipe,
     dockerfile: Dockerfile,
-    context: PathBuf,
+    context_dir: PathBuf,
     /// Variables that the group has for builds.
     variables: BTreeMap<String, String>,
 }
@@ -95,9 +95,9 @@ impl<'a> ImageBuild<'a> {
         let (group, name) = (job.group, &recipe.dockerfile);
         let config = local_config(&context.data_dir);
         let Some(engine) = config.as_ref().and_then(|it| it.builds.get(group).copied()) else {
-            let running = config
+            let running_engine = config
                 .and_then(|config| Some(config.groups.get(group)?.container.as_ref()?.engine));
-            let engine = running.unwrap_or(ContainerEngine::Docker);
+            let engine = running_engine.unwrap_or(ContainerEngine::Docker);
             return Err(CommandError::refused(format!(
                 "this server does not allow builds of a Dockerfile for {group}. To allow them: baton group create {group} --kind {engine}. Or \
                  add the line {group} = \"{engine}\" under [builds] in its node.toml"
@@ -107,19 +107,19 @@ impl<'a> ImageBuild<'a> {
             .blocker()
             .map_or_else(|| engine.executable().map(drop), Err)
             .map_err(CommandError::refused)?;
-        let missing = |key: &str, path: &SafePath| {
+        let missing_error = |key: &str, path: &SafePath| {
             CommandError::refused(format!(
                 "the project has no {path}, which build.{key} in its baton.toml names. A build gets no file that git ignores"
             ))
         };
         let path = resolve_inside(job.checkout, name.as_ref()).filter(|it| it.is_file());
-        let dockerfile = Dockerfile::read(&path.ok_or_else(|| missing("dockerfile", name))?);
+        let dockerfile = Dockerfile::read(&path.ok_or_else(|| missing_error("dockerfile", name))?);
         let dockerfile =
             dockerfile.map_err(|reason| CommandError::refused(format!("{name}: {reason}")))?;
-        let context = match &recipe.context {
+        let context_dir = match &recipe.context {
             Some(path) => resolve_inside(job.checkout, path.as_ref())
                 .filter(|it| it.is_dir())
-                .ok_or_else(|| missing("context", path))?,
+                .ok_or_else(|| missing_error("context", path))?,
             None => job.checkout.to_owned(),
         };
         if let Some(option) = dockerfile.privileges.first() {
@@ -149,15 +149,15 @@ impl<'a> ImageBuild<'a> {
                 "build.args names {name}, and builds for {group} get no such variable: baton env set {name} -g {group} --build"
             )));
         }
-        Ok(Self { engine, job, recipe, dockerfile, context, variables })
+        Ok(Self { engine, job, recipe, dockerfile, context_dir, variables })
     }
 
-    /// Builds the image, and returns the files of its release. `keys` identify the values of the
-    /// variables without revealing them.
+    /// Builds the image, and returns the files of its release. `variable_keys` identify the values
+    /// of the variables without revealing them.
     pub(super) async fn run(
         &self,
         context: &ClientContext,
-        keys: &BTreeMap<String, KeyId>,
+        variable_keys: &BTreeMap<String, KeyId>,
         definition: &str,
     ) -> Result<CheckoutDir, CommandError> {
         let Self { engine, job, .. } = *self;
@@ -186,26 +186,28 @@ impl<'a> ImageBuild<'a> {
         let mut command_args = Vec::from_iter(SCRIPT.map(str::to_owned));
         command_args.push(engine.executable().map_err(CommandError::error)?.display().to_string());
         let options = self
-            .options(keys, &layers)
+            .options(variable_keys, &layers)
             .map_err(|error| CommandError::error(format!("the files for {engine}: {error}")))?;
         command_args.extend(
-            options.into_iter().chain([format!("--tag={tag}"), self.context.display().to_string()]),
+            options
+                .into_iter()
+                .chain([format!("--tag={tag}"), self.context_dir.display().to_string()]),
         );
         let mut settings = Vec::from_iter(SETTINGS.map(str::to_owned));
         settings.push(format!("Environment=TMPDIR={}", layers.scratch().display()));
-        if !job.has_logins {
+        if !job.may_use_logins {
             settings
                 .extend(without_logins(&engine_input_dir(job.group)).map_err(CommandError::error)?);
         }
         if job.is_clean {
             self.pull_bases(context, &settings).await?;
         }
-        let built =
+        let build_result =
             unit::run(context, job, &settings, &command_args, |line| layers.record_line(line))
                 .await;
-        let temp_dir = match built {
+        let temp_dir = match build_result {
             Ok(()) => self.save(&tag, definition).await,
-            Err(failed) => Err(self.with_advice(failed)),
+            Err(error) => Err(self.with_advice(error)),
         };
         if job.is_clean && temp_dir.is_ok() {
             layers.store_generation()?;
@@ -232,15 +234,16 @@ impl<'a> ImageBuild<'a> {
         for image in self.dockerfile.external_images(&arguments.collect_map()) {
             // The build itself fetches an image that the engine lacks.
             let format = "--format={{range .RepoDigests}}{{println .}}{{end}}";
-            let Ok(origins) = self.engine.query(&["image", "inspect", format, "--", &image]).await
+            let Ok(repo_digests) =
+                self.engine.query(&["image", "inspect", format, "--", &image]).await
             else {
                 continue;
             };
-            if origins.split_whitespace().all(|origin| origin.starts_with("localhost/")) {
+            if repo_digests.split_whitespace().all(|origin| origin.starts_with("localhost/")) {
                 context.console.warn(&format!("warning: the image {image} comes from no registry, so a new server would lack it"));
                 continue;
             }
-            // With the prefix, podman takes no name for a path on this server.
+            // The prefix keeps podman from reading the name as a path on this server.
             let name = match self.engine {
                 ContainerEngine::Docker => image.clone(),
                 ContainerEngine::Podman => format!("docker://{image}"),
@@ -262,58 +265,62 @@ impl<'a> ImageBuild<'a> {
     fn variable_warnings(&self) -> Vec<String> {
         let (file, group, secrets) =
             (&self.recipe.dockerfile, self.job.group, self.dockerfile.secrets());
-        let (args, declared) = (&self.recipe.args, &self.dockerfile.args);
-        let unread = self
+        let (args, declared_args) = (&self.recipe.args, &self.dockerfile.args);
+        let unread_variables = self
             .variables
             .keys()
             .filter(|name| !args.contains_key(*name) && !secrets.contains(name.as_str()));
-        let unread = unread.map(|name| match declared.contains_key(name) {
+        let unread_warnings = unread_variables.map(|name| match declared_args.contains_key(name) {
             true => format!("ARG {name} of {file} does not get that variable, because the image would show it. If it is no secret, add \"{name}\" to args under [build]"),
             false => format!("{file} does not read the variable {name}. A step gets it as /run/secrets/{name} by: RUN --mount=type=secret,id={name}"),
         });
-        let unset = secrets
+        let unset_secrets = secrets
             .iter()
             .filter(|name| !self.variables.contains_key(**name) && !name.contains('$'));
-        let unset = unset.map(|name| format!("{file} reads the secret {name}, which builds do not get: baton env set {name} -g {group} --build"));
+        let unset_warnings = unset_secrets.map(|name| format!("{file} reads the secret {name}, which builds do not get: baton env set {name} -g {group} --build"));
         let is_from_engine =
             |name: &str| name.starts_with("BUILDKIT_") || name.to_lowercase().ends_with("_proxy");
-        let undeclared =
-            args.keys().filter(|name| !declared.contains_key(*name) && !is_from_engine(name));
-        unread
-            .chain(unset)
+        let undeclared_args =
+            args.keys().filter(|name| !declared_args.contains_key(*name) && !is_from_engine(name));
+        unread_warnings
+            .chain(unset_warnings)
             .chain(
-                undeclared.map(|name| format!("build.args has {name}, and {file} has no such ARG")),
+                undeclared_args
+                    .map(|name| format!("build.args has {name}, and {file} has no such ARG")),
             )
             .collect()
     }
 
-    /// Writes the files that the engine reads, and returns the engine's options. The guard deletes
-    /// these files.
+    /// Writes the files that the engine reads, and returns the engine's options. The build's
+    /// watchdog process (`BuildGuard`) deletes these files.
     fn options(
         &self,
-        keys: &BTreeMap<String, KeyId>,
+        variable_keys: &BTreeMap<String, KeyId>,
         layers: &ImageLayers,
     ) -> io::Result<Vec<String>> {
         let Self { engine, job, recipe, .. } = *self;
         let directory = engine_input_dir(job.group);
-        // A killed guard may have left it.
+        // The directory is left over if an earlier watchdog was killed.
         let _ = baton_files::remove::tree(&directory);
         FileAccess::Private.ensure_directory(directory.parent().unwrap_or(&directory))?;
         let [files, secrets] = ["files", "secrets"].map(|it| directory.join(it));
         [&directory, &files, &secrets]
             .into_iter()
-            .try_for_each(|it| FileAccess::Private.create_new_directory(it))?;
-        let put = |path: PathBuf, text: &str| {
+            .try_for_each(|path| FileAccess::Private.create_new_directory(path))?;
+        let write_file = |path: PathBuf, text: &str| {
             FileAccess::Private.write(&path, text).map(|()| path.display().to_string())
         };
         // The keys are random, so nobody can guess a value from the image's history.
-        let mark =
-            format!("baton-{:.16}", blake3::hash(&serde_json::to_vec(keys)?).to_hex().as_str());
-        let dockerfile = put(
+        let cache_mark = format!(
+            "baton-{:.16}",
+            blake3::hash(&serde_json::to_vec(variable_keys)?).to_hex().as_str()
+        );
+        let dockerfile = write_file(
             files.join("Dockerfile"),
-            &self.dockerfile.with_cache_mark(&mark, &layers.first_instruction()),
+            &self.dockerfile.with_cache_mark(&cache_mark, &layers.first_instruction()),
         )?;
-        let ignored = put(files.join("Dockerfile.dockerignore"), &self.ignore_patterns()?)?;
+        let ignore_file =
+            write_file(files.join("Dockerfile.dockerignore"), &self.ignore_patterns()?)?;
         let mut command_args = match engine {
             ContainerEngine::Docker => vec!["build".to_owned(), "--progress=plain".to_owned()],
             ContainerEngine::Podman => [
@@ -327,8 +334,11 @@ impl<'a> ImageBuild<'a> {
             .map(str::to_owned)
             .into_iter()
             .chain([
-                format!("--ignorefile={ignored}"),
-                format!("--signature-policy={}", put(files.join("policy.json"), &policy()?)?),
+                format!("--ignorefile={ignore_file}"),
+                format!(
+                    "--signature-policy={}",
+                    write_file(files.join("policy.json"), &policy()?)?
+                ),
             ])
             .collect(),
         };
@@ -342,16 +352,18 @@ impl<'a> ImageBuild<'a> {
         );
         for (name, value) in &self.variables {
             command_args
-                .push(format!("--secret=id={name},src={}", put(secrets.join(name), value)?));
+                .push(format!("--secret=id={name},src={}", write_file(secrets.join(name), value)?));
         }
-        let known = [("BATON_VERSION", Some(job.version.as_str())), ("BATON_COMMIT", job.commit)];
-        let known = known.into_iter().filter(|(name, _)| self.dockerfile.args.contains_key(*name));
-        let listed = recipe.args.iter().map(|(name, value)| {
+        let builtin_args =
+            [("BATON_VERSION", Some(job.version.as_str())), ("BATON_COMMIT", job.commit)];
+        let declared_builtin_args =
+            builtin_args.into_iter().filter(|(name, _)| self.dockerfile.args.contains_key(*name));
+        let recipe_args = recipe.args.iter().map(|(name, value)| {
             (name.as_str(), value.as_ref().or(self.variables.get(name)).map(String::as_str))
         });
         command_args.extend(
-            known
-                .chain(listed)
+            declared_builtin_args
+                .chain(recipe_args)
                 .filter_map(|(name, value)| Some(format!("--build-arg={name}={}", value?))),
         );
         // This comes last, so that no project can name the directories that another group keeps
@@ -365,14 +377,18 @@ impl<'a> ImageBuild<'a> {
     /// Returns the patterns of the files to leave out of the context. Looks for Docker's ignore
     /// files first, and then for podman's.
     fn ignore_patterns(&self) -> io::Result<String> {
-        let specific = PathBuf::from(format!("{}.dockerignore", self.recipe.dockerfile));
-        let paths =
-            [specific, self.context.join(".dockerignore"), self.context.join(".containerignore")];
-        let found = paths
+        let dockerfile_ignore_path =
+            PathBuf::from(format!("{}.dockerignore", self.recipe.dockerfile));
+        let paths = [
+            dockerfile_ignore_path,
+            self.context_dir.join(".dockerignore"),
+            self.context_dir.join(".containerignore"),
+        ];
+        let ignore_file = paths
             .iter()
             .filter_map(|it| resolve_inside(self.job.checkout, it))
             .find(|it| it.is_file());
-        found.map_or(Ok(String::new()), |it| text_file::read(&it, FILE_BYTES_MAX))
+        ignore_file.map_or(Ok(String::new()), |it| text_file::read(&it, FILE_BYTES_MAX))
     }
 
     async fn save(&self, tag: &str, definition: &str) -> Result<CheckoutDir, CommandError> {
@@ -385,10 +401,10 @@ impl<'a> ImageBuild<'a> {
     }
 
     /// Adds the remedy to a failure that comes from the engine, and not from the project.
-    fn with_advice(&self, mut failed: CommandError) -> CommandError {
+    fn with_advice(&self, mut error: CommandError) -> CommandError {
         let (message, file, group) =
-            (failed.message.to_lowercase(), &self.recipe.dockerfile, self.job.group);
-        let is_syntax = |line: &str| {
+            (error.message.to_lowercase(), &self.recipe.dockerfile, self.job.group);
+        let is_syntax_error = |line: &str| {
             let is_from_engine = line.contains("dockerfile parse error")
                 || line.starts_with("error: building at step");
             is_from_engine && UNKNOWN_SYNTAX.iter().any(|it| line.contains(it))
@@ -397,19 +413,19 @@ impl<'a> ImageBuild<'a> {
             ContainerEngine::Docker if message.contains("buildx component is missing") => {
                 "This Docker lacks BuildKit. On this server: apt install docker-buildx, or docker-buildx-plugin from Docker's own packages".to_owned()
             }
-            ContainerEngine::Docker if message.lines().any(is_syntax) => format!(
+            ContainerEngine::Docker if message.lines().any(is_syntax_error) => format!(
                 "Unless that is a slip, this Docker is too old for the syntax of {file}. With the first line `# syntax=docker/dockerfile:1`, it \
                  fetches a newer one. Or install docker-ce and docker-buildx-plugin from Docker's own packages"
             ),
-            ContainerEngine::Podman if message.lines().any(is_syntax) => format!(
+            ContainerEngine::Podman if message.lines().any(is_syntax_error) => format!(
                 "Unless that is a slip, this podman lacks BuildKit's syntax of {file}. Install a newer podman. Or install docker-ce and \
                  docker-buildx-plugin, and write {group} = \"docker\" under [builds] in node.toml: podman still runs the image"
             ),
             ContainerEngine::Podman if message.contains("short-name") => format!("podman needs the whole name of an image in {file}, such as docker.io/oven/bun"),
-            _ => return failed,
+            _ => return error,
         };
-        failed.message = format!("{}\n{advice}", failed.message);
-        failed
+        error.message = format!("{}\n{advice}", error.message);
+        error
     }
 }
 

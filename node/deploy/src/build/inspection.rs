@@ -58,24 +58,24 @@ impl SettingsInspection {
                 .iter()
                 .for_each(|problem| context.console.warn(&format!("warning: {problem}"))),
             // Other frameworks have a `manage.py`, too.
-            Err(failed) if failed.message.contains("No module named 'django'") => {}
-            Err(failed) => report_unchecked(context, &failed),
+            Err(error) if error.message.contains("No module named 'django'") => {}
+            Err(error) => report_unchecked(context, &error),
         }
     }
 
     fn problems(&self, output: &str) -> Result<Vec<String>, CommandError> {
         let Self { secrets, spec, group, settings, directory, persist, .. } = self;
-        let Some(reported) = DjangoSettings::from_output(output) else {
+        let Some(django_settings) = DjangoSettings::from_output(output) else {
             let output = secrets.redact(output);
-            let last = excerpt::extract(output.lines().map(str::to_owned), 1).pop();
+            let last_line = excerpt::extract(output.lines().map(str::to_owned), 1).pop();
             return Err(CommandError::refused(format!(
                 "without a network and with read-only files, they fail with: {}",
-                baton_base::text::shorten(last.as_deref().unwrap_or("no answer"), 300)
+                baton_base::text::shorten(last_line.as_deref().unwrap_or("no answer"), 300)
             )));
         };
-        let deployment = TargetGroup { group, settings, directory, persist };
-        Ok(reported
-            .problems(spec, &deployment)
+        let target_group = TargetGroup { group, settings, directory, persist };
+        Ok(django_settings
+            .problems(spec, &target_group)
             .iter()
             .map(|problem| secrets.redact(problem))
             .collect())
@@ -92,42 +92,48 @@ async fn prepare(
     args: &[String],
 ) -> Result<SettingsInspection, CommandError> {
     let (context, group) = (sandbox.context, sandbox.job.group);
-    let local = local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
-    let local = local.ok_or_else(|| {
+    let local_group =
+        local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
+    let group_config = local_group.ok_or_else(|| {
         CommandError::refused("this server only builds, and lacks the variables of the service")
     })?;
-    let given = &local.unit.environment;
-    if !given.command.is_empty() || !given.credentials.is_empty() || !local.takes_group_env {
+    let unit_environment = &group_config.unit.environment;
+    if !unit_environment.command.is_empty()
+        || !unit_environment.credentials.is_empty()
+        || !group_config.takes_group_env
+    {
         return Err(CommandError::refused("the service gets them from its unit or from node.toml"));
     }
     let status = context.client.status().await?;
     let settings =
         &status.group(group).ok_or_else(|| CommandError::refused("the group is gone"))?.settings;
-    let vars = settings.vars.clone().into_iter().chain(local.vars.clone());
+    let vars = settings.vars.clone().into_iter().chain(group_config.vars.clone());
     let port = settings.port.map(|port| ("port".to_owned(), port.to_string()));
     let spec =
         fill(spec, &port.into_iter().chain(vars).collect_map()).map_err(CommandError::refused)?;
     let variables = Some(super::open_and_unlink(&context.client.service_variables(&group).await?)?);
     let job = BuildContext { variables, timeout: QUERY_TIMEOUT, ..*sandbox.job };
-    let files = Vec::from_iter(job.variables_file().into_iter().chain(given.file.clone()));
+    let env_files =
+        Vec::from_iter(job.variables_file().into_iter().chain(unit_environment.file.clone()));
     let secrets = SecretRedactor::default();
-    secrets.add_files(files.clone());
-    let mut lines = sandbox.read_only_settings();
-    lines.extend(spec.run.env.iter().map(|(name, value)| {
+    secrets.add_files(env_files.clone());
+    let mut unit_settings = sandbox.read_only_settings();
+    unit_settings.extend(spec.run.env.iter().map(|(name, value)| {
         format!(
             "Environment={}",
             baton_api::systemctl::quote_argument(&format!("{name}={value}")).replace("%%", "%")
         )
     }));
-    lines.extend(files.iter().map(|file| format!("EnvironmentFile={}", file.display())));
+    unit_settings
+        .extend(env_files.iter().map(|file| format!("EnvironmentFile={}", file.display())));
     Ok(SettingsInspection {
-        command: unit::query_command(&job, lines, args),
+        command: unit::query_command(&job, unit_settings, args),
         _variables: job.variables,
         secrets,
         spec,
         group: group.clone(),
         settings: settings.clone(),
         directory: sandbox.directory.to_owned(),
-        persist: persist::paths(&local.unit),
+        persist: persist::paths(&group_config.unit),
     })
 }

@@ -32,7 +32,7 @@ const SYSTEM_PATHS: [&str; 6] = [
 
 /// Adds the runtimes, dependencies and compiler caches to the checkout, if the build has any.
 /// `variables` is a text that changes whenever a build variable does.
-pub(super) async fn provide(
+pub(super) async fn add_installed_files(
     sandbox: &BuildSandbox<'_>,
     install: Option<&InstallStep>,
     command: &[String],
@@ -79,8 +79,8 @@ pub(super) async fn provide(
 }
 
 fn cache_error(error: io::Error) -> CommandError {
-    let failed = CommandError::refused(format!("the build failed: /var/cache/baton: {error}"));
-    runtime::with_advice(failed, &Default::default())
+    let build_error = CommandError::refused(format!("the build failed: /var/cache/baton: {error}"));
+    runtime::with_advice(build_error, &Default::default())
 }
 
 /// Installs the runtimes and dependencies, unless `cache` has them already. Returns the hash of
@@ -92,31 +92,39 @@ async fn ensure_installed(
     variables: &str,
 ) -> Result<String, CommandError> {
     let BuildSandbox { context, job, .. } = sandbox;
-    let new = cache.0.join("new");
-    remove::tree(&new)
-        .and_then(|()| FileAccess::Public.create_new_directory(&new))
+    let staging_dir = cache.0.join("new");
+    remove::tree(&staging_dir)
+        .and_then(|()| FileAccess::Public.create_new_directory(&staging_dir))
         .map_err(cache_error)?;
-    let inputs = install.map_or(Ok(Vec::new()), |it| inputs(job.checkout, it))?;
-    install_cache::copy(job.checkout, &new, &inputs).map_err(cache_error)?;
-    let (files, owner) = (sources::hash(&new)?, user::id(&sandbox.user).map_err(cache_error)?);
-    let key = || {
-        let changed =
+    let inputs = install.map_or(Ok(Vec::new()), |it| install_inputs(job.checkout, it))?;
+    install_cache::copy(job.checkout, &staging_dir, &inputs).map_err(cache_error)?;
+    let (inputs_hash, owner) =
+        (sources::hash(&staging_dir)?, user::id(&sandbox.user).map_err(cache_error)?);
+    // A closure, because the installation changes the runtimes' marker file, and so the key.
+    let cache_key = || {
+        let modified_at =
             |path: &Path| path.symlink_metadata().ok().map(|it| (it.mtime(), it.mtime_nsec()));
-        let runtimes = sandbox
+        let runtimes_state = sandbox
             .runtimes
             .as_ref()
             .map(|it| it.marker_path(&sandbox.home()))
-            .map(|it| (changed(&it), it));
-        let step = install
-            .map(|install| (install, variables, SYSTEM_PATHS.map(|it| changed(it.as_ref()))));
-        files
+            .map(|it| (modified_at(&it), it));
+        let install_state = install
+            .map(|install| (install, variables, SYSTEM_PATHS.map(|it| modified_at(it.as_ref()))));
+        inputs_hash
             .with_definition(&format!(
                 "{:?}",
-                (env!("CARGO_PKG_VERSION"), owner, sandbox.directory, runtimes, step)
+                (
+                    env!("CARGO_PKG_VERSION"),
+                    owner,
+                    sandbox.directory,
+                    runtimes_state,
+                    install_state
+                )
             ))
             .to_string()
     };
-    if job.is_clean || !cache.has(&key()) {
+    if job.is_clean || !cache.is_valid_for(&cache_key()) {
         context
             .run_step("making room for the installation", || cache.drop_spare())
             .map_err(cache_error)?;
@@ -125,20 +133,22 @@ async fn ensure_installed(
                 format!("installing the dependencies, from {}", inputs.join(", "))
             });
         }
-        sandbox.chown(&new)?;
+        sandbox.chown(&staging_dir)?;
         let command = install.map_or_else(|| vec!["true".to_owned()], |it| it.command.clone());
-        if let Err(mut failed) = sandbox.run(BuildStep::Install, &new, &command).await {
-            // The next build removes it otherwise.
-            let _ = remove::tree(&new);
-            failed.message.extend(install.map(|_| format!(
+        if let Err(mut error) = sandbox.run(BuildStep::Install, &staging_dir, &command).await {
+            // If this fails, the next build removes the directory.
+            let _ = remove::tree(&staging_dir);
+            error.message.extend(install.map(|_| format!(
                 "\nbuild.install has seen only {}. If it needs other files of the project, add them to install_from",
                 inputs.join(", ")
             )));
-            return Err(failed);
+            return Err(error);
         }
         compiler_caches::discard(&cache.0).map_err(cache_error)?;
         context
-            .run_step("storing the installation", || cache.put(&new, &key()))
+            .run_step("storing the installation", || {
+                cache.store_original(&staging_dir, &cache_key())
+            })
             .map_err(cache_error)?;
     } else if install.is_some() {
         context.print_progress(|| {
@@ -146,37 +156,53 @@ async fn ensure_installed(
                 .to_owned()
         });
     }
-    remove::tree(&new).map(|()| key()).map_err(cache_error)
+    remove::tree(&staging_dir).map(|()| cache_key()).map_err(cache_error)
 }
 
 /// Returns the existing paths of `install_from`, the links on the way to them, and the targets of
 /// those links inside the project.
-fn inputs(checkout: &Path, install: &InstallStep) -> Result<Vec<String>, CommandError> {
-    let all = Vec::from_iter(install.from.iter().map(|it| it.as_str().to_owned()));
-    let top = checkout.canonicalize().map_err(CommandError::error)?;
-    let target = |path: &String| {
-        Some(top.join(path).canonicalize().ok()?.strip_prefix(&top).ok()?.to_str()?.to_owned())
+fn install_inputs(checkout: &Path, install: &InstallStep) -> Result<Vec<String>, CommandError> {
+    let configured_paths =
+        Vec::from_iter(install.input_paths.iter().map(|it| it.as_str().to_owned()));
+    let project_root = checkout.canonicalize().map_err(CommandError::error)?;
+    let link_target = |path: &String| {
+        Some(
+            project_root
+                .join(path)
+                .canonicalize()
+                .ok()?
+                .strip_prefix(&project_root)
+                .ok()?
+                .to_str()?
+                .to_owned(),
+        )
     };
-    let mut found = all.iter().cloned().chain(all.iter().filter_map(target)).collect_set();
-    let on_the_way = all.iter().flat_map(|it| Path::new(it).ancestors());
-    found.extend(
-        on_the_way.filter(|it| top.join(it).is_symlink()).map(|it| it.display().to_string()),
+    let mut input_paths = configured_paths
+        .iter()
+        .cloned()
+        .chain(configured_paths.iter().filter_map(link_target))
+        .collect_set();
+    let ancestors = configured_paths.iter().flat_map(|it| Path::new(it).ancestors());
+    input_paths.extend(
+        ancestors
+            .filter(|it| project_root.join(it).is_symlink())
+            .map(|it| it.display().to_string()),
     );
-    found.retain(|path| {
+    input_paths.retain(|path| {
         !path.is_empty()
-            && install_cache::is_inside(&top, path)
-            && top.join(path).symlink_metadata().is_ok()
+            && install_cache::is_inside(&project_root, path)
+            && project_root.join(path).symlink_metadata().is_ok()
     });
-    if found.is_empty() {
+    if input_paths.is_empty() {
         return Err(CommandError::refused(format!(
             "the project has none of the files in build.install_from, or git ignores them: {}",
-            all.join(", ")
+            configured_paths.join(", ")
         )));
     }
     let is_below_another = |path: &String| {
-        found.iter().any(|other| other != path && Path::new(path).starts_with(other))
+        input_paths.iter().any(|other| other != path && Path::new(path).starts_with(other))
     };
-    Ok(found.iter().filter(|it| !is_below_another(it)).cloned().collect())
+    Ok(input_paths.iter().filter(|it| !is_below_another(it)).cloned().collect())
 }
 
 #[cfg(test)]
@@ -198,7 +224,9 @@ mod tests {
                 .success()
         );
         let from = ["way/a", "lock", "out/passwd", "absent"].map(|it| it.parse().unwrap()).into();
-        let found = inputs(project.path(), &InstallStep { command: Vec::new(), from }).unwrap();
+        let found =
+            install_inputs(project.path(), &InstallStep { command: Vec::new(), input_paths: from })
+                .unwrap();
         assert_eq!(found, ["lock", "out", "real/a", "real/b", "way"]);
     }
 }

@@ -1,11 +1,12 @@
 //! Caches the installed runtimes and dependencies of a group from one build to the next.
 //!
-//! The *original* is the directory in which they were installed. No build sees it again. Instead,
-//! each build borrows a *spare* copy, which takes only a few renames. Whatever a build adds,
-//! changes or deletes there is restored from the original, so the next build starts as after a
-//! fresh installation. All other files keep their stamps, so packing does not read them again.
+//! The cache has two copies. The *original* is the directory in which they were installed, and no
+//! build sees it again. Each build borrows the *spare* copy, which takes only a few renames.
+//! Whatever a build adds, changes or deletes there is restored from the original, so the next build
+//! starts as after a fresh installation. All other files keep their stamps (the metadata by which
+//! packing recognizes an unchanged file), so packing does not read them again.
 //!
-//! A *top* is a file or directory that is moved as a whole, such as `node_modules`.
+//! A *movable root* is a file or directory that is moved as a whole, such as `node_modules`.
 //!
 //! All of this runs as root, while no process of the build is left, and follows no link.
 
@@ -29,11 +30,11 @@ use baton_files::stamp::FileStamp;
 use baton_host::{clock, kernel};
 
 /// Names of the entries in a group's cache directory.
-const ORIGINAL: &str = "original";
-const KEY: &str = "key";
-const SPARE: &str = "spare";
-const MARKS: &str = "marks";
-const TRASH: &str = "trash";
+const ORIGINAL_DIR: &str = "original";
+const KEY_FILE: &str = "key";
+const SPARE_DIR: &str = "spare";
+const STATES_FILE: &str = "marks";
+const TRASH_DIR: &str = "trash";
 
 /// Number of paths in one call of `cp`.
 const COPY_BATCH_SIZE: usize = 256;
@@ -42,7 +43,10 @@ const COPY_BATCH_SIZE: usize = 256;
 /// build has changed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum EntryState {
-    Directory { mode: u32 },
+    Directory {
+        mode: u32,
+    },
+    /// A file or a link.
     Other(FileStamp),
 }
 
@@ -56,7 +60,7 @@ impl EntryState {
     }
 }
 
-/// States of a top and of all entries below it, by their paths in the project.
+/// States of a movable root and of all entries below it, by their paths in the project.
 type EntryStates = HashMap<OsString, EntryState>;
 
 /// The cache directory of one group. Only root can enter it.
@@ -64,9 +68,9 @@ pub(super) struct InstallCache(pub PathBuf);
 
 /// The spare copy, while a build has borrowed it.
 pub(super) struct InstallLoan {
-    spare: PathBuf,
+    spare_dir: PathBuf,
     checkout: PathBuf,
-    tops: BTreeMap<OsString, EntryStates>,
+    states_by_root: BTreeMap<OsString, EntryStates>,
 }
 
 /// Returns the cache directory of a group, and creates it if necessary.
@@ -79,14 +83,15 @@ pub(super) fn ensure_directory(group: &GroupName) -> io::Result<PathBuf> {
 impl InstallCache {
     /// Returns whether the original is complete, and was made from the inputs that `key`
     /// identifies.
-    pub(super) fn has(&self, key: &str) -> bool {
-        fs::read_to_string(self.0.join(KEY)).is_ok_and(|it| it == self.with_count(key))
+    pub(super) fn is_valid_for(&self, key: &str) -> bool {
+        fs::read_to_string(self.0.join(KEY_FILE))
+            .is_ok_and(|it| it == self.key_with_entry_count(key))
     }
 
-    /// Appends the number of the original's entries to a key, because an admin or an age-based
-    /// cleanup may have deleted some.
-    fn with_count(&self, key: &str) -> String {
-        let counts = parallel::walk_breadth_first(self.0.join(ORIGINAL), |directory| {
+    /// Appends the number of the original's entries to a key. The key then no longer matches if an
+    /// admin or an age-based cleanup has deleted some of them.
+    fn key_with_entry_count(&self, key: &str) -> String {
+        let counts = parallel::walk_breadth_first(self.0.join(ORIGINAL_DIR), |directory| {
             let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
             let count = entries.len();
             entries.retain(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
@@ -97,91 +102,101 @@ impl InstallCache {
 
     /// Deletes the spare copy. The original stays, in case the next installation fails.
     pub(super) fn drop_spare(&self) -> io::Result<()> {
-        [MARKS, SPARE].iter().try_for_each(|name| remove(self.0.join(name)))
+        [STATES_FILE, SPARE_DIR].iter().try_for_each(|name| remove(self.0.join(name)))
     }
 
     /// Forces the next build to install again.
     pub(super) fn invalidate(&self) -> io::Result<()> {
-        remove(self.0.join(KEY))
+        remove(self.0.join(KEY_FILE))
     }
 
     /// Deletes both copies.
     pub(super) fn clear(&self) -> io::Result<()> {
-        [KEY, MARKS, SPARE, ORIGINAL].iter().try_for_each(|name| remove(self.0.join(name)))
+        [KEY_FILE, STATES_FILE, SPARE_DIR, ORIGINAL_DIR]
+            .iter()
+            .try_for_each(|name| remove(self.0.join(name)))
     }
 
     /// Stores the finished installation in `installation` as the original. Call
     /// [`Self::drop_spare`] first.
-    pub(super) fn put(&self, installation: &Path, key: &str) -> io::Result<()> {
-        remove(self.0.join(KEY))?;
+    pub(super) fn store_original(&self, installation: &Path, key: &str) -> io::Result<()> {
+        // Remove the key first and write it last, so that a crash never leaves a valid key beside
+        // an incomplete original.
+        remove(self.0.join(KEY_FILE))?;
         fs::File::open(&self.0)?.sync_all()?;
-        remove(self.0.join(ORIGINAL))?;
-        fs::rename(installation, self.0.join(ORIGINAL))?;
+        remove(self.0.join(ORIGINAL_DIR))?;
+        fs::rename(installation, self.0.join(ORIGINAL_DIR))?;
         kernel::sync_file_system(&fs::File::open(&self.0)?)?;
-        FileAccess::Private.write(self.0.join(KEY), self.with_count(key))
+        FileAccess::Private.write(self.0.join(KEY_FILE), self.key_with_entry_count(key))
     }
 
     /// Adds the installed files to the sources in `checkout`. They replace any of the same names.
     pub(super) fn lend(&self, checkout: &Path) -> io::Result<InstallLoan> {
-        let (original, boot) = (self.0.join(ORIGINAL), clock::boot_id()?);
-        let stored = fs::read(self.0.join(MARKS)).ok();
-        let stored = stored.and_then(|bytes| {
+        let (original, current_boot) = (self.0.join(ORIGINAL_DIR), clock::boot_id()?);
+        let stored_bytes = fs::read(self.0.join(STATES_FILE)).ok();
+        let stored_states = stored_bytes.and_then(|bytes| {
             codec::decode_large::<(BootId, BTreeMap<OsString, EntryStates>)>(&bytes).ok()
         });
         // The spare copy is never synced to disk, so it cannot be trusted after a reboot.
-        let mut earlier = stored
-            .filter(|(stored_boot, _)| *stored_boot == boot)
-            .map(|(_, it)| it)
+        let mut previous_states = stored_states
+            .filter(|(stored_boot, _)| *stored_boot == current_boot)
+            .map(|(_, states_by_root)| states_by_root)
             .unwrap_or_default();
         let mut loan = InstallLoan {
-            spare: self.0.join(SPARE),
+            spare_dir: self.0.join(SPARE_DIR),
             checkout: checkout.canonicalize()?,
-            tops: BTreeMap::new(),
+            states_by_root: BTreeMap::new(),
         };
-        for top in tops(&original, checkout)? {
-            let mut marks = earlier.remove(&top).unwrap_or_default();
-            remove(checkout.join(&top))?;
-            // Without a spare copy on this file system, everything is missing.
-            let _ = fs::rename(loan.spare_path(&top), checkout.join(&top));
-            let intact = prune(checkout, &top, &marks)?;
-            let missing = missing(&top, &marks, intact);
-            copy(&original, checkout, &missing)?;
-            for path in missing {
-                marks.extend(walk(checkout, &path, |path, metadata| {
+        for movable_root in movable_roots(&original, checkout)? {
+            let mut states = previous_states.remove(&movable_root).unwrap_or_default();
+            remove(checkout.join(&movable_root))?;
+            // This fails if there is no spare copy on this file system. Everything is then copied
+            // from the original below.
+            let _ = fs::rename(loan.spare_path(&movable_root), checkout.join(&movable_root));
+            let intact_paths = remove_changed_entries(checkout, &movable_root, &states)?;
+            let paths_to_copy = missing_entries(&movable_root, &states, intact_paths);
+            copy(&original, checkout, &paths_to_copy)?;
+            for path in paths_to_copy {
+                states.extend(walk(checkout, &path, |path, metadata| {
                     Ok((Some((path.to_owned(), EntryState::from_metadata(metadata))), true))
                 })?);
             }
-            loan.tops.insert(top, marks);
+            loan.states_by_root.insert(movable_root, states);
         }
-        remove(&loan.spare)?;
+        remove(&loan.spare_dir)?;
         Ok(loan)
     }
 }
 
 impl InstallLoan {
-    fn spare_path(&self, top: &OsStr) -> PathBuf {
-        self.spare.join(blake3::hash(top.as_encoded_bytes()).to_hex().as_str())
+    fn spare_path(&self, movable_root: &OsStr) -> PathBuf {
+        self.spare_dir.join(blake3::hash(movable_root.as_encoded_bytes()).to_hex().as_str())
     }
 
-    /// Moves a top from `directory` back into the spare copy, without anything that this build has
-    /// written. `directory` is the checkout, or the tree to which the top has moved.
-    pub(super) fn take_back(&self, top: &OsStr, directory: &Path) -> io::Result<()> {
-        let Some(marks) = self.tops.get(top).filter(|_| is_inside(directory, top)) else {
+    /// Moves a movable root from `directory` back into the spare copy, without anything that this
+    /// build has written. `directory` is the checkout, or the tree to which the root has been
+    /// moved.
+    pub(super) fn take_back(&self, movable_root: &OsStr, directory: &Path) -> io::Result<()> {
+        let Some(states) =
+            self.states_by_root.get(movable_root).filter(|_| is_inside(directory, movable_root))
+        else {
             return Ok(());
         };
-        if prune(directory, top, marks)?.is_empty() {
+        if remove_changed_entries(directory, movable_root, states)?.is_empty() {
             return Ok(());
         }
-        FileAccess::Private.ensure_directory(&self.spare)?;
-        fs::rename(directory.join(top), self.spare_path(top))
+        FileAccess::Private.ensure_directory(&self.spare_dir)?;
+        fs::rename(directory.join(movable_root), self.spare_path(movable_root))
     }
 
-    /// Takes back all tops that are still in the checkout, and stores their states. If this is
-    /// skipped, the next build only copies more.
+    /// Takes back all movable roots that are still in the checkout, and stores their states. If
+    /// this is skipped, the next build only copies more.
     pub(super) fn end(&self) -> io::Result<()> {
-        let marks = codec::encode(&(clock::boot_id()?, &self.tops));
-        FileAccess::Private.write(self.spare.with_file_name(MARKS), marks)?;
-        self.tops.keys().try_for_each(|top| self.take_back(top, &self.checkout))
+        let states = codec::encode(&(clock::boot_id()?, &self.states_by_root));
+        FileAccess::Private.write(self.spare_dir.with_file_name(STATES_FILE), states)?;
+        self.states_by_root
+            .keys()
+            .try_for_each(|movable_root| self.take_back(movable_root, &self.checkout))
     }
 }
 
@@ -194,55 +209,67 @@ pub(super) fn is_directory(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|it| it.is_dir())
 }
 
-/// Returns the outermost entries of the original that are not directories in both the original and
-/// the checkout.
-fn tops(original: &Path, checkout: &Path) -> io::Result<Vec<OsString>> {
+/// Returns the movable roots: the outermost entries of the original that can replace their
+/// counterpart in the checkout. A directory that exists in both is merged instead, so its entries
+/// are examined in turn.
+fn movable_roots(original: &Path, checkout: &Path) -> io::Result<Vec<OsString>> {
     walk(original, OsStr::new(""), |path, metadata| {
-        // Stale packages from a laptop would hide those of the lock file.
-        let is_shared = metadata.is_dir()
+        // `node_modules` is always replaced as a whole. Otherwise stale packages that were uploaded
+        // from a laptop would hide those of the lock file.
+        let is_merged_directory = metadata.is_dir()
             && !Path::new(path).ends_with("node_modules")
             && is_directory(&checkout.join(path));
-        Ok(((!is_shared).then(|| path.to_owned()), is_shared))
+        Ok(((!is_merged_directory).then(|| path.to_owned()), is_merged_directory))
     })
 }
 
-/// Deletes the entries of a top that differ from their recorded state, and returns the intact ones.
-fn prune(directory: &Path, top: &OsStr, marks: &EntryStates) -> io::Result<Vec<OsString>> {
-    walk(directory, top, |path, metadata| {
-        match marks.get(path) == Some(&EntryState::from_metadata(metadata)) {
+/// Deletes the entries below a movable root that differ from their recorded state, and returns the
+/// intact ones.
+fn remove_changed_entries(
+    directory: &Path,
+    movable_root: &OsStr,
+    states: &EntryStates,
+) -> io::Result<Vec<OsString>> {
+    walk(directory, movable_root, |path, metadata| {
+        match states.get(path) == Some(&EntryState::from_metadata(metadata)) {
             true => Ok((Some(path.to_owned()), true)),
             false => remove(directory.join(path)).map(|()| (None, false)),
         }
     })
 }
 
-/// Returns the outermost entries of a top that are not `intact`.
-fn missing(top: &OsStr, marks: &EntryStates, intact: Vec<OsString>) -> Vec<OsString> {
-    if intact.is_empty() {
-        return vec![top.to_owned()];
-    } else if intact.len() == marks.len() {
+/// Returns the outermost entries of a movable root that are not in `intact_paths`.
+fn missing_entries(
+    movable_root: &OsStr,
+    states: &EntryStates,
+    intact_paths: Vec<OsString>,
+) -> Vec<OsString> {
+    if intact_paths.is_empty() {
+        return vec![movable_root.to_owned()];
+    } else if intact_paths.len() == states.len() {
         return Vec::new();
     }
-    let intact: HashSet<_> = intact.into_iter().collect();
-    let has_parent = |path: &OsString| {
-        Path::new(path).parent().is_some_and(|it| intact.contains(it.as_os_str()))
+    let intact_set: HashSet<_> = intact_paths.into_iter().collect();
+    let has_intact_parent = |path: &OsString| {
+        Path::new(path).parent().is_some_and(|it| intact_set.contains(it.as_os_str()))
     };
-    marks.keys().filter(|it| !intact.contains(*it) && has_parent(it)).cloned().collect()
+    states.keys().filter(|it| !intact_set.contains(*it) && has_intact_parent(it)).cloned().collect()
 }
 
-/// Walks `top`, if it exists, on several threads. `visit` returns its result for an entry, and
-/// whether to descend into it.
+/// Walks `movable_root` below `directory`, if it exists, on several threads. `visit` returns its
+/// result for an entry, and whether to descend into it.
 fn walk<T: Send>(
     directory: &Path,
-    top: &OsStr,
+    movable_root: &OsStr,
     visit: impl Fn(&OsStr, &Metadata) -> io::Result<(Option<T>, bool)> + Sync,
 ) -> io::Result<Vec<T>> {
-    let metadata = match directory.join(top).symlink_metadata() {
+    let metadata = match directory.join(movable_root).symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         metadata => metadata?,
     };
-    let results =
-        parallel::walk_breadth_first((PathBuf::from(top), metadata), |(path, metadata)| {
+    let results = parallel::walk_breadth_first(
+        (PathBuf::from(movable_root), metadata),
+        |(path, metadata)| {
             let ((result, descends), mut children) =
                 (visit(path.as_os_str(), metadata)?, Vec::new());
             if descends && metadata.is_dir() {
@@ -252,7 +279,8 @@ fn walk<T: Send>(
                 }
             }
             io::Result::Ok((children, result))
-        })?;
+        },
+    )?;
     Ok(results.into_iter().flatten().collect())
 }
 
@@ -261,7 +289,8 @@ fn walk<T: Send>(
 pub(super) fn copy(from: &Path, to: &Path, paths: &[impl AsRef<OsStr>]) -> io::Result<()> {
     for batch in paths.chunks(COPY_BATCH_SIZE) {
         let mut cp = Command::new("cp");
-        // With hard links, the deletion of one name would change the stamp of the other.
+        // Hard links are not preserved, because deleting one name would change the stamp of the
+        // other.
         cp.args([
             "-RP",
             "--preserve=mode,ownership,timestamps",
@@ -278,10 +307,10 @@ pub(super) fn copy(from: &Path, to: &Path, paths: &[impl AsRef<OsStr>]) -> io::R
     Ok(())
 }
 
-/// Removes `path` atomically, by first moving it to the trash in the group's `directory`. A tool
-/// would trust what an interrupted deletion leaves behind.
+/// Removes `path` atomically, by first moving it to the trash in the group's cache `directory`.
+/// Otherwise a tool could mistake a half-deleted directory for a complete one.
 pub(super) fn discard(directory: &Path, path: &Path) -> io::Result<()> {
-    let trash = directory.join(TRASH);
+    let trash = directory.join(TRASH_DIR);
     remove(&trash)?;
     remove(if fs::rename(path, &trash).is_ok() { &trash } else { path })
 }
@@ -324,12 +353,12 @@ pub(super) mod tests {
     #[test]
     fn installation_with_a_missing_file_is_invalid() {
         let root = tempfile::tempdir().unwrap();
-        let (installed, made) = (InstallCache(root.path().to_owned()), root.path().join("new"));
-        run(&made, INSTALL);
-        installed.put(&made, "key").unwrap();
-        assert!(installed.has("key") && !installed.has("other"));
-        run(&root.path().join(ORIGINAL), "rm modules/a/deep/file");
-        assert!(!installed.has("key"));
+        let (cache, installation) = (InstallCache(root.path().to_owned()), root.path().join("new"));
+        run(&installation, INSTALL);
+        cache.store_original(&installation, "key").unwrap();
+        assert!(cache.is_valid_for("key") && !cache.is_valid_for("other"));
+        run(&root.path().join(ORIGINAL_DIR), "rm modules/a/deep/file");
+        assert!(!cache.is_valid_for("key"));
     }
 
     proptest! {
@@ -343,7 +372,7 @@ pub(super) mod tests {
             let [kept, checkout, clean, outside] = ["kept", "checkout", "clean", "outside"].map(|it| root.path().join(it));
             let wanted = run(&clean, &format!("{SOURCES}; {INSTALL}; {LISTING}"));
             run(&outside, "mkdir gems; touch file gems/file");
-            run(&kept.join(ORIGINAL), INSTALL);
+            run(&kept.join(ORIGINAL_DIR), INSTALL);
             let (installed, mut last) = (InstallCache(kept.clone()), None);
             for (build, ends_well) in builds {
                 run(&checkout, SOURCES);

@@ -33,13 +33,13 @@ const REMOVE_BATCH_MAX: usize = 1000;
 pub(super) struct ImageLayers {
     engine: ContainerEngine,
     group: GroupName,
-    started: Timestamp,
+    started_at: Timestamp,
     /// Part of each key in Docker's cache. A successful clean build replaces it. Without it, groups
     /// would share their layers, and a reverted commit would bring back the layers from before a
     /// clean build.
     generation: blake3::Hash,
     /// Id prefixes of the layers that podman has printed during this build.
-    used: BTreeSet<String>,
+    used_layer_ids: BTreeSet<String>,
 }
 
 #[derive(Deserialize)]
@@ -67,9 +67,15 @@ struct PodmanImage {
 
 impl ImageLayers {
     fn new(engine: ContainerEngine, group: &GroupName) -> Self {
-        let started = Timestamp::now();
-        let generation = blake3::hash(format!("{group} {started}").as_bytes());
-        Self { engine, group: group.clone(), started, generation, used: BTreeSet::new() }
+        let started_at = Timestamp::now();
+        let generation = blake3::hash(format!("{group} {started_at}").as_bytes());
+        Self {
+            engine,
+            group: group.clone(),
+            started_at,
+            generation,
+            used_layer_ids: BTreeSet::new(),
+        }
     }
 
     /// Returns the entries of the scratch directory. If an admin has linked or mounted another disk
@@ -100,10 +106,11 @@ impl ImageLayers {
     ) -> Result<Self, CommandError> {
         let mut layers = Self::new(engine, group);
         let scratch = layers.scratch();
-        let made = FileAccess::Private
+        let create_result = FileAccess::Private
             .ensure_directory(DIRECTORY)
             .and_then(|()| FileAccess::Private.ensure_directory(&scratch));
-        made.map_err(|error| CommandError::error(format!("{}: {error}", scratch.display())))?;
+        create_result
+            .map_err(|error| CommandError::error(format!("{}: {error}", scratch.display())))?;
         for entry in Self::scratch_entries(group) {
             // podman keeps the directories of `RUN --mount=type=cache` there.
             let is_cache = entry
@@ -164,12 +171,13 @@ impl ImageLayers {
 
     /// Records the layer id in a line of the build's output, if there is one.
     pub(super) fn record_line(&mut self, line: &str) {
-        let is_id = |word: &&str| {
+        // podman prints an id in full, or shortened to its first digits.
+        let is_layer_id = |word: &&str| {
             (11..=64).contains(&word.len()) && word.bytes().all(|it| it.is_ascii_hexdigit())
         };
-        if self.used.len() < REMOVE_BATCH_MAX {
-            self.used.extend(
-                line.rsplit_once("--> ").map(|(_, it)| it).filter(is_id).map(str::to_owned),
+        if self.used_layer_ids.len() < REMOVE_BATCH_MAX {
+            self.used_layer_ids.extend(
+                line.rsplit_once("--> ").map(|(_, it)| it).filter(is_layer_id).map(str::to_owned),
             );
         }
     }
@@ -200,11 +208,11 @@ impl ImageLayers {
         if engine == ContainerEngine::Podman {
             return layers.prune_images().await;
         }
-        let known = std::fs::read(Self::list_file(group))
+        let stored_entries = std::fs::read(Self::list_file(group))
             .ok()
             .and_then(|list| serde_json::from_slice(&list).ok());
-        let known: BTreeMap<String, TrackedEntry> = known.unwrap_or_default();
-        for ids in Vec::from_iter(known.into_keys()).chunks(REMOVE_BATCH_MAX) {
+        let tracked_entries: BTreeMap<String, TrackedEntry> = stored_entries.unwrap_or_default();
+        for ids in Vec::from_iter(tracked_entries.into_keys()).chunks(REMOVE_BATCH_MAX) {
             engine
                 .query(&[
                     "builder",
@@ -228,8 +236,8 @@ impl ImageLayers {
     }
 
     async fn list<T: DeserializeOwned>(&self, args: &[&str]) -> Result<Vec<T>, String> {
-        let listed = serde_json::from_str::<Option<_>>(&self.engine.query(args).await?);
-        listed
+        let parsed_output = serde_json::from_str::<Option<_>>(&self.engine.query(args).await?);
+        parsed_output
             .map(Option::unwrap_or_default)
             .map_err(|error| format!("{} {}: {error}", self.engine, args.join(" ")))
     }
@@ -241,7 +249,7 @@ impl ImageLayers {
 
     async fn remove_working_containers(&self) -> Result<(), String> {
         let images = self.images().await?;
-        let listed = self
+        let container_list = self
             .engine
             .query(&[
                 "ps",
@@ -251,7 +259,7 @@ impl ImageLayers {
                 "--format={{.ID}} {{.ImageID}} {{.State}}",
             ])
             .await?;
-        for line in listed.lines() {
+        for line in container_list.lines() {
             if let [id, image, "storage" | "Storage"] = Vec::from_iter(line.split(' '))[..]
                 && images.iter().any(|candidate| {
                     candidate.names.is_none()
@@ -267,13 +275,16 @@ impl ImageLayers {
 
     async fn prune_images(&self) -> Result<(), String> {
         let images = self.images().await?;
-        let is_used =
-            |image: &PodmanImage| self.used.iter().any(|start| image.id.starts_with(start));
-        let unused = images
+        let is_used = |image: &PodmanImage| {
+            self.used_layer_ids.iter().any(|id_prefix| image.id.starts_with(id_prefix))
+        };
+        let unused_images = images
             .iter()
             .filter(|image| image.names.as_ref().is_none_or(Vec::is_empty) && !is_used(image));
         let args = Vec::from_iter(
-            ["rmi"].into_iter().chain(unused.map(|it| it.id.as_str()).take(REMOVE_BATCH_MAX)),
+            ["rmi"]
+                .into_iter()
+                .chain(unused_images.map(|it| it.id.as_str()).take(REMOVE_BATCH_MAX)),
         );
         if args.len() > 1 {
             // This fails for layers that a release uses, but still removes the others.
@@ -284,42 +295,46 @@ impl ImageLayers {
 
     async fn prune_cache(&self, succeeded: bool) -> Result<(), String> {
         let file = Self::list_file(&self.group);
-        let known = std::fs::read(&file).ok().and_then(|it| serde_json::from_slice(&it).ok());
+        let stored_entries =
+            std::fs::read(&file).ok().and_then(|it| serde_json::from_slice(&it).ok());
         let entries =
             self.list(&["system", "df", "--verbose", "--format={{json .BuildCache}}"]).await?;
-        let known = age_entries(&known.unwrap_or_default(), entries, self.started, succeeded);
-        let text = serde_json::to_string(&known).map_err(|it| it.to_string())?;
+        let tracked_entries =
+            age_entries(&stored_entries.unwrap_or_default(), entries, self.started_at, succeeded);
+        let text = serde_json::to_string(&tracked_entries).map_err(|it| it.to_string())?;
         replace_private(&file, &text).map_err(|it| format!("{}: {it}", file.display()))?;
-        let unused = known.iter().filter(|(_, it)| it.idle_builds >= IDLE_BUILDS_MAX);
-        let unused = Vec::from_iter(unused.map(|(id, _)| id.as_str()).take(REMOVE_BATCH_MAX));
-        if unused.is_empty() {
+        let idle_entries =
+            tracked_entries.iter().filter(|(_, it)| it.idle_builds >= IDLE_BUILDS_MAX);
+        let idle_ids =
+            Vec::from_iter(idle_entries.map(|(id, _)| id.as_str()).take(REMOVE_BATCH_MAX));
+        if idle_ids.is_empty() {
             return Ok(());
         }
-        let filter = format!("--filter=id={}", unused.join("|"));
+        let filter = format!("--filter=id={}", idle_ids.join("|"));
         self.engine.query(&["builder", "prune", "--all", "--force", &filter]).await.map(drop)
     }
 }
 
-/// Returns the updated list of tracked entries, after a build that started at `started`.
+/// Returns the updated list of tracked entries, after a build that started at `started_at`.
 fn age_entries(
-    known: &BTreeMap<String, TrackedEntry>,
+    previous_entries: &BTreeMap<String, TrackedEntry>,
     entries: Vec<DockerCacheEntry>,
-    started: Timestamp,
+    started_at: Timestamp,
     succeeded: bool,
 ) -> BTreeMap<String, TrackedEntry> {
     let is_new = |created_at: &str| {
         let (time, _zone) = created_at.rsplit_once(' ').unwrap_or_default();
-        Timestamp::strptime("%Y-%m-%d %H:%M:%S%.f %z", time).is_ok_and(|it| it >= started)
+        Timestamp::strptime("%Y-%m-%d %H:%M:%S%.f %z", time).is_ok_and(|it| it >= started_at)
     };
     // The ids become a pattern, and an empty one would match everything.
-    let is_plain = |id: &str| !id.is_empty() && id.bytes().all(|it| it.is_ascii_alphanumeric());
+    let is_safe_id = |id: &str| !id.is_empty() && id.bytes().all(|it| it.is_ascii_alphanumeric());
     let tracked =
         entries.into_iter().filter_map(|DockerCacheEntry { id, created_at, last_used_at }| {
             // A star marks an entry that is in use.
-            let id = Some(id.trim_end_matches('*').to_owned()).filter(|it| is_plain(it))?;
-            let idle_builds = match known.get(&id) {
-                Some(it) if it.last_used_at == last_used_at => {
-                    it.idle_builds.saturating_add(succeeded.into())
+            let id = Some(id.trim_end_matches('*').to_owned()).filter(|it| is_safe_id(it))?;
+            let idle_builds = match previous_entries.get(&id) {
+                Some(previous) if previous.last_used_at == last_used_at => {
+                    previous.idle_builds.saturating_add(succeeded.into())
                 }
                 Some(_) => 0,
                 None => is_new(&created_at).then_some(0)?,

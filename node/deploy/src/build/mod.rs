@@ -80,7 +80,8 @@ pub struct BuiltFiles {
     pub record: Option<BuildRecord>,
     /// Pending query to the framework for its settings.
     pub(crate) inspection: Option<SettingsInspection>,
-    /// Runtimes and dependencies that were moved into the files from the cache.
+    /// Runtimes and dependencies that the build has borrowed from the install cache. They are moved
+    /// back after packing.
     loan: Option<InstallLoan>,
     /// Process that deletes the files of the build once this value is gone, also if this command is
     /// killed.
@@ -105,8 +106,9 @@ impl BuiltFiles {
     /// Moves the runtimes and dependencies out of the files, for the next build.
     pub fn keep_installed(&self, context: &ClientContext) {
         let Some(loan) = &self.loan else { return };
-        let end = || loan.take_back(RUNTIME.as_ref(), &self.path).and_then(|()| loan.end());
-        if let Err(error) = context.run_step("keeping the installed files", end) {
+        let return_to_cache =
+            || loan.take_back(RUNTIME.as_ref(), &self.path).and_then(|()| loan.end());
+        if let Err(error) = context.run_step("keeping the installed files", return_to_cache) {
             context.print_progress(|| {
                 format!("the next build must copy the installed files again: {error}")
             });
@@ -143,7 +145,7 @@ pub async fn run(
     source: &ReleaseSource,
     BuildTarget { group, service, version, is_clean, key }: BuildTarget<'_>,
 ) -> Result<BuildOutput, CommandError> {
-    let (text, file) = read_definition(source)?;
+    let (definition_text, file) = read_definition(source)?;
     let service = service.or(file.service.as_ref());
     let version = version.or(source.version.as_ref());
     // Without a service and its definition, the daemon refuses the files, and says why.
@@ -151,35 +153,41 @@ pub async fn run(
         return Ok(BuildOutput::unchanged(source.path.clone(), version.cloned()));
     };
     warn_about_uv_export(context, &build.recipe);
-    let files = context.run_step("reading the sources", || sources::hash(&source.path))?;
+    let sources_hash = context.run_step("reading the sources", || sources::hash(&source.path))?;
     let builds = context.client.builds(&group).await?;
-    let sources = files.with_definition(&text);
-    let request =
-        BuildRequest { service, version, origin: source.origin.as_ref(), sources, is_clean };
+    let sources = sources_hash.with_definition(&definition_text);
+    let request = BuildRequest {
+        service,
+        version,
+        origin: source.origin.as_ref(),
+        sources,
+        forces_rebuild: is_clean,
+    };
     let version = match request.choose(&builds.releases) {
-        BuildDecision::Reuse(earlier) => return reuse(context, earlier).await,
+        BuildDecision::Reuse(earlier_build) => return reuse(context, earlier_build).await,
         BuildDecision::Build => {
-            let taken = builds.releases.iter().map(|release| release.version.clone());
-            let version =
-                version.cloned().map_or_else(|| versions::reserve(&context.data_dir, taken), Ok);
+            let taken_versions = builds.releases.iter().map(|release| release.version.clone());
+            let version = version
+                .cloned()
+                .map_or_else(|| versions::reserve(&context.data_dir, taken_versions), Ok);
             version.map_err(|error| {
                 CommandError::error(format!("{}: {error}", context.data_dir.display()))
             })?
         }
-        BuildDecision::Rebuild(version, earlier) => {
+        BuildDecision::Rebuild(version, earlier_build) => {
             context.print_progress(|| {
                 let reason = match is_clean {
-                    true => format!("release {service} {} exists", earlier.version),
-                    false => describe_difference(earlier),
+                    true => format!("release {service} {} exists", earlier_build.version),
+                    false => describe_difference(earlier_build),
                 };
                 format!("{reason}, so this build gets the version {version}")
             });
             version
         }
-        BuildDecision::VersionTaken(earlier) => {
+        BuildDecision::VersionTaken(earlier_build) => {
             return Err(CommandError::refused(format!(
                 "{}; choose another --version",
-                describe_difference(earlier)
+                describe_difference(earlier_build)
             )));
         }
     };
@@ -189,11 +197,18 @@ pub async fn run(
         variables: builds.variables,
         runtimes: BTreeMap::new(),
     };
-    let reusable = builds
+    let reusable_builds = builds
         .releases
         .iter()
         .filter(|release| release.service == *service && !is_clean && !release.is_revoked);
-    let files = match reuse::copy_matching_build(context, reusable, files, (&text, &file)).await? {
+    let files = match reuse::copy_matching_build(
+        context,
+        reusable_builds,
+        sources_hash,
+        (&definition_text, &file),
+    )
+    .await?
+    {
         Some((temp_dir, runtimes)) => {
             record.runtimes = runtimes;
             let files = BuiltFiles::new(temp_dir.path().to_owned());
@@ -203,7 +218,7 @@ pub async fn run(
             run_recipe(
                 context,
                 source,
-                (&text, &file, build),
+                (&definition_text, &file, build),
                 (service, &version, is_clean),
                 key,
                 &mut record,
@@ -224,16 +239,16 @@ pub(crate) async fn earlier_build(
     source: &ReleaseSource,
     BuildTarget { group, service, version, .. }: BuildTarget<'_>,
 ) -> Option<EarlierBuild> {
-    let (text, file) = read_definition(source).ok()?;
+    let (definition_text, file) = read_definition(source).ok()?;
     let request = BuildRequest {
         service: service.or(file.service.as_ref())?,
         version: version.or(source.version.as_ref()),
         origin: source.origin.as_ref(),
-        sources: sources::hash(&source.path).ok()?.with_definition(&text),
-        is_clean: false,
+        sources: sources::hash(&source.path).ok()?.with_definition(&definition_text),
+        forces_rebuild: false,
     };
     match request.choose(&context.client.builds(&group).await.ok()?.releases) {
-        BuildDecision::Reuse(earlier) => Some(earlier.clone()),
+        BuildDecision::Reuse(earlier_build) => Some(earlier_build.clone()),
         BuildDecision::Build | BuildDecision::Rebuild(..) | BuildDecision::VersionTaken(_) => None,
     }
 }
@@ -242,10 +257,9 @@ pub(crate) async fn earlier_build(
 fn warn_about_uv_export(context: &ClientContext, recipe: &BuildRecipe) {
     let BuildRecipe::Command { command, install, .. } = recipe else { return };
     let commands = install.iter().map(|install| &install.command).chain([command]);
-    if commands
-        .map(|args| args.join(" "))
-        .any(|text| text.contains("uv export") && text.contains("--no-hashes"))
-    {
+    if commands.map(|args| args.join(" ")).any(|definition_text| {
+        definition_text.contains("uv export") && definition_text.contains("--no-hashes")
+    }) {
         context.console.warn(
             "warning: [build] gives uv.lock to pip without its indexes and hashes, so a public package can take the place of a private \
              one. Install with uv sync --frozen instead. For those lines: baton new --dry-run",
@@ -269,7 +283,7 @@ fn check_key(
     recipe: &BuildRecipe,
 ) -> Result<(), CommandError> {
     let Some(key) = key else { return local_publisher(context).map(drop) };
-    release::check(key, service)
+    release::check_publisher(key, service)
         .map_err(|error| CommandError::refused(baton_api::with_current_names(error)))?;
     match recipe {
         BuildRecipe::Image(_) if !key.manages_builders() => {
@@ -280,8 +294,8 @@ fn check_key(
     }
 }
 
-/// Refuses a build that would get the variables of another service, and whose release the group
-/// would not take.
+/// Refuses a build for a group that runs another service. The build would get that service's
+/// variables, and the group would not accept its release.
 async fn check_service(
     context: &ClientContext,
     group: &GroupName,
@@ -289,15 +303,17 @@ async fn check_service(
 ) -> Result<(), CommandError> {
     let status = context.client.status().await?;
     match status.group(group).and_then(|group| group.service.as_ref()) {
-        Some(current) if current != service.as_str() => Err(CommandError::refused(format!(
-            "{group} runs another service than {service}: {current}. Give this project a group of its own: baton group create NAME --servers SERVER,… --port PORT. \
-             Or, to replace {current}: baton group set {group} --service {service}"
-        ))),
+        Some(current_service) if current_service != service.as_str() => {
+            Err(CommandError::refused(format!(
+                "{group} runs another service than {service}: {current_service}. Give this project a group of its own: baton group create NAME --servers SERVER,… --port PORT. \
+             Or, to replace {current_service}: baton group set {group} --service {service}"
+            )))
+        }
         _ => Ok(()),
     }
 }
 
-/// Returns the hash of the files that a build would get. Blocks.
+/// Returns the hash of the files that a build would get. Does blocking I/O.
 pub(crate) fn hash_sources(source: &ReleaseSource) -> Result<ChunkHash, CommandError> {
     Ok(sources::hash(&source.path)?.with_definition(&read_definition(source)?.0))
 }
@@ -306,7 +322,7 @@ pub(crate) fn hash_sources(source: &ReleaseSource) -> Result<ChunkHash, CommandE
 async fn run_recipe(
     context: &ClientContext,
     source: &ReleaseSource,
-    (text, file, build): (&str, &ServiceFile, &BuildSpec),
+    (definition_text, file, build): (&str, &ServiceFile, &BuildSpec),
     (service, version, is_clean): (&ServiceName, &Version, bool),
     key: Option<&Credential>,
     record: &mut BuildRecord,
@@ -324,8 +340,8 @@ async fn run_recipe(
             format!("the variables of {group} have just changed; run the same command again");
         return Err(CommandError { message, exit: Exit::Conflict });
     }
-    // A commit comes from a laptop or a CI system, and systemd would split other text into several
-    // variables.
+    // The commit id is untrusted: it comes from a laptop or a CI system. Keep it only if it is
+    // alphanumeric, because systemd would split other text into several variables.
     let commit = source.origin.as_ref().map(|it| it.commit.as_str());
     let commit =
         commit.filter(|commit| commit.chars().all(|character| character.is_ascii_alphanumeric()));
@@ -336,23 +352,24 @@ async fn run_recipe(
         commit,
         variables,
         timeout: build.timeout,
-        is_clean: is_clean || taint.is_revoked,
-        has_logins: key.is_none_or(Credential::manages_builders),
+        is_clean: is_clean || taint.has_revoked_key,
+        may_use_logins: key.is_none_or(Credential::manages_builders),
     };
-    let (started, mut loan, mut caches, mut inspection) = (Instant::now(), None, None, None);
-    let built = match &build.recipe {
+    let (started_at, mut loan, mut caches, mut inspection) = (Instant::now(), None, None, None);
+    let build_result = match &build.recipe {
         BuildRecipe::Command { command, install, .. } => {
             context.print_progress(|| format!("building {service} in {}", directory.display()));
             let steps = async {
-                let shell = BuildSandbox::new(context, &job, &directory, tools).await?;
+                let sandbox = BuildSandbox::new(context, &job, &directory, tools).await?;
                 let variables =
                     serde_json::to_string(&record.variables).map_err(CommandError::error)?;
-                let (lent, restored) =
-                    install::provide(&shell, install.as_ref(), command, &variables).await?;
-                (loan, caches) = (lent, Some(restored));
-                let runtimes = shell.run(BuildStep::Build, checkout, command).await?;
+                let (install_loan, restored_caches) =
+                    install::add_installed_files(&sandbox, install.as_ref(), command, &variables)
+                        .await?;
+                (loan, caches) = (install_loan, Some(restored_caches));
+                let runtimes = sandbox.run(BuildStep::Build, checkout, command).await?;
                 if let Some(spec) = file.spec.as_ref().filter(|_| build.output().is_none()) {
-                    inspection = SettingsInspection::for_build(&shell, spec).await;
+                    inspection = SettingsInspection::for_build(&sandbox, spec).await;
                 }
                 Ok(runtimes)
             };
@@ -360,13 +377,16 @@ async fn run_recipe(
         }
         BuildRecipe::Image(recipe) => {
             install_cache::ensure_directory(group)
-                .and_then(|kept| compiler_caches::discard(&kept))
+                .and_then(|install_dir| compiler_caches::discard(&install_dir))
                 .map_err(CommandError::error)?;
             let build = ImageBuild::new(context, &job, recipe)?;
             context.print_progress(|| {
                 format!("building {service} from {}, with {}", recipe.dockerfile, build.engine)
             });
-            build.run(context, &record.variables, text).await.map(|it| (Some(it), BTreeMap::new()))
+            build
+                .run(context, &record.variables, definition_text)
+                .await
+                .map(|it| (Some(it), BTreeMap::new()))
         }
     };
     guard.stop_build().await;
@@ -378,23 +398,23 @@ async fn run_recipe(
             "warning: the next build may lack its caches in /var/cache/baton: {error}"
         ));
     }
-    let (temp_dir, runtimes) = match built {
-        Ok(built) => built,
-        Err(failed) => return Err(with_variable_hint(context, group, &build.recipe, failed).await),
+    let (temp_dir, runtimes) = match build_result {
+        Ok(output) => output,
+        Err(error) => return Err(with_variable_hint(context, group, &build.recipe, error).await),
     };
     taint.end()?;
-    let with = runtime::describe_versions(&runtimes);
+    let runtime_versions = runtime::describe_versions(&runtimes);
     context.print_progress(|| {
         format!(
             "built in {} s{}",
-            started.elapsed().as_secs(),
-            with.map(|it| format!(", with {it}")).unwrap_or_default()
+            started_at.elapsed().as_secs(),
+            runtime_versions.map(|it| format!(", with {it}")).unwrap_or_default()
         )
     });
     record.runtimes = runtimes;
     let path = match &temp_dir {
         Some(temp_dir) => temp_dir.path().to_owned(),
-        None => command::prepare_output(checkout, build.output(), text)?,
+        None => command::prepare_output(checkout, build.output(), definition_text)?,
     };
     if !tools.is_empty() {
         if let Some(loan) = loan.as_ref().filter(|_| !file.ships_runtime()) {
@@ -445,24 +465,24 @@ async fn with_variable_hint(
     context: &ClientContext,
     group: &GroupName,
     recipe: &BuildRecipe,
-    mut failed: CommandError,
+    mut error: CommandError,
 ) -> CommandError {
-    let is_named = |name: &str| {
-        failed.message.split(|it: char| !it.is_alphanumeric() && it != '_').any(|word| word == name)
+    let is_mentioned = |name: &str| {
+        error.message.split(|it: char| !it.is_alphanumeric() && it != '_').any(|word| word == name)
     };
     let variables = context.client.variables(&group).await.unwrap_or_default();
     if let Some(name) =
-        variables.into_iter().filter(|it| !it.build).map(|it| it.name).find(|it| is_named(it))
+        variables.into_iter().filter(|it| !it.build).map(|it| it.name).find(|it| is_mentioned(it))
     {
         let location = match recipe {
             BuildRecipe::Command { .. } => "build.command",
             BuildRecipe::Image(_) => "the Dockerfile",
         };
-        failed.message += &format!(
+        error.message += &format!(
             "\nBuilds do not get the variable {name}. Give it a dummy value in {location}, or the real one: baton env set {name} -g {group} --build"
         );
     }
-    failed
+    error
 }
 
 /// Uses an existing release instead of building. Builds are rarely reproducible, and the files of a

@@ -19,24 +19,30 @@ pub(super) async fn check(
     file: &ServiceFile,
     build: &BuildSpec,
 ) -> Result<(), CommandError> {
-    let plan = PlanRequest {
+    let plan_request = PlanRequest {
         group: group.clone(),
         release: None,
         directory: None,
         service: None,
         allow_downtime: false,
     };
-    let plan = context.client.plan(&plan).await?;
+    let plan = context.client.plan(&plan_request).await?;
     let servers =
         plan.installs.iter().chain(&plan.restarts).filter_map(|it| it.parse().ok()).collect();
     let request = RequirementsRequest { servers, demands: Some(detection::before_build(file)) };
     let missing_for_release = context.client.needs(&group, &request).await?.rejection_message();
-    let RequirementsReport { certain, doubts, .. } =
-        RequirementsReport::check("the build", &detection::for_build(file, build)).await;
-    let here = context.client.status().await?.node.unwrap_or_default();
-    doubts.iter().for_each(|doubt| context.console.warn(&format!("warning: on {here}: {doubt}")));
+    let RequirementsReport {
+        missing_message: certain_problem, warnings: possible_problems, ..
+    } = RequirementsReport::check("the build", &detection::for_build(file, build)).await;
+    let server_name = context.client.status().await?.node.unwrap_or_default();
+    possible_problems
+        .iter()
+        .for_each(|doubt| context.console.warn(&format!("warning: on {server_name}: {doubt}")));
     let lines = Vec::from_iter(
-        certain.map(|it| format!("on {here}: {it}")).into_iter().chain(missing_for_release),
+        certain_problem
+            .map(|it| format!("on {server_name}: {it}"))
+            .into_iter()
+            .chain(missing_for_release),
     );
     if lines.is_empty() {
         Ok(())

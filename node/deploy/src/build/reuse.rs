@@ -25,9 +25,9 @@ pub(super) async fn copy_matching_build(
     context: &ClientContext,
     builds: impl Iterator<Item = &EarlierBuild>,
     sources: SourcesHash,
-    (text, file): (&str, &ServiceFile),
+    (definition_text, file): (&str, &ServiceFile),
 ) -> Result<Option<(CheckoutDir, BTreeMap<String, String>)>, CommandError> {
-    let inputs = |file: &ServiceFile| {
+    let build_inputs = |file: &ServiceFile| {
         (
             file.build.as_ref().map(|build| build.recipe.clone()),
             file.exclude.clone(),
@@ -35,23 +35,25 @@ pub(super) async fn copy_matching_build(
             file.ships_runtime(),
         )
     };
+    // Only builds that had the same values for the build variables qualify.
     let builds = Vec::from_iter(builds.filter(|it| it.other_values.is_empty()));
     let releases = context.client.releases().await?;
-    let matching = builds.into_iter().filter_map(|earlier| {
-        let staged = releases
+    let matching_builds = builds.into_iter().filter_map(|earlier_build| {
+        let local_release = releases
             .iter()
-            .find(|release| release.staged_here && release.id == earlier.id.to_string())?;
-        let tree = release_tree_path(&context.data_dir, staged);
+            .find(|release| release.staged_here && release.id == earlier_build.id.to_string())?;
+        let tree = release_tree_path(&context.data_dir, local_release);
         let earlier_text = read_service_file(&tree).ok()??;
         // The hash also proves that the build has left its `baton.toml` as it was.
-        let is_match = earlier.sources == Some(sources.with_definition(&earlier_text))
-            && service::parse(&earlier_text).is_ok_and(|it| inputs(&it) == inputs(file));
-        is_match.then_some((earlier, tree, &staged.runtimes, earlier_text))
+        let is_match = earlier_build.sources == Some(sources.with_definition(&earlier_text))
+            && service::parse(&earlier_text)
+                .is_ok_and(|it| build_inputs(&it) == build_inputs(file));
+        is_match.then_some((earlier_build, tree, &local_release.runtimes, earlier_text))
     });
-    let newest = matching
+    let newest_match = matching_builds
         .max_by_key(|(it, ..)| it.sequence)
-        .filter(|(.., earlier_text)| earlier_text != text);
-    let Some((EarlierBuild { id, service, version, .. }, tree, runtimes, _)) = newest else {
+        .filter(|(.., earlier_text)| earlier_text != definition_text);
+    let Some((EarlierBuild { id, service, version, .. }, tree, runtimes, _)) = newest_match else {
         return Ok(None);
     };
     let temp_dir = temporary_directory()?;
@@ -62,8 +64,10 @@ pub(super) async fn copy_matching_build(
         return Ok(None);
     }
     let path = temp_dir.path().join(SERVICE_FILE);
-    // It may be a link.
-    std::fs::remove_file(&path).and_then(|()| replace(&path, text)).map_err(CommandError::error)?;
+    // Remove the old file first, because it may be a link.
+    std::fs::remove_file(&path)
+        .and_then(|()| replace(&path, definition_text))
+        .map_err(CommandError::error)?;
     context.print_progress(|| {
         format!("only baton.toml differs from release {service} {version}, so nothing is built")
     });

@@ -1,5 +1,5 @@
-//! Installs the runtimes of a build from conda-forge, with micromamba.
-//! `docs/decisions/0018-runtimes.md` has the reasons.
+//! Installs the runtimes of a build (tools such as Node.js or Python) from conda-forge, with
+//! micromamba. `docs/decisions/0018-runtimes.md` has the reasons.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -17,9 +17,10 @@ use baton_files::access::{FileAccess, temporary_file};
 use baton_source::checksum::Checksum;
 
 /// The pinned micromamba release, and its file for each architecture with the published SHA-256.
-const RELEASES: &str = "https://github.com/mamba-org/micromamba-releases/releases/download";
-const VERSION: &str = "2.9.0-0";
-const FILES: [(&str, &str, &str); 2] = [
+const MICROMAMBA_RELEASES_URL: &str =
+    "https://github.com/mamba-org/micromamba-releases/releases/download";
+const MICROMAMBA_VERSION: &str = "2.9.0-0";
+const MICROMAMBA_FILES: [(&str, &str, &str); 2] = [
     (
         "x86_64",
         "micromamba-linux-64",
@@ -79,6 +80,7 @@ pub(super) const CACHE_DIRECTORY: &str = "runtimes";
 pub(super) struct RuntimeWrapper {
     /// Arguments that precede the name of a step and its command.
     pub(super) args: Vec<String>,
+    /// Name of the runtimes' directory in the cache: a hash of the script and its arguments.
     name: String,
 }
 
@@ -99,22 +101,28 @@ pub(super) async fn wrapper(
     if tools.is_empty() {
         return Ok(None);
     }
-    let [mut shipped, mut from_npm, mut build_only, mut named] = [const { Vec::new() }; 4];
+    let [mut shipped_packages, mut npm_packages, mut build_only_packages, mut tool_package_pairs] =
+        [const { Vec::new() }; 4];
     for (tool, version) in tools {
-        let (list, package, sign) = match package_source(*tool, version) {
-            PackageSource::Npm(package) => (&mut from_npm, package, '@'),
-            PackageSource::Conda(package) if tool.is_shipped() => (&mut shipped, package, '='),
-            PackageSource::Conda(package) => (&mut build_only, package, '='),
+        let (list, package, version_separator) = match package_source(*tool, version) {
+            PackageSource::Npm(package) => (&mut npm_packages, package, '@'),
+            PackageSource::Conda(package) if tool.is_shipped() => {
+                (&mut shipped_packages, package, '=')
+            }
+            PackageSource::Conda(package) => (&mut build_only_packages, package, '='),
         };
         list.push(if version.is_empty() {
             package.to_owned()
         } else {
-            format!("{package}{sign}{version}")
+            format!("{package}{version_separator}{version}")
         });
-        named.push(format!("{}={package}", tool.name()));
+        tool_package_pairs.push(format!("{}={package}", tool.name()));
     }
-    let (script, lists) =
-        (include_str!("runtime.sh"), [shipped, from_npm, build_only, named].map(|it| it.join(" ")));
+    let (script, lists) = (
+        include_str!("runtime.sh"),
+        [shipped_packages, npm_packages, build_only_packages, tool_package_pairs]
+            .map(|it| it.join(" ")),
+    );
     let name =
         blake3::hash(format!("{script} {lists:?} {}", directory.display()).as_bytes()).to_hex();
     let installer = installer(context, variables.get(MIRROR_VARIABLE)).await?.display().to_string();
@@ -143,21 +151,21 @@ pub(super) fn record_version(
 
 /// Adds the remedies to a failure of the installer, or of a build with these `versions`.
 pub(super) fn with_advice(
-    mut failed: CommandError,
+    mut error: CommandError,
     versions: &BTreeMap<String, String>,
 ) -> CommandError {
-    if failed.message.contains("No space left on device") {
-        failed.message +=
+    if error.message.contains("No space left on device") {
+        error.message +=
             "\nThe disk of this server is full. Whatever is below /var/cache/baton may be deleted";
-    } else if failed.message.contains(NOT_INSTALLED) {
-        failed.message += "\nIf conda-forge lacks that version, write fewer of its numbers under [runtime], and loosen it in a Gemfile, too. If this server has no internet, name \
+    } else if error.message.contains(NOT_INSTALLED) {
+        error.message += "\nIf conda-forge lacks that version, write fewer of its numbers under [runtime], and loosen it in a Gemfile, too. If this server has no internet, name \
                            a mirror: baton env set MAMBA_CHANNEL_ALIAS --build=only. To use the servers' own programs, remove [runtime]";
     } else if let Some(versions) = describe_versions(versions) {
-        failed.message += &format!(
+        error.message += &format!(
             "\nThe build had {versions}. If the project was made for other versions, name them under [runtime]"
         );
     }
-    failed
+    error
 }
 
 pub(super) fn describe_versions(versions: &BTreeMap<String, String>) -> Option<String> {
@@ -172,29 +180,33 @@ async fn installer(
     context: &ClientContext,
     mirror: Option<&String>,
 ) -> Result<PathBuf, CommandError> {
-    let path = Path::new(DOWNLOAD_DIRECTORY).join(format!("micromamba-{VERSION}"));
-    if let Some(found) = SYSTEM_INSTALLERS
+    let path = Path::new(DOWNLOAD_DIRECTORY).join(format!("micromamba-{MICROMAMBA_VERSION}"));
+    if let Some(existing_path) = SYSTEM_INSTALLERS
         .map(PathBuf::from)
         .into_iter()
         .chain([path.clone()])
         .find(|it| it.is_file())
     {
-        return Ok(found);
+        return Ok(existing_path);
     }
-    let failed = |reason: String| {
+    let fetch_error = |reason: String| {
         CommandError::refused(format!(
-            "[runtime] needs micromamba {VERSION}, which cannot be fetched: {reason}\nPut it into /usr/local/bin on this server, or name a copy: baton \
+            "[runtime] needs micromamba {MICROMAMBA_VERSION}, which cannot be fetched: {reason}\nPut it into /usr/local/bin on this server, or name a copy: baton \
              env set {MIRROR_VARIABLE} --build=only. To use the servers' own programs, remove [runtime] from baton.toml"
         ))
     };
-    let download = FILES.iter().find(|(processor, ..)| *processor == std::env::consts::ARCH);
+    let download =
+        MICROMAMBA_FILES.iter().find(|(architecture, ..)| *architecture == std::env::consts::ARCH);
     let (_, name, hash) = download
-        .ok_or_else(|| failed(format!("baton knows none for {}", std::env::consts::ARCH)))?;
-    context
-        .print_progress(|| format!("fetching micromamba {VERSION}, which installs the runtimes"));
-    let address = mirror.cloned().unwrap_or_else(|| format!("{RELEASES}/{VERSION}/{name}"));
-    let bytes = fetch(&address).await.map_err(failed)?;
-    let stored = || {
+        .ok_or_else(|| fetch_error(format!("baton knows none for {}", std::env::consts::ARCH)))?;
+    context.print_progress(|| {
+        format!("fetching micromamba {MICROMAMBA_VERSION}, which installs the runtimes")
+    });
+    let address = mirror
+        .cloned()
+        .unwrap_or_else(|| format!("{MICROMAMBA_RELEASES_URL}/{MICROMAMBA_VERSION}/{name}"));
+    let bytes = fetch(&address).await.map_err(fetch_error)?;
+    let verify_and_store = || {
         FileAccess::Public.ensure_directory(DOWNLOAD_DIRECTORY)?;
         let mut file = temporary_file(DOWNLOAD_DIRECTORY, "micromamba")?;
         file.write_all(&bytes).and_then(|()| file.as_file().sync_all())?;
@@ -206,7 +218,7 @@ async fn installer(
         file.as_file().set_permissions(PermissionsExt::from_mode(0o755))?;
         file.persist(&path).map(drop).map_err(Into::into)
     };
-    stored().map_err(|it| failed(it.to_string())).map(|()| path)
+    verify_and_store().map_err(|it| fetch_error(it.to_string())).map(|()| path)
 }
 
 async fn fetch(address: &str) -> Result<Vec<u8>, String> {
@@ -230,16 +242,16 @@ async fn fetch(address: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// After the build, moves the runtimes into the files of the `release` if they are `shipped`, and
-/// otherwise deletes them.
+/// After the build, moves the runtimes into the files of the `release` if they are `is_shipped`,
+/// and otherwise deletes them.
 pub(super) fn ship_or_delete(
     checkout: &Path,
     release: &Path,
-    shipped: bool,
+    is_shipped: bool,
 ) -> Result<(), CommandError> {
     let (installed, destination) =
         (checkout.join(runtime::DIRECTORY), release.join(runtime::DIRECTORY));
-    let result = match shipped {
+    let result = match is_shipped {
         true if installed == destination => Ok(()),
         true => std::fs::rename(&installed, destination),
         false => baton_files::remove::tree(&installed),

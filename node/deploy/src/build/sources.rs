@@ -29,7 +29,7 @@ impl SourcesHash {
 
 /// Hashes the path, type, mode and content of everything in a directory. Times and owners differ in
 /// each checkout, and are ignored. Unlike packing, this accepts any file name, because the release
-/// may contain only the build's output. Blocks.
+/// may contain only the build's output. Does blocking I/O.
 pub(super) fn hash(directory: &Path) -> Result<SourcesHash, CommandError> {
     let mut walk = WalkBuilder::new(directory);
     walk.standard_filters(false)
@@ -41,13 +41,13 @@ pub(super) fn hash(directory: &Path) -> Result<SourcesHash, CommandError> {
     let paths: Result<Vec<_>, _> =
         walk.build().skip(1).map(|it| it.map(ignore::DirEntry::into_path)).collect();
     let hashes = parallel::map_items(&paths.map_err(CommandError::refused)?, |path| {
-        hash_one(directory, path)
+        hash_entry(directory, path)
             .map_err(|error| CommandError::refused(format!("{}: {error}", path.display())))
     })?;
     Ok(SourcesHash(blake3::hash(hashes.as_flattened())))
 }
 
-fn hash_one(directory: &Path, path: &Path) -> io::Result<[u8; 32]> {
+fn hash_entry(directory: &Path, path: &Path) -> io::Result<[u8; 32]> {
     let (metadata, mut hasher) = (path.symlink_metadata()?, blake3::Hasher::new());
     hasher.update(&(metadata.mode() & MODE_BITS).to_le_bytes());
     // No path contains a zero byte, so it works as a terminator.

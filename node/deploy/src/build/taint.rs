@@ -20,10 +20,10 @@ pub(super) const DIRECTORY: &str = "/var/cache/baton/+keys";
 /// State of the caches during a build.
 pub(super) struct CacheTaint {
     file: PathBuf,
-    valid: BTreeSet<String>,
+    unrevoked_keys: BTreeSet<String>,
     /// Whether a revoked key has built here. A container engine's cache is not deleted, so the
     /// build must not use it.
-    pub(super) is_revoked: bool,
+    pub(super) has_revoked_key: bool,
 }
 
 impl CacheTaint {
@@ -42,29 +42,31 @@ impl CacheTaint {
         if key.is_some_and(|key| keys.insert(key.key.to_string())) {
             store(&file, &keys)?;
         }
-        let mut revoked = context.client.credentials().await?;
-        revoked.retain(|known| known.is_revoked && keys.remove(&known.key));
-        if let Some(first) = revoked.first() {
+        let mut revoked_credentials = context.client.credentials().await?;
+        // Keep the revoked credentials that have built here, and take their keys out of `keys`.
+        revoked_credentials
+            .retain(|credential| credential.is_revoked && keys.remove(&credential.key));
+        if let Some(first_revoked) = revoked_credentials.first() {
             context.print_progress(|| {
                 format!(
                     "the key {} has built here and was revoked, so this build uses no cache",
-                    first.name
+                    first_revoked.name
                 )
             });
-            let staying = build_caches::remove(group).map_err(cache_error)?;
-            for mount in staying.mounts {
+            let leftovers = build_caches::remove(group).map_err(cache_error)?;
+            for mount in leftovers.mounts {
                 context.console.warn(&format!(
                     "warning: {} is a mount point, and keeps whatever that key has written there",
                     build_caches::home(group).join(mount).display()
                 ));
             }
         }
-        Ok(Self { file, valid: keys, is_revoked: !revoked.is_empty() })
+        Ok(Self { file, unrevoked_keys: keys, has_revoked_key: !revoked_credentials.is_empty() })
     }
 
     /// Forgets the revoked keys, after a build that has succeeded.
     pub(super) fn end(self) -> Result<(), CommandError> {
-        if self.is_revoked { store(&self.file, &self.valid) } else { Ok(()) }
+        if self.has_revoked_key { store(&self.file, &self.unrevoked_keys) } else { Ok(()) }
     }
 }
 

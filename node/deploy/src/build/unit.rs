@@ -77,7 +77,7 @@ pub(super) struct BuildContext<'a> {
     /// Whether nothing that an earlier build has made may be used.
     pub(super) is_clean: bool,
     /// Whether a container engine may use this server's registry logins.
-    pub(super) has_logins: bool,
+    pub(super) may_use_logins: bool,
 }
 
 impl BuildContext<'_> {
@@ -97,46 +97,47 @@ impl BuildContext<'_> {
     }
 }
 
-/// Runs `args` in the build's unit, and passes each line of output to the console and to `watch`.
-/// The guard stops any process that is left. An error includes the last lines of output.
+/// Runs `args` in the build's unit, and passes each line of output to the console and to `on_line`.
+/// The build's watchdog (`BuildGuard`) stops any process that is left. An error includes the last
+/// lines of output.
 pub(super) async fn run(
     context: &ClientContext,
     job: &BuildContext<'_>,
     settings: &[String],
     args: &[String],
-    mut watch: impl FnMut(&str),
+    mut on_line: impl FnMut(&str),
 ) -> Result<(), CommandError> {
     let group = job.group;
     // Secrets must be masked, because the output reaches CI logs and GitHub.
     let secrets = SecretRedactor::default();
     secrets.add_files(job.variables_file());
     let mut command = systemd_run(job, &unit_name(group), settings, args);
-    let started = Instant::now();
-    let running = command.spawn();
-    let mut running =
-        running.map_err(|error| CommandError::error(format!("systemd-run: {error}")))?;
+    let started_at = Instant::now();
+    let spawn_result = command.spawn();
+    let mut child =
+        spawn_result.map_err(|error| CommandError::error(format!("systemd-run: {error}")))?;
     // The build writes only to standard output. Standard error has only systemd-run's reason for
     // not starting it.
-    let errors = running.stderr.take().map(read_stderr);
+    let stderr_text = child.stderr.take().map(read_stderr);
     let mut lines = VecDeque::new();
-    let exit = match running.stdout.take() {
-        None => running.wait().await,
+    let exit = match child.stdout.take() {
+        None => child.wait().await,
         Some(output) => {
             let journal = JournalWriter::open(group);
             let print = |line: &str| {
-                watch(line);
+                on_line(line);
                 let line = secrets.redact(line);
                 context.console.warn(&line);
                 journal.write(&line);
             };
-            let mut shown = pin!(
+            let mut print_output = pin!(
                 context.await_step("the build's command", stream_output(print, output, &mut lines))
             );
             tokio::select! {
-                () = &mut shown => running.wait().await,
-                exit = running.wait() => {
+                () = &mut print_output => child.wait().await,
+                exit = child.wait() => {
                     // A build may have handed its output to a process that goes on.
-                    let _ = timeout(OUTPUT_GRACE, shown).await;
+                    let _ = timeout(OUTPUT_GRACE, print_output).await;
                     exit
                 }
             }
@@ -146,15 +147,15 @@ pub(super) async fn run(
     let lines = excerpt::extract(lines.iter().map(|line| secrets.redact(line)), ERROR_LINES);
     match exit.map_err(CommandError::error)?.success() {
         true => Ok(()),
-        false if started.elapsed() >= job.timeout => {
+        false if started_at.elapsed() >= job.timeout => {
             let reason = format!("not done after {} s", job.timeout.as_secs());
             Err(failure(&reason, lines))
         }
-        false => Err(explain(job, (lines, mentions_memory), errors).await),
+        false => Err(explain_failure(job, (lines, mentions_memory), stderr_text).await),
     }
 }
 
-/// Returns a command that runs `args` after a build, with the build's limits. It needs no guard,
+/// Returns a command that runs `args` after a build, with the build's limits. It needs no watchdog,
 /// because the time limit stops the unit.
 pub(super) fn query_command(
     job: &BuildContext<'_>,
@@ -171,14 +172,14 @@ pub(super) fn query_command(
 
 /// Runs a [`query_command`], and returns the beginning of its output, whatever its exit status.
 pub(super) async fn output(command: &mut tokio::process::Command) -> Result<String, CommandError> {
-    let running = command.kill_on_drop(true).spawn();
-    let mut running =
-        running.map_err(|error| CommandError::error(format!("systemd-run: {error}")))?;
+    let spawn_result = command.kill_on_drop(true).spawn();
+    let mut child =
+        spawn_result.map_err(|error| CommandError::error(format!("systemd-run: {error}")))?;
     let mut bytes = Vec::new();
-    if let Some(output) = running.stdout.take() {
+    if let Some(output) = child.stdout.take() {
         output.take(LINE_BYTES_MAX).read_to_end(&mut bytes).await.map_err(CommandError::error)?;
     }
-    bytes.extend(running.wait_with_output().await.map_err(CommandError::error)?.stderr);
+    bytes.extend(child.wait_with_output().await.map_err(CommandError::error)?.stderr);
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -192,9 +193,10 @@ fn systemd_run(
     command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
     // By default, the description in the journal would be the whole command line.
     command.arg(format!("--description=baton builds {} for {}", job.version, job.group));
-    let time = format!("RuntimeMaxSec={}ms", job.timeout.as_millis());
-    let all = LIMITS.into_iter().chain(settings.iter().chain([&time]).map(String::as_str));
-    for setting in all.filter(|it| baton_host::systemd_compat::supports(it)) {
+    let time_limit = format!("RuntimeMaxSec={}ms", job.timeout.as_millis());
+    let all_settings =
+        LIMITS.into_iter().chain(settings.iter().chain([&time_limit]).map(String::as_str));
+    for setting in all_settings.filter(|it| baton_host::systemd_compat::supports(it)) {
         command.args(["-p", setting]);
     }
     command.arg("--").args(args.iter().map(|it| escape_dollars(it)));
@@ -219,9 +221,9 @@ async fn read_stderr(errors: impl AsyncRead + Unpin) -> String {
 /// Prints the output of a build as it comes, and keeps its last lines. Standard output is for
 /// results, so this goes to standard error.
 async fn stream_output(
-    mut warn: impl FnMut(&str),
+    mut print_line: impl FnMut(&str),
     output: impl AsyncRead + Unpin,
-    last: &mut VecDeque<String>,
+    last_lines: &mut VecDeque<String>,
 ) {
     let mut output = BufReader::new(output);
     loop {
@@ -233,16 +235,16 @@ async fn stream_output(
         let line = String::from_utf8_lossy(&line);
         // A progress bar writes over its line again and again.
         let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
-        warn(line);
-        if last.len() == excerpt::INPUT_LINES_MAX {
-            last.pop_front();
+        print_line(line);
+        if last_lines.len() == excerpt::INPUT_LINES_MAX {
+            last_lines.pop_front();
         }
-        last.push_back(line.to_owned());
+        last_lines.push_back(line.to_owned());
     }
 }
 
 /// Finds out why a build has failed. `errors` are the messages of systemd-run.
-async fn explain(
+async fn explain_failure(
     job: &BuildContext<'_>,
     (mut lines, mentions_memory): (Vec<String>, bool),
     errors: Option<impl Future<Output = String>>,

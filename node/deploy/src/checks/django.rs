@@ -44,20 +44,23 @@ pub(crate) struct TargetGroup<'a> {
 /// Returns the command that prints the settings of the project in `files`. Returns `None` unless
 /// that is a Django project with a virtual environment.
 pub(crate) fn query_command(spec: &ServiceSpec, files: &Path) -> Option<Vec<String>> {
-    let (member, command) = match spec.run.command.as_slice() {
+    let (project_dir, command) = match spec.run.command.as_slice() {
         [env, option, member, rest @ ..] if env == "env" && option == "-C" => {
             (member.as_str(), rest)
         }
         command => (".", command),
     };
     // Root follows no link of the build here, and only learns whether the names exist.
-    let has = |path: &str| files.join(member).join(path).symlink_metadata().is_ok();
-    let python =
-        PYTHON_PATHS.into_iter().find(|python| has(python)).filter(|_| has("manage.py"))?;
+    let project_has = |path: &str| files.join(project_dir).join(path).symlink_metadata().is_ok();
+    let python = PYTHON_PATHS
+        .into_iter()
+        .find(|python| project_has(python))
+        .filter(|_| project_has("manage.py"))?;
     let args = command.iter().flat_map(|word| word.split([' ', ':']));
     let module =
         args.into_iter().find(|word| matches!(word.rsplit('.').next(), Some("wsgi" | "asgi")));
-    let args = ["/usr/bin/env", "-C", member, python, "-c", SCRIPT, module.unwrap_or_default()];
+    let args =
+        ["/usr/bin/env", "-C", project_dir, python, "-c", SCRIPT, module.unwrap_or_default()];
     Some(args.map(str::to_owned).into())
 }
 
@@ -87,38 +90,48 @@ impl DjangoSettings {
         }
         let domains =
             Vec::from_iter(target.settings.domains.names.iter().map(|domain| domain.as_str()));
-        let probed = spec
+        let probe_host = spec
             .ready
-            .question
+            .http_options
             .headers
             .get("host")
             .map(|host| host.split(':').next().unwrap_or_default());
         // With DEBUG, an empty list allows the probe's own address.
-        let address =
+        let probe_address =
             (domains.is_empty() && !(self.debug && self.hosts.is_empty())).then_some("127.0.0.1");
-        let mut refused = Vec::from_iter(domains.iter().copied().chain(probed.or(address)));
-        refused.retain(|name| !allows(&self.hosts, &name.to_ascii_lowercase()));
-        refused.dedup();
-        if !refused.is_empty() {
+        let mut rejected_hosts =
+            Vec::from_iter(domains.iter().copied().chain(probe_host.or(probe_address)));
+        rejected_hosts.retain(|name| !allows(&self.hosts, &name.to_ascii_lowercase()));
+        rejected_hosts.dedup();
+        if !rejected_hosts.is_empty() {
             problems.push(format!(
                 "Django answers 400 for {}, because ALLOWED_HOSTS lacks that. Add it there, or to the variable that the settings read",
-                refused.join(", ")
+                rejected_hosts.join(", ")
             ));
         }
-        let written = self.databases.iter().map(|path| ("its SQLite database", path));
-        for (what, path) in written.chain(self.uploads.iter().map(|path| ("uploads", path))) {
-            let Ok(inside) = path.strip_prefix(target.directory) else { continue };
-            if inside.as_os_str().is_empty()
-                || target.persist.iter().any(|kept| inside.starts_with(kept))
+        let database_paths = self.databases.iter().map(|path| ("its SQLite database", path));
+        for (description, path) in
+            database_paths.chain(self.uploads.iter().map(|path| ("uploads", path)))
+        {
+            let Ok(relative_path) = path.strip_prefix(target.directory) else { continue };
+            if relative_path.as_os_str().is_empty()
+                || target
+                    .persist
+                    .iter()
+                    .any(|persisted_path| relative_path.starts_with(persisted_path))
             {
                 continue;
             }
-            let inside = inside.display().to_string();
-            let fate = match spec.writable.iter().any(|own| Path::new(&inside).starts_with(own)) {
+            let relative_text = relative_path.display().to_string();
+            let consequence = match spec
+                .writable
+                .iter()
+                .any(|writable_path| Path::new(&relative_text).starts_with(writable_path))
+            {
                 true => "which the next release does not see",
                 false => "which is read-only",
             };
-            problems.push(format!("Django keeps {what} in {inside}, {fate}. To keep that path: baton group set {group} --persist {inside}"));
+            problems.push(format!("Django keeps {description} in {relative_text}, {consequence}. To keep that path: baton group set {group} --persist {relative_text}"));
         }
         // A user's own nginx or config snippets may serve these files.
         let has_only_batons_site =

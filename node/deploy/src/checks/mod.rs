@@ -23,29 +23,31 @@ use baton_source::{definition, migrations};
 /// Warns of migrations that nothing runs, and of an unsuitable PHP version.
 pub(crate) async fn check_sources(context: &ClientContext, group: &GroupName, sources: &Path) {
     let Some(spec) = definition::spec_of(sources) else { return };
-    let in_service = current_link(&context.data_dir, group);
+    let current_release = current_link(&context.data_dir, group);
     let settings =
         local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
     let is_php = settings
         .as_ref()
         .is_some_and(|config| config.site == Some(baton_host::site::SiteKind::Php));
-    let is_static = spec.is_files && !is_php;
-    let is_run =
+    let is_static = spec.is_files_only && !is_php;
+    let runs_migrations =
         !spec.tasks.is_empty() || migrations::is_migration_command(&spec.run.command.join(" "));
-    if let Some(directory) = migrations::find_directory(sources).filter(|_| !is_run && !is_static) {
-        let names = |top: &Path| {
-            let entries = top.join(&directory).read_dir().ok()?;
+    if let Some(directory) =
+        migrations::find_directory(sources).filter(|_| !runs_migrations && !is_static)
+    {
+        let migration_names = |root: &Path| {
+            let entries = root.join(&directory).read_dir().ok()?;
             Some(entries.flatten().map(|entry| entry.file_name()).collect_set())
         };
         // After the first deployment, repeat the warning only for a new migration.
-        let is_new =
-            match names(&in_service).zip(names(sources)) {
-                Some((old, new)) => !new.is_subset(&old),
+        let has_new_migration =
+            match migration_names(&current_release).zip(migration_names(sources)) {
+                Some((deployed_names, source_names)) => !source_names.is_subset(&deployed_names),
                 None => context.client.status().await.is_ok_and(|status| {
                     status.group(group).is_some_and(|view| view.version.is_none())
                 }),
             };
-        if is_new {
+        if has_new_migration {
             context.console.warn(&format!("warning: {}", migrations::warning(&directory)));
         }
     }
@@ -58,19 +60,20 @@ pub(crate) async fn check_sources(context: &ClientContext, group: &GroupName, so
 async fn compare_php(context: &ClientContext, sources: &Path) {
     let platform = PhpRequirements::read(sources);
     let Some(range) = &platform.php else { return };
-    let demands = ReleaseRequirements {
+    let requirements = ReleaseRequirements {
         programs: [("php".to_owned(), Necessity::Likely)].into(),
         ..ReleaseRequirements::default()
     };
-    let here = RequirementsReport::check("the release", &demands).await.versions.remove("php");
-    if let Some(version) = here.filter(|version| !platform.accepts(version)) {
+    let installed_version =
+        RequirementsReport::check("the release", &requirements).await.versions.remove("php");
+    if let Some(version) = installed_version.filter(|version| !platform.accepts(version)) {
         context.console.warn(&format!(
             "warning: composer.json needs PHP {range}, and this server has {version}. Install a fitting PHP-FPM on the servers"
         ));
     }
 }
 
-/// Rejects finished files in which the script of a command is missing. Blocks.
+/// Rejects finished files in which the script of a command is missing. Does blocking I/O.
 pub(crate) fn check_files(
     context: &ClientContext,
     group: &GroupName,
@@ -79,12 +82,15 @@ pub(crate) fn check_files(
     let Some(spec) = definition::spec_of(files).filter(|spec| spec.container.is_none()) else {
         return Ok(());
     };
-    let unit = local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
-    let in_service = current_link(&context.data_dir, group);
+    let group_config =
+        local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
+    let current_release = current_link(&context.data_dir, group);
+    // A file is on the server if it is persisted, or lies in the service's directory without
+    // belonging to the current release.
     let is_on_server = |path: &Path| {
-        unit.as_ref().map(|settings| &settings.unit).is_some_and(|unit| {
-            persist::paths(unit).iter().any(|kept| path.starts_with(kept))
-                || (unit.directory.join(path).exists() && !in_service.join(path).exists())
+        group_config.as_ref().map(|settings| &settings.unit).is_some_and(|unit| {
+            persist::paths(unit).iter().any(|persisted_path| path.starts_with(persisted_path))
+                || (unit.directory.join(path).exists() && !current_release.join(path).exists())
         })
     };
     script::check(&spec, files, is_on_server).map_err(CommandError::refused)

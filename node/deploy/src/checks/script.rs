@@ -44,30 +44,32 @@ impl<'a> Script<'a> {
             program.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
         let (_, extensions) = INTERPRETERS.iter().find(|(interpreter, _)| *interpreter == name)?;
         let index = arguments.iter().position(|word| !word.starts_with('-'))?;
-        let (options, word) = (arguments.get(..index)?, arguments.get(index)?);
-        // The word may be the value of an option, such as a module of `-m` or `--require`.
+        let (options, argument) = (arguments.get(..index)?, arguments.get(index)?);
+        // The argument may be the value of an option, such as a module of `-m` or `--require`.
         let is_script = match options.last() {
             None => name != "java",
             Some(option) if option == "-jar" => true,
             Some(option) => {
-                let has_value = option.contains('=')
+                let takes_no_further_value = option.contains('=')
                     || option.starts_with("--no-")
                     || option.starts_with("--enable-")
                     || option == "-u";
-                has_value
-                    && Path::new(word).extension().is_some_and(|actual| {
+                takes_no_further_value
+                    && Path::new(argument).extension().is_some_and(|actual| {
                         extensions.iter().any(|extension| actual == *extension)
                     })
             }
         };
         let script =
-            Self { directory: Path::new(directory), argument: word, is_for_node: name == "node" };
-        let is_inside = script
+            Self { directory: Path::new(directory), argument, is_for_node: name == "node" };
+        let is_inside_release = script
             .directory
-            .join(word)
+            .join(argument)
             .components()
             .all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
-        (is_script && is_inside && !word.contains('$') && word != "inspect").then_some(script)
+        // A `$` starts a variable, and `inspect` is a subcommand of node.
+        (is_script && is_inside_release && !argument.contains('$') && argument != "inspect")
+            .then_some(script)
     }
 
     /// Returns the paths in the release at which the interpreter looks.
@@ -93,14 +95,14 @@ pub(super) fn check(
     let workers =
         spec.workers.iter().map(|(name, run)| (format!("the worker {name}"), &run.command));
     let tasks =
-        spec.tasks.iter().map(|task| (format!("the task {}", task.title.name), &task.command));
+        spec.tasks.iter().map(|task| (format!("the task {}", task.summary.name), &task.command));
     for (owner, command) in
         [("the service".to_owned(), &spec.run.command)].into_iter().chain(workers).chain(tasks)
     {
         let Some(script) = Script::from_command(command) else { continue };
         let candidates = script.candidate_paths();
-        let existing = candidates.iter().find(|path| files.join(path).exists());
-        let remedy = match existing {
+        let existing_path = candidates.iter().find(|path| files.join(path).exists());
+        let remedy = match existing_path {
             _ if candidates.iter().any(|path| is_on_server(path)) => continue,
             Some(path) if !path.as_os_str().is_empty() && exclusions.excludes_file(path) => {
                 "exclude in baton.toml leaves that out of the release".to_owned()
@@ -111,9 +113,9 @@ pub(super) fn check(
                     "the release has no such file. Correct the command or the build in baton.toml"
                         .to_owned()
                 }
-                others => format!(
+                similar_files => format!(
                     "the release has no such file. It has {}. If that is meant, write its path into the command in baton.toml",
-                    list_paths(others)
+                    list_paths(similar_files)
                 ),
             },
         };
@@ -127,17 +129,17 @@ pub(super) fn check(
 
 /// Returns the files of a release that have the name of one of these paths, the most similar first.
 fn files_with_same_name(files: &Path, candidates: &[PathBuf]) -> Vec<PathBuf> {
-    let mut found = DirectoryScan::new(files).files;
-    found.retain(|file| {
+    let mut matching_files = DirectoryScan::new(files).files;
+    matching_files.retain(|file| {
         candidates.iter().any(|path| path.file_name() == file.file_name())
-            && !file
-                .iter()
-                .any(|part| THIRD_PARTY_DIRECTORIES.iter().any(|foreign| part == *foreign))
+            && !file.iter().any(|part| {
+                THIRD_PARTY_DIRECTORIES.iter().any(|third_party_name| part == *third_party_name)
+            })
     });
-    found.sort_by_key(|file| {
+    matching_files.sort_by_key(|file| {
         (!candidates.iter().any(|path| file.ends_with(path)), file.iter().count(), file.clone())
     });
-    found
+    matching_files
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The follower's loop: collects the facts that `baton_rollout::follow` needs, and runs the steps
-//! that it decides on.
+//! Main loop of `baton follow`: collects the facts that `baton_rollout::follow` needs, and runs the
+//! steps that it decides on. A target is a push or a GitHub release to deploy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,9 +48,9 @@ pub(super) struct FollowDriver<'a> {
     pub(super) source: FollowedSource,
     group: &'a GroupName,
     /// Group that gets each target first.
-    after: Option<&'a GroupName>,
+    predecessor: Option<&'a GroupName>,
     reporter: Option<GithubReporter>,
-    decisions: follow::Follower,
+    state_machine: follow::Follower,
     /// Why the last check decided to wait.
     wait_reason: Option<String>,
     /// Since when pushes have been waiting for the `after` group.
@@ -63,15 +63,27 @@ const HELD_UP_THRESHOLD: Duration = Duration::from_secs(30 * 60);
 
 /// Returns the arguments with which another server would follow the same source.
 fn arguments(settings: &FollowSettings) -> Vec<String> {
-    let FollowSettings { source, releases, asset, after, token_file, api, .. } = settings;
+    let FollowSettings {
+        source,
+        follows_releases: releases,
+        asset,
+        predecessor: after,
+        token_file,
+        api_url: api,
+        ..
+    } = settings;
     // In an ssh URL, the user name is not a token, so it can stay.
-    let is_plain = source.starts_with("git+ssh://")
+    let is_safe_to_show = source.starts_with("git+ssh://")
         && Repository::parse(source).is_some_and(|repository| !repository.has_password());
     let args = [
-        Some(if is_plain { source.clone() } else { Repository::without_credentials(source) }),
+        Some(if is_safe_to_show {
+            source.clone()
+        } else {
+            Repository::without_credentials(source)
+        }),
         releases.then(|| "--releases".to_owned()),
         asset.as_ref().map(|name| format!("--asset={name}")),
-        after.as_ref().map(|first| format!("--after={first}")),
+        after.as_ref().map(|predecessor| format!("--after={predecessor}")),
         token_file.as_ref().map(|path| format!("--github-token-file={}", path.display())),
         (api != baton_source::github::DEFAULT_API_URL && !api.contains('@'))
             .then(|| format!("--api={api}")),
@@ -84,7 +96,7 @@ impl<'a> FollowDriver<'a> {
         context: &'a ClientContext,
         settings: &'a FollowSettings,
     ) -> Result<Self, CommandError> {
-        let FollowSettings { source, group, api, .. } = settings;
+        let FollowSettings { source, group, api_url: api, .. } = settings;
         check_key(context, group)?;
         let repository = Repository::parse(source).ok_or_else(|| {
             let text = format!(
@@ -101,7 +113,7 @@ impl<'a> FollowDriver<'a> {
             )),
             None => None,
         };
-        let source = match settings.releases {
+        let source = match settings.follows_releases {
             true => {
                 let (asset, api) = (settings.asset.clone(), Some(api.clone()));
                 let asset = AssetOptions { asset, api, ..AssetOptions::default() };
@@ -113,9 +125,9 @@ impl<'a> FollowDriver<'a> {
             context,
             source,
             group,
-            after: settings.after.as_ref(),
+            predecessor: settings.predecessor.as_ref(),
             reporter,
-            decisions: follow::Follower::new(group.clone(), settings.after.clone()),
+            state_machine: follow::Follower::new(group.clone(), settings.predecessor.clone()),
             wait_reason: None,
             waiting_since: None,
             arguments: arguments(settings),
@@ -127,27 +139,29 @@ impl<'a> FollowDriver<'a> {
         self.context.console.print(&format!("following {} for {}", self.source, self.group));
         let mut last_error = String::new();
         loop {
-            let waited = self.wait_reason.take();
-            let checked = self.check().await;
-            if let Some(reason) = self.wait_reason.as_ref().filter(|_| self.wait_reason != waited) {
+            let previous_wait_reason = self.wait_reason.take();
+            let check_result = self.check().await;
+            if let Some(reason) =
+                self.wait_reason.as_ref().filter(|_| self.wait_reason != previous_wait_reason)
+            {
                 self.context.console.print(reason);
             }
-            self.record(checked.as_ref().err());
-            let waits = match checked {
-                Ok(waits) => {
+            self.store_state(check_result.as_ref().err());
+            let is_rollout_running = match check_result {
+                Ok(is_running) => {
                     last_error.clear();
-                    waits
+                    is_running
                 }
-                Err(failed) => {
+                Err(error) => {
                     // Print a persistent error only once.
-                    if failed.message != last_error {
-                        self.context.console.print(&failed.message);
-                        last_error = failed.message;
+                    if error.message != last_error {
+                        self.context.console.print(&error.message);
+                        last_error = error.message;
                     }
                     false
                 }
             };
-            if waits {
+            if is_rollout_running {
                 tokio::time::sleep(CHECK_INTERVAL_MIN).await;
                 continue;
             }
@@ -161,16 +175,16 @@ impl<'a> FollowDriver<'a> {
     }
 
     /// Records the state after a check. Errors are ignored, as the journal has the same facts.
-    fn record(&self, failed: Option<&CommandError>) {
-        let (frozen, failure) = match failed {
+    fn store_state(&self, error: Option<&CommandError>) {
+        let (freeze_reason, failure) = match error {
             Some(CommandError { message, exit: Exit::Frozen }) => (Some(message), None),
-            other => (None, other.map(|failed| failed.message.clone())),
+            other => (None, other.map(|error| error.message.clone())),
         };
-        let rejection = self.decisions.rejection_reason();
+        let rejection = self.state_machine.rejection_reason();
         let state = FollowerState {
             group: self.group.clone(),
             source: self.source.to_string(),
-            waits: frozen.or(self.wait_reason.as_ref()).map(|it| first_line(it).to_owned()),
+            waits: freeze_reason.or(self.wait_reason.as_ref()).map(|it| first_line(it).to_owned()),
             obstacle: failure.or(rejection).map(|it| first_line(&it).to_owned()),
             is_held_up: self
                 .waiting_since
@@ -186,30 +200,32 @@ impl<'a> FollowDriver<'a> {
         let mut facts = FollowFacts::new(self.past_rollouts().await?);
         let waiting_since = self.waiting_since.take();
         loop {
-            match self.decisions.next(clock::now(), &facts) {
+            match self.state_machine.next(clock::now(), &facts) {
                 FollowStep::AwaitRollout { reason } => {
                     self.wait_reason = reason;
                     return Ok(true);
                 }
                 FollowStep::Conclude(result) => {
-                    self.record(None); // the next steps can take minutes, and the old reason to wait is gone
+                    self.store_state(None); // the next steps can take minutes, and the old reason to wait is gone
                     if let Some(result) = result {
                         self.report(&result);
                     }
                 }
                 FollowStep::ReadSource => match self.latest().await? {
-                    LatestTarget::Ready(target) => facts.latest = Some(target),
+                    LatestTarget::Ready(target) => facts.latest_target = Some(target),
                     LatestTarget::Incomplete(reason) => return Err(CommandError::error(reason)),
                 },
-                FollowStep::ReadPredecessor(first) => {
-                    facts.past_of_predecessor = Some(self.past_rollouts_of(&first).await?)
+                FollowStep::ReadPredecessor(predecessor) => {
+                    facts.predecessor_rollouts = Some(self.past_rollouts_of(&predecessor).await?)
                 }
                 FollowStep::Report(result) => self.report(&result),
                 FollowStep::Wait { reason } => {
                     self.waiting_since =
                         reason.as_ref().map(|_| waiting_since.unwrap_or_else(Instant::now));
-                    let withheld = || facts.latest.as_ref()?.skip_reason(self.group, &facts.past);
-                    self.wait_reason = reason.or_else(withheld);
+                    let skip_reason = || {
+                        facts.latest_target.as_ref()?.skip_reason(self.group, &facts.past_rollouts)
+                    };
+                    self.wait_reason = reason.or_else(skip_reason);
                     return Ok(false);
                 }
                 FollowStep::Deploy(target) => return self.deploy(&target, &facts).await,
@@ -221,18 +237,18 @@ impl<'a> FollowDriver<'a> {
     /// deployed yet, if it cannot.
     pub(super) async fn validate(&self) -> Result<Option<String>, CommandError> {
         let latest = self.latest().await?;
-        let past = self.past_rollouts().await?;
-        self.past_rollouts_of(self.after.unwrap_or(self.group)).await?;
+        let past_rollouts = self.past_rollouts().await?;
+        self.past_rollouts_of(self.predecessor.unwrap_or(self.group)).await?;
         Ok(match latest {
-            LatestTarget::Ready(target) => target.skip_reason(self.group, &past),
+            LatestTarget::Ready(target) => target.skip_reason(self.group, &past_rollouts),
             LatestTarget::Incomplete(reason) => Some(reason),
         })
     }
 
     /// Returns the latest push or release.
     async fn latest(&self) -> Result<LatestTarget, CommandError> {
-        let (source, last) = (self.source.clone(), self.decisions.latest().cloned());
-        tokio::task::spawn_blocking(move || source.latest(last))
+        let (source, previous_target) = (self.source.clone(), self.state_machine.latest().cloned());
+        tokio::task::spawn_blocking(move || source.latest(previous_target))
             .await
             .map_err(CommandError::error)?
     }
@@ -257,16 +273,16 @@ impl<'a> FollowDriver<'a> {
         // The first check after a freeze window deploys whatever is the latest by then.
         plan::check_freeze(&plan::fetch(&self.context.client, self.group, None).await?)?;
         // A build that has failed stays a problem while it is tried again.
-        let rejection = self.decisions.rejection_reason().map(CommandError::refused);
-        let attempt = self.decisions.begin_attempt(target.clone(), facts);
+        let rejection = self.state_machine.rejection_reason().map(CommandError::refused);
+        let attempt = self.state_machine.begin_attempt(target.clone(), facts);
         self.context.console.print(&format!("new {target}"));
-        let supply = attempt.choose_release(&self.releases().await?);
-        if let ReleaseChoice::New(_) = supply {
+        let release_choice = attempt.choose_release(&self.releases().await?);
+        if let ReleaseChoice::New(_) = release_choice {
             self.wait_reason = Some(format!("{target} is being fetched and built"));
         }
-        self.record(rejection.as_ref());
-        let started = Instant::now();
-        let start_result = self.start_rollout(&attempt, supply.clone()).await;
+        self.store_state(rejection.as_ref());
+        let started_at = Instant::now();
+        let start_result = self.start_rollout(&attempt, release_choice.clone()).await;
         self.wait_reason = None;
         let outcome = match start_result {
             Ok(_) => {
@@ -279,14 +295,16 @@ impl<'a> FollowDriver<'a> {
                 }
                 AttemptOutcome::UnderWay
             }
-            Err(_) if self.is_overtaken(&attempt, &supply).await? => AttemptOutcome::UnderWay,
-            Err(CommandError { message, exit: Exit::Refused }) => {
-                AttemptOutcome::Refused { reason: message, took: started.elapsed() }
+            Err(_) if self.is_overtaken(&attempt, &release_choice).await? => {
+                AttemptOutcome::UnderWay
             }
-            Err(failed) => return Err(failed),
+            Err(CommandError { message, exit: Exit::Refused }) => {
+                AttemptOutcome::Refused { reason: message, took: started_at.elapsed() }
+            }
+            Err(error) => return Err(error),
         };
         let is_under_way = outcome == AttemptOutcome::UnderWay;
-        if let Some(result) = self.decisions.end_attempt(clock::now(), attempt, outcome) {
+        if let Some(result) = self.state_machine.end_attempt(clock::now(), attempt, outcome) {
             self.report(&result);
         }
         Ok(is_under_way)
@@ -295,44 +313,44 @@ impl<'a> FollowDriver<'a> {
     async fn is_overtaken(
         &self,
         attempt: &Attempt,
-        supply: &ReleaseChoice,
+        release_choice: &ReleaseChoice,
     ) -> Result<bool, CommandError> {
         let last_rollout = FollowFacts::new(self.past_rollouts().await?).last_rollout();
-        Ok(attempt.is_overtaken(supply, last_rollout, &self.releases().await?))
+        Ok(attempt.is_overtaken(release_choice, last_rollout, &self.releases().await?))
     }
 
     /// Makes the release if necessary, and starts its rollout.
     async fn start_rollout(
         &self,
         attempt: &Attempt,
-        supply: ReleaseChoice,
+        release_choice: ReleaseChoice,
     ) -> Result<Accepted, CommandError> {
-        let after = Some(attempt.after());
-        let (what, input, version, direction) = match supply {
+        let expected_last_rollout = Some(attempt.preceding_rollout());
+        let (input_name, input, version, direction) = match release_choice {
             ReleaseChoice::Known(id, direction) => {
                 (id.to_string(), Input::Release(id.to_string()), None, direction)
             }
             ReleaseChoice::New(version) => {
                 let repository =
                     self.source.repository().with_reference(attempt.target().reference());
-                let (what, place) =
+                let (repository_name, location) =
                     (repository.to_string(), SourceLocation::Repository(repository));
                 let files = FileInput {
-                    location: place,
+                    location,
                     asset: self.source.asset(),
                     image: Default::default(),
-                    builds: false,
+                    runs_build: false,
                 };
-                (what, Input::Files(files), version, RolloutDirection::Once)
+                (repository_name, Input::Files(files), version, RolloutDirection::Once)
             }
         };
-        let request = DeployOptions {
-            after,
+        let options = DeployOptions {
+            expected_last_rollout,
             version,
             direction,
-            ..DeployOptions::new(what, self.group.clone())
+            ..DeployOptions::new(input_name, self.group.clone())
         };
-        crate::deploy(self.context, &input, &request).await
+        crate::deploy(self.context, &input, &options).await
     }
 
     /// Returns the registered releases of the group's service.
@@ -341,20 +359,22 @@ impl<'a> FollowDriver<'a> {
         let service_of = |name: &GroupName| status.group(name)?.service.clone();
         // Before its first deployment, a group has no service. Unless it follows its own asset, it
         // uses the service of the `after` group.
-        let first = self.after.filter(|_| self.source.asset().asset.is_none());
-        let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
+        let predecessor = self.predecessor.filter(|_| self.source.asset().asset.is_none());
+        let Some(service) = service_of(self.group).or_else(|| service_of(predecessor?)) else {
             return Ok(Vec::new());
         };
         let builds = self.context.client.builds(&self.group).await?.releases;
-        let builds =
+        let outdated_builds =
             builds.iter().filter(|build| build.is_revoked || !build.other_values.is_empty());
-        // An asset was built elsewhere.
-        let other = Vec::from_iter(
-            builds.filter(|_| self.source.asset().asset.is_none()).map(|it| it.id.to_string()),
+        // An asset was built elsewhere, so this server's build variables do not matter for it.
+        let outdated_ids = Vec::from_iter(
+            outdated_builds
+                .filter(|_| self.source.asset().asset.is_none())
+                .map(|it| it.id.to_string()),
         );
-        let known = |release: ReleaseView| {
+        let to_known_release = |release: ReleaseView| {
             Ok(KnownRelease {
-                has_different_variables: other.contains(&release.id),
+                has_different_variables: outdated_ids.contains(&release.id),
                 id: release.id.parse().map_err(CommandError::error)?,
                 version: release.version,
                 commit: release
@@ -365,23 +385,23 @@ impl<'a> FollowDriver<'a> {
             })
         };
         let releases = self.context.client.releases().await?.into_iter();
-        releases.filter(|it| it.registered && it.service == service).map(known).collect()
+        releases.filter(|it| it.registered && it.service == service).map(to_known_release).collect()
     }
 
     /// Prints the result for a target, and reports it to GitHub. The next deployment does not wait
     /// for GitHub.
     fn report(
         &self,
-        follow::TargetReport { target, verdict, description: why }: &follow::TargetReport,
+        follow::TargetReport { target, status: verdict, description }: &follow::TargetReport,
     ) {
         let state = match verdict {
             DeploymentStatus::Success => GithubStatus::Success,
             DeploymentStatus::Failure => GithubStatus::Failure,
             DeploymentStatus::Error => GithubStatus::Error,
         };
-        self.context.console.print(&format!("{target}: {state}: {why}"));
+        self.context.console.print(&format!("{target}: {state}: {description}"));
         if let Some(reporter) = &self.reporter {
-            reporter.report(target.commit(), state, why);
+            reporter.report(target.commit(), state, description);
         }
     }
 }
@@ -389,7 +409,7 @@ impl<'a> FollowDriver<'a> {
 fn summary_from_view(view: view::PastRolloutView) -> Result<RolloutSummary, CommandError> {
     let phase = match (view.over, view.phase) {
         _ if view.awaits_correction => PastPhase::Failed,
-        (false, Some(RolloutState::Paused)) => PastPhase::Paused { back: view.back },
+        (false, Some(RolloutState::Paused)) => PastPhase::Paused { is_rolling_back: view.back },
         (false, _) => PastPhase::UnderWay,
         (true, Some(RolloutState::Done)) => PastPhase::Done,
         (true, Some(RolloutState::RolledBack)) => PastPhase::RolledBack,

@@ -35,12 +35,12 @@ pub struct FollowSettings {
     /// Branch or repository, as the user has written it.
     pub source: String,
     /// Whether the releases on GitHub are followed, and not a branch.
-    pub releases: bool,
+    pub follows_releases: bool,
     /// Name of the archive that is attached to each release.
     pub asset: Option<String>,
     pub group: GroupName,
     /// Group that gets each push first.
-    pub after: Option<GroupName>,
+    pub predecessor: Option<GroupName>,
     /// Time between two checks.
     pub interval: Duration,
     /// Address for webhooks.
@@ -48,7 +48,7 @@ pub struct FollowSettings {
     /// Absolute path of the file with a GitHub token.
     pub token_file: Option<PathBuf>,
     /// Address of GitHub's API.
-    pub api: String,
+    pub api_url: String,
 }
 
 /// Installs and starts a systemd unit that follows the source. Returns the name of the unit.
@@ -57,10 +57,10 @@ pub async fn install(
     settings: &FollowSettings,
 ) -> Result<String, CommandError> {
     let follower = FollowDriver::new(context, settings)?;
-    let incomplete = follower.validate().await?;
-    incomplete.iter().for_each(|reason| context.print_progress(|| reason.clone()));
+    let wait_reason = follower.validate().await?;
+    wait_reason.iter().for_each(|reason| context.print_progress(|| reason.clone()));
     let unit = unit::install(context, settings, follower.source.repository()).await?;
-    if incomplete.is_none() {
+    if wait_reason.is_none() {
         unit::check_without_shell(context, &settings.group).await;
     }
     Ok(unit)
@@ -77,17 +77,17 @@ pub async fn run(
     if let Some(address) = settings.webhook {
         tokio::spawn(webhook::listen(address, Arc::clone(&trigger)).await?);
     }
-    let is_unit = unit::is_this_process(&settings.group);
+    let runs_as_unit = unit::is_this_process(&settings.group);
     let is_removed = tokio::select! {
         () = follower.follow(settings.interval, &trigger) => false,
-        () = await_removal(context, &settings.group, is_unit) => true,
+        () = await_removal(context, &settings.group, runs_as_unit) => true,
         _ = shutdown => false,
     };
     let _ = follower_state::remove(&context.data_dir, &settings.group); // none before the first check
     if is_removed {
         context.console.print(&format!("{} is removed, so its follower ends", settings.group));
     }
-    if is_removed && is_unit {
+    if is_removed && runs_as_unit {
         unit::remove(&settings.group, unit::StopMode::Later)
     } else {
         Ok(())
@@ -97,8 +97,8 @@ pub async fn run(
 /// Waits until the group is removed. The follower must then stop, or a later group of the same name
 /// would get the pushes.
 ///
-/// A unit passes `has_existed`: it is only installed for an existing group, and its server may have
-/// been off during the removal.
+/// A follower that runs as a unit passes `true` for `has_existed`: the unit is only installed for
+/// an existing group, and its server may have been off during the removal.
 async fn await_removal(context: &ClientContext, group: &GroupName, mut has_existed: bool) {
     loop {
         if context.client.past_rollouts(group).await.is_ok() {
@@ -106,7 +106,7 @@ async fn await_removal(context: &ClientContext, group: &GroupName, mut has_exist
         } else if has_existed
             && let Ok(status) = context.client.status().await
             // Only the leader's response counts, because a daemon that has just started may know no
-            // group yet.
+            // group yet. Only that response lists the unreachable nodes.
             && status.silent.is_some()
             && status.group(group).is_none()
         {

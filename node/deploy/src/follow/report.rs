@@ -72,10 +72,10 @@ struct CreatedDeployment {
 
 impl GithubReporter {
     pub fn new(github: GithubClient, group: &GroupName, console: Arc<dyn Console>) -> Self {
-        let (waiting, reports) = mpsc::channel(QUEUE_CAPACITY);
+        let (queue, reports) = mpsc::channel(QUEUE_CAPACITY);
         let sender = ReportSender { github, group: group.clone(), console: Arc::clone(&console) };
         tokio::spawn(sender.run(reports));
-        Self { queue: waiting, console }
+        Self { queue, console }
     }
 
     /// Reports that a deployment has begun, or its result.
@@ -93,13 +93,15 @@ impl GithubReporter {
 impl ReportSender {
     async fn run(self, mut reports: mpsc::Receiver<CommitReport>) {
         // Commit of the deployment under way, and the id that GitHub has given to it.
-        let mut open = None;
-        while let Some(CommitReport { commit, state, description: why }) = reports.recv().await {
-            self.set_status(&commit, state, &why).await;
+        let mut open_deployment = None;
+        while let Some(CommitReport { commit, state, description }) = reports.recv().await {
+            self.set_status(&commit, state, &description).await;
             if state == GithubStatus::Pending {
-                open = self.create_deployment(&commit).await.map(|id| (commit, id));
-            } else if let Some((_, id)) = open.take_if(|(begun, _)| *begun == commit) {
-                let body = json!({ "state": state, "description": shortened(&why) });
+                open_deployment = self.create_deployment(&commit).await.map(|id| (commit, id));
+            } else if let Some((_, id)) =
+                open_deployment.take_if(|(deployed_commit, _)| *deployed_commit == commit)
+            {
+                let body = json!({ "state": state, "description": shortened(&description) });
                 self.send(&format!("deployments/{id}/statuses"), body).await;
             }
         }
@@ -112,8 +114,8 @@ impl ReportSender {
             "auto_merge": false,
             "required_contexts": [],
         });
-        let created = self.send("deployments", body).await?;
-        serde_json::from_str::<CreatedDeployment>(&created).ok().map(|created| created.id)
+        let response = self.send("deployments", body).await?;
+        serde_json::from_str::<CreatedDeployment>(&response).ok().map(|created| created.id)
     }
 
     async fn set_status(&self, commit: &str, state: GithubStatus, description: &str) {
@@ -126,24 +128,27 @@ impl ReportSender {
     /// Sends a request, with retries, and returns the response. A failure is printed, and does not
     /// stop the deployment.
     async fn send(&self, path: &str, body: Value) -> Option<String> {
-        let started = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let (github, to, body) = (self.github.clone(), path.to_owned(), body.clone());
-            let sent = tokio::task::spawn_blocking(move || github.post(&to, &body)).await;
-            let error =
-                match sent.unwrap_or_else(|error| Err(GithubError::Failed(error.to_string()))) {
-                    Ok(response) => return Some(response),
-                    Err(error) => error,
-                };
+            let (github, request_path, body) = (self.github.clone(), path.to_owned(), body.clone());
+            let send_result =
+                tokio::task::spawn_blocking(move || github.post(&request_path, &body)).await;
+            let error = match send_result
+                .unwrap_or_else(|error| Err(GithubError::Failed(error.to_string())))
+            {
+                Ok(response) => return Some(response),
+                Err(error) => error,
+            };
             self.console.print(&format!("GitHub was not told: {path}: {error}"));
-            // A token that has expired during the rollout would leave its commit pending.
+            // Also retry after an invalid token. Otherwise a token that has expired during the
+            // rollout would leave its commit pending.
             let token_retry =
                 matches!(error, GithubError::InvalidToken(_)).then_some(Duration::ZERO);
-            let wait = error.retry_delay().or(token_retry)?.max(RETRY_INTERVAL_MIN);
-            if wait > RETRY_TIMEOUT.saturating_sub(started.elapsed()) {
+            let delay = error.retry_delay().or(token_retry)?.max(RETRY_INTERVAL_MIN);
+            if delay > RETRY_TIMEOUT.saturating_sub(started_at.elapsed()) {
                 return None;
             }
-            tokio::time::sleep(wait).await;
+            tokio::time::sleep(delay).await;
         }
     }
 }

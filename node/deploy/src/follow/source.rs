@@ -70,28 +70,30 @@ impl FollowedSource {
         }
     }
 
-    /// Fetches the latest push or release. `last` is the previous result, which saves looking up
-    /// the commit of the same release again.
-    pub fn latest(&self, last: Option<FollowTarget>) -> Result<LatestTarget, CommandError> {
+    /// Fetches the latest push or release. `previous_target` is the previous result, which saves
+    /// looking up the commit of the same release again.
+    pub fn latest(
+        &self,
+        previous_target: Option<FollowTarget>,
+    ) -> Result<LatestTarget, CommandError> {
         let (github, asset) = match self {
             Self::Branch(repository) => {
-                return Ok(LatestTarget::Ready(FollowTarget::Push { commit: repository.head()? }));
+                return Ok(LatestTarget::Ready(FollowTarget::Push {
+                    commit: repository.latest_commit()?,
+                }));
             }
             Self::Releases { github, asset, .. } => (github, asset),
         };
         let release = github.release(None)?;
         if let Some(name) = asset.asset.as_ref().filter(|name| !release.has_asset(name))
-            && let Err(missing) = release.asset(name)
+            && let Err(error) = release.asset(name)
         {
-            return Ok(LatestTarget::Incomplete(format!(
-                "{}. baton waits for it",
-                missing.message
-            )));
+            return Ok(LatestTarget::Incomplete(format!("{}. baton waits for it", error.message)));
         }
         let tag = release.tag;
-        let is_same = |target: &FollowTarget| matches!(target, FollowTarget::Release { tag: last, .. } if *last == tag);
-        if let Some(last) = last.filter(is_same) {
-            return Ok(LatestTarget::Ready(last));
+        let is_same = |target: &FollowTarget| matches!(target, FollowTarget::Release { tag: previous_tag, .. } if *previous_tag == tag);
+        if let Some(unchanged_target) = previous_target.filter(is_same) {
+            return Ok(LatestTarget::Ready(unchanged_target));
         }
         let origin = github.commit_of(&tag, self.repository().address())?;
         let version = version_of(Some(&tag), &origin)?;

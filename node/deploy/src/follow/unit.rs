@@ -35,7 +35,7 @@ const SHELL_VARIABLES: [&str; 9] = [
     "ALL_PROXY",
 ];
 
-fn path(group: &GroupName) -> PathBuf {
+fn unit_path(group: &GroupName) -> PathBuf {
     Path::new(UNIT_DIR).join(name(group))
 }
 
@@ -57,32 +57,32 @@ pub async fn install(
              {MANUAL_START_HINT}"
         )));
     }
-    let file = path(group);
-    let before = std::fs::read(&file).ok();
-    let written = baton_host::systemd_compat::adapt_unit(&unit_text(settings))
+    let file = unit_path(group);
+    let previous_text = std::fs::read(&file).ok();
+    let write_result = baton_host::systemd_compat::adapt_unit(&unit_text(settings))
         .and_then(|it| FileAccess::Public.write(&file, &*it));
-    written.map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
+    write_result.map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
     let unit = name(group);
     // A restart would abort the build that an earlier run of the same command has started.
-    if before == std::fs::read(&file).ok()
+    if previous_text == std::fs::read(&file).ok()
         && crate::build::is_in_progress(group)
         && systemctl(&["is-active", &unit]).is_ok()
     {
         return Ok(unit);
     }
     let _ = follower_state::remove(&context.data_dir, group); // that of an earlier unit, if any
-    let started = systemctl(&["daemon-reload"])
+    let restart_result = systemctl(&["daemon-reload"])
         .and_then(|()| systemctl(&["enable", &unit]))
         .and_then(|()| systemctl(&["restart", &unit]));
     tokio::time::sleep(STARTUP_DELAY).await;
-    let started = started.and_then(|()| systemctl(&["is-active", &unit]));
-    started.map_err(|reason| {
+    let start_result = restart_result.and_then(|()| systemctl(&["is-active", &unit]));
+    start_result.map_err(|reason| {
         CommandError::error(format!("{unit} does not run: {reason} (journalctl -u {unit} -n 20)"))
     })?;
-    if let Some(other) = unordered_group(context, settings).await? {
+    if let Some(other_group) = unordered_group(context, settings).await? {
         context.print_progress(|| {
             format!(
-                "warning: {other} follows the same source, so both groups run its tasks at once. To take turns, repeat this command with --after {other}"
+                "warning: {other_group} follows the same source, so both groups run its tasks at once. To take turns, repeat this command with --after {other_group}"
             )
         });
     }
@@ -92,9 +92,9 @@ pub async fn install(
 /// Warns if the unit cannot read the source, which this command could read with the variables of
 /// its shell.
 pub async fn check_without_shell(context: &ClientContext, group: &GroupName) {
-    let lost =
+    let missing_variables =
         Vec::from_iter(SHELL_VARIABLES.into_iter().filter(|it| std::env::var_os(it).is_some()));
-    if lost.is_empty() {
+    if missing_variables.is_empty() {
         return;
     }
     let first_check = async {
@@ -106,9 +106,9 @@ pub async fn check_without_shell(context: &ClientContext, group: &GroupName) {
         }
     };
     if let Ok(Some(reason)) = tokio::time::timeout(FIRST_CHECK_TIMEOUT, first_check).await {
-        let (unit, lost) = (name(group), lost.join(", "));
+        let (unit, variable_names) = (name(group), missing_variables.join(", "));
         context.console.warn(&format!(
-            "warning: {unit} cannot deploy yet: {reason}\nIt runs as root, without {lost} of your shell. Give root a key of its own, or set variables: systemctl edit {unit}"
+            "warning: {unit} cannot deploy yet: {reason}\nIt runs as root, without {variable_names} of your shell. Give root a key of its own, or set variables: systemctl edit {unit}"
         ));
     }
 }
@@ -121,18 +121,19 @@ async fn unordered_group(
 ) -> Result<Option<GroupName>, CommandError> {
     let status = context.client.status().await?;
     let is_unordered = |group: &GroupName| {
-        std::fs::read_to_string(path(group)).is_ok_and(|unit| {
+        std::fs::read_to_string(unit_path(group)).is_ok_and(|unit| {
             unit.contains(&quote_argument(&settings.source)) && !unit.contains("--after=")
         })
     };
     let mut groups = status.groups.iter().filter_map(|group| group.name.parse().ok());
-    Ok(groups
-        .find(|group| settings.after.is_none() && *group != settings.group && is_unordered(group)))
+    Ok(groups.find(|group| {
+        settings.predecessor.is_none() && *group != settings.group && is_unordered(group)
+    }))
 }
 
 /// Stops and removes the unit.
 pub fn uninstall(group: &GroupName) -> Result<(), CommandError> {
-    if !path(group).exists() {
+    if !unit_path(group).exists() {
         return Err(CommandError::refused(format!("this server follows nothing for {group}")));
     }
     remove(group, StopMode::Now)
@@ -148,12 +149,12 @@ pub(super) enum StopMode {
 
 /// Removes the unit. The follower and `group remove` may both do so at once.
 pub(super) fn remove(group: &GroupName, stop: StopMode) -> Result<(), CommandError> {
-    let (file, unit) = (path(group), name(group));
-    let disabled = match stop {
+    let (file, unit) = (unit_path(group), name(group));
+    let disable_result = match stop {
         StopMode::Now => systemctl(&["disable", "--now", &unit]),
         StopMode::Later => systemctl(&["disable", &unit]),
     };
-    disabled
+    disable_result
         .or_else(|reason| if file.exists() { Err(CommandError::error(reason)) } else { Ok(()) })?;
     baton_files::remove::tree(&file)
         .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
@@ -165,31 +166,31 @@ pub(super) fn remove(group: &GroupName, stop: StopMode) -> Result<(), CommandErr
 
 /// Returns whether this process is the group's unit.
 pub(super) fn is_this_process(group: &GroupName) -> bool {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    groups.lines().any(|line| line.ends_with(&format!("/{}", name(group))))
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    cgroups.lines().any(|line| line.ends_with(&format!("/{}", name(group))))
 }
 
 fn unit_text(settings: &FollowSettings) -> String {
     let FollowSettings {
         source,
         group,
-        releases,
+        follows_releases: releases,
         asset,
-        interval: every,
+        interval,
         webhook,
         token_file,
-        api,
+        api_url: api,
         ..
     } = settings;
     let mut args = vec![
         "follow".to_owned(),
         source.clone(),
         format!("--group={group}"),
-        format!("--every={}ms", every.as_millis()),
+        format!("--every={}ms", interval.as_millis()),
         format!("--api={api}"),
         "--foreground".to_owned(),
     ];
-    args.extend(settings.after.as_ref().map(|first| format!("--after={first}")));
+    args.extend(settings.predecessor.as_ref().map(|predecessor| format!("--after={predecessor}")));
     args.extend(releases.then(|| "--releases".to_owned()));
     args.extend(asset.as_ref().map(|name| format!("--asset={name}")));
     args.extend(webhook.map(|address| format!("--webhook={address}")));

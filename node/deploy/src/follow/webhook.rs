@@ -52,12 +52,12 @@ pub async fn listen(
 }
 
 async fn respond(stream: TcpStream, trigger: &Notify) {
-    let accepted = service_fn(async |_: Request<Incoming>| {
+    let handler = service_fn(async |_: Request<Incoming>| {
         trigger.notify_one();
         let mut response = Response::new(Full::new(Bytes::from_static(b"checking for news\n")));
         *response.status_mut() = StatusCode::ACCEPTED;
         Ok::<_, Infallible>(response)
     });
     let mut server = http1::Builder::new();
-    let _ = server.keep_alive(false).serve_connection(TokioIo::new(stream), accepted).await;
+    let _ = server.keep_alive(false).serve_connection(TokioIo::new(stream), handler).await;
 }

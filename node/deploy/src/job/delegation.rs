@@ -46,37 +46,39 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn deploy(
     context: &ClientContext,
     (signer, builder): (&Signer, &BuilderView),
-    request: &DeployOptions,
+    options: &DeployOptions,
     source: ReleaseSource,
     stop: impl Future<Output = CommandError>,
 ) -> Result<Accepted, CommandError> {
-    let (client, mut job) = (BuilderClient { context, signer, builder, request }, None);
+    let (client, mut cancelable_job) = (BuilderClient { context, signer, builder, options }, None);
     let steps = async {
-        let version = request.version.clone().or_else(|| source.version.clone());
+        let version = options.version.clone().or_else(|| source.version.clone());
         let traits = spec_of(&source.path).as_ref().map(ReleaseTraits::from_spec);
         let submission = BuildSubmission {
             list: context.await_step("uploading", client.upload(source)).await?,
-            service: request.service.clone(),
-            version: request.version.clone(),
-            is_clean: request.is_clean,
-            queues: request.queue.is_some(),
+            service: options.service.clone(),
+            version: options.version.clone(),
+            is_clean: options.is_clean,
+            queues: options.queue_timeout.is_some(),
         };
-        let submitted: SubmitResponse = client.call(&BuildJobRequest::Submit(submission)).await?;
+        let submit_response: SubmitResponse =
+            client.call(&BuildJobRequest::Submit(submission)).await?;
         // This command must not cancel the job of an earlier command.
-        job = Some(submitted.id).filter(|_| !submitted.is_repeated);
-        let mut release = SelectedRelease::named(&client.watch(submitted, version.as_ref()).await?);
-        (job, release.traits) = (None, traits);
-        roll_out(context, request, &release).await
+        cancelable_job = Some(submit_response.id).filter(|_| !submit_response.is_repeated);
+        let mut release =
+            SelectedRelease::named(&client.watch(submit_response, version.as_ref()).await?);
+        (cancelable_job, release.traits) = (None, traits);
+        roll_out(context, options, &release).await
     };
-    let failed = tokio::select! {
+    let stop_error = tokio::select! {
         biased;
         failed = stop => failed,
         accepted = steps => return accepted,
     };
-    if let Some(id) = job {
+    if let Some(id) = cancelable_job {
         client.cancel(id).await;
     }
-    Err(failed)
+    Err(stop_error)
 }
 
 /// Client for the server that builds. Calls are relayed by the server to which the command is
@@ -85,18 +87,21 @@ struct BuilderClient<'a> {
     context: &'a ClientContext,
     signer: &'a Signer,
     builder: &'a BuilderView,
-    request: &'a DeployOptions,
+    options: &'a DeployOptions,
 }
 
 impl BuilderClient<'_> {
-    async fn call<T: DeserializeOwned>(&self, step: &BuildJobRequest) -> Result<T, CommandError> {
-        let (group, started) = (&self.request.group, Instant::now());
+    async fn call<T: DeserializeOwned>(
+        &self,
+        job_request: &BuildJobRequest,
+    ) -> Result<T, CommandError> {
+        let (group, started_at) = (&self.options.group, Instant::now());
         let call = SignedBuildRequest::sign(
             self.signer,
             clock::wall(),
             self.builder.id,
             group.clone(),
-            codec::encode(step),
+            codec::encode(job_request),
         );
         let (message, mut is_reported) = (BuildMessage::from_frame(&codec::encode(&call)), false);
         loop {
@@ -107,7 +112,7 @@ impl BuilderClient<'_> {
                 Err(CommandError { exit: Exit::Error, message }) => message,
                 response => return response,
             };
-            if started.elapsed() >= RETRY_TIMEOUT {
+            if started_at.elapsed() >= RETRY_TIMEOUT {
                 return Err(CommandError::error(format!(
                     "{reason}\nA build that has begun goes on. To deploy it, run the same command again"
                 )));
@@ -125,51 +130,54 @@ impl BuilderClient<'_> {
     /// Sends the chunks that the server is missing. Returns the chunk hashes of the file list.
     async fn upload(&self, source: ReleaseSource) -> Result<Vec<ChunkHash>, CommandError> {
         let upload = self.context.run_step("reading the files", || Upload::from_source(&source))?;
-        let list = Vec::from_iter(
+        let file_list_chunks = Vec::from_iter(
             upload.list_for_key()?.into_iter().map(|part| (ChunkRef::from_bytes(part), part)),
         );
-        let parts = list.iter().copied().collect_map();
-        let read = |chunk: &ChunkRef| {
-            parts.get(chunk).map_or_else(|| upload.read(chunk), |part| Ok(part.to_vec()))
+        let file_list_parts = file_list_chunks.iter().copied().collect_map();
+        let read_chunk = |chunk: &ChunkRef| {
+            file_list_parts.get(chunk).map_or_else(|| upload.read(chunk), |part| Ok(part.to_vec()))
         };
-        let (all, mut sent) = ([upload.chunks(), parts.keys().copied().collect()].concat(), 0);
-        for offered in all.chunks(OFFERED_CHUNKS_MAX) {
-            let offer = BuildJobRequest::Offer(offered.iter().map(|chunk| chunk.hash).collect());
+        let (all_chunks, mut sent_bytes) =
+            ([upload.chunks(), file_list_parts.keys().copied().collect()].concat(), 0);
+        for offered_chunks in all_chunks.chunks(OFFERED_CHUNKS_MAX) {
+            let offer =
+                BuildJobRequest::Offer(offered_chunks.iter().map(|chunk| chunk.hash).collect());
             let missing_flags: Vec<bool> = self.call(&offer).await?;
-            let mut missing = Vec::from_iter(
-                offered
+            let mut missing_chunks = Vec::from_iter(
+                offered_chunks
                     .iter()
                     .zip(missing_flags)
                     .filter_map(|(chunk, is_missing)| is_missing.then_some(chunk)),
             );
-            while !missing.is_empty() {
-                let (mut batch, until) = (Vec::new(), sent + BATCH_BYTES);
-                while let Some(chunk) = missing.pop_if(|_| sent < until) {
-                    batch.push(read(chunk).map_err(CommandError::error)?.into());
-                    sent += u64::from(chunk.len);
+            while !missing_chunks.is_empty() {
+                let (mut batch, batch_end) = (Vec::new(), sent_bytes + BATCH_BYTES);
+                while let Some(chunk) = missing_chunks.pop_if(|_| sent_bytes < batch_end) {
+                    batch.push(read_chunk(chunk).map_err(CommandError::error)?.into());
+                    sent_bytes += u64::from(chunk.len);
                 }
                 self.call::<()>(&BuildJobRequest::Put(batch)).await?;
             }
         }
-        let size = all.iter().map(|chunk| u64::from(chunk.len)).sum();
-        let (name, group) = (&self.builder.name, &self.request.group);
+        let size = all_chunks.iter().map(|chunk| u64::from(chunk.len)).sum();
+        let (name, group) = (&self.builder.name, &self.options.group);
         self.context.print_progress(|| {
             format!(
                 "{name} builds for {group}: uploaded {} of {}",
-                format_bytes(sent),
+                format_bytes(sent_bytes),
                 format_bytes(size)
             )
         });
-        Ok(list.iter().map(|(chunk, _)| chunk.hash).collect())
+        Ok(file_list_chunks.iter().map(|(chunk, _)| chunk.hash).collect())
     }
 
     /// Shows the job until it ends, and returns the id of its release.
     async fn watch(
         &self,
-        submitted: SubmitResponse,
+        submit_response: SubmitResponse,
         version: Option<&Version>,
     ) -> Result<String, CommandError> {
-        let (id, mut output) = (submitted.id, JobOutputPrinter::new(self.context, submitted));
+        let (id, mut output) =
+            (submit_response.id, JobOutputPrinter::new(self.context, submit_response));
         loop {
             match output.show(self.call(&BuildJobRequest::Watch(id, output.next_line)).await?) {
                 JobState::Running => {}
@@ -177,7 +185,7 @@ impl BuilderClient<'_> {
                     self.call(&BuildJobRequest::Sign(id, self.sign(header, version)?)).await?
                 }
                 JobState::Done(release) => return Ok(release),
-                JobState::Failed(failed) => return Err(failed),
+                JobState::Failed(error) => return Err(error),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -187,21 +195,23 @@ impl BuilderClient<'_> {
     /// should have made.
     fn sign(
         &self,
-        unsigned: SignedHeader,
+        unsigned_header: SignedHeader,
         version: Option<&Version>,
     ) -> Result<SignedHeader, CommandError> {
-        let header = unsigned.header().map_err(CommandError::error)?;
+        let header = unsigned_header.header().map_err(CommandError::error)?;
         let is_expected =
             version.is_none_or(|version| {
                 build_number(header.version.as_str(), version.as_str()).is_some()
-            }) && self.request.service.as_ref().is_none_or(|service| *service == header.service)
-                && header.build.is_none_or(|build| build.group == self.request.group);
-        let mismatch = || {
+            }) && self.options.service.as_ref().is_none_or(|service| *service == header.service)
+                && header.build.is_none_or(|build| build.group == self.options.group);
+        let mismatch_error = || {
             CommandError::error(
                 "the server asks for a signature of another release; nothing was signed",
             )
         };
-        is_expected.then(|| self.signer.sign_frame(unsigned.bytes)).ok_or_else(mismatch)
+        is_expected
+            .then(|| self.signer.sign_frame(unsigned_header.bytes))
+            .ok_or_else(mismatch_error)
     }
 
     async fn cancel(&self, id: JobId) {

@@ -42,7 +42,8 @@ const UNKNOWN_CALL: &str =
 /// Input of a job that signs with the key of this server.
 #[derive(Serialize, Deserialize)]
 struct JobDeployment {
-    request: DeployOptions,
+    #[serde(rename = "request")]
+    options: DeployOptions,
     builder: BuilderView,
     /// Temporary directory of the command, which the job takes over.
     files: PathBuf,
@@ -55,9 +56,9 @@ pub(crate) async fn find_builder(
     context: &ClientContext,
     group: &GroupName,
 ) -> Result<BuilderView, CommandError> {
-    context.client.builder(group).await.map_err(|failed| match failed.message.as_str() {
+    context.client.builder(group).await.map_err(|error| match error.message.as_str() {
         UNKNOWN_CALL => CommandError::refused("the server has an older baton, which does not build for a key. Upgrade the mesh, or build the files here and deploy their directory"),
-        _ => failed,
+        _ => error,
     })
 }
 
@@ -65,45 +66,51 @@ pub(crate) async fn find_builder(
 /// it [detaches](detach) first.
 pub(crate) async fn deploy_with_local_key(
     context: &ClientContext,
-    request: &DeployOptions,
+    deploy_options: &DeployOptions,
     source: ReleaseSource,
     upload: Option<ChunkHash>,
 ) -> Result<Accepted, CommandError> {
-    let builder = find_builder(context, &request.group).await?;
-    let sources = upload.map_or_else(
+    let builder = find_builder(context, &deploy_options.group).await?;
+    let sources_hash = upload.map_or_else(
         || context.run_step("reading the sources", || build::hash_sources(&source)),
         Ok,
     )?;
-    let variables = context.client.builds(&request.group).await?.variables;
-    let options = DeployOptions { what: String::new(), ..request.clone() };
-    let fingerprint =
-        serde_json::to_string(&(sources, &source.origin, &source.version, options, variables))
-            .map_err(CommandError::error)?;
+    let variables = context.client.builds(&deploy_options.group).await?.variables;
+    let fingerprint_options = DeployOptions { input_name: String::new(), ..deploy_options.clone() };
+    let fingerprint = serde_json::to_string(&(
+        sources_hash,
+        &source.origin,
+        &source.version,
+        fingerprint_options,
+        variables,
+    ))
+    .map_err(CommandError::error)?;
     let (files, origin, version) =
         (source.path.clone(), source.origin.clone(), source.version.clone());
-    let deployment = JobDeployment { request: request.clone(), builder, files, origin, version };
+    let deployment =
+        JobDeployment { options: deploy_options.clone(), builder, files, origin, version };
     let task = BuildTask::Own {
         upload,
         deployment: serde_json::to_value(deployment).map_err(CommandError::error)?,
     };
-    let (submitted, _attached) = build_job::submit(
+    let (submit_response, _attached) = build_job::submit(
         &BuildJobSpec { fingerprint, task },
         (&context.data_dir, &context.socket),
     )?;
-    let (mut output, mut source) = (JobOutputPrinter::new(context, submitted), Some(source));
+    let (mut output, mut source) = (JobOutputPrinter::new(context, submit_response), Some(source));
     loop {
-        match output.show(BuildJob(submitted.id).progress(output.next_line)?) {
+        match output.show(BuildJob(submit_response.id).progress(output.next_line)?) {
             JobState::Done(rollout) => {
                 return Ok(Accepted { rollout: Some(rollout), ..Accepted::default() });
             }
-            JobState::Failed(failed) => return Err(failed),
+            JobState::Failed(error) => return Err(error),
             JobState::Running | JobState::AwaitsSignature(_) => {
                 tokio::time::sleep(POLL_INTERVAL).await
             }
         }
         // Delete the sources as soon as the job does not need them, because a signal would leave
         // the rest of the directory behind.
-        source.take_if(|source| submitted.is_repeated || !source.path.exists());
+        source.take_if(|source| submit_response.is_repeated || !source.path.exists());
     }
 }
 
@@ -111,30 +118,32 @@ pub(crate) async fn deploy_with_local_key(
 pub(crate) async fn deploy_from_outside(
     context: &ClientContext,
     signer: &Signer,
-    request: &DeployOptions,
+    deploy_options: &DeployOptions,
     mut source: ReleaseSource,
 ) -> Result<Accepted, CommandError> {
-    let builder = find_builder(context, &request.group).await?;
+    let builder = find_builder(context, &deploy_options.group).await?;
     source.origin =
-        source.origin.take().or_else(|| request.version.as_ref().and_then(|_| ci::origin()));
+        source.origin.take().or_else(|| deploy_options.version.as_ref().and_then(|_| ci::origin()));
     let mut interrupt = signal(SignalKind::interrupt()).map_err(CommandError::error)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::error)?;
     let stop = async {
         tokio::select! {
-            _ = interrupt.recv() => canceled(),
-            _ = terminate.recv() => canceled(),
+            _ = interrupt.recv() => canceled_error(),
+            _ = terminate.recv() => canceled_error(),
         }
     };
-    let accepted = delegation::deploy(context, (signer, &builder), request, source, stop).await;
+    let accepted =
+        delegation::deploy(context, (signer, &builder), deploy_options, source, stop).await;
     // A signal that was caught once no longer ends the process by itself.
     tokio::spawn(async move {
         terminate.recv().await;
+        // By convention, the exit code is 128 plus the number of the signal.
         std::process::exit(128 + SignalKind::terminate().as_raw_value());
     });
     accepted
 }
 
-fn canceled() -> CommandError {
+fn canceled_error() -> CommandError {
     CommandError::error("the deployment was canceled. A rollout that has begun goes on")
 }
 
@@ -143,12 +152,12 @@ pub fn detach() {
     build_job::all().for_each(BuildJob::detach);
 }
 
-/// Cancels the jobs for a laptop's upload. A job whose owner is still there continues, because the
-/// laptop was only a second watcher.
+/// Cancels the jobs for a laptop's upload. A job that another command has started and still owns
+/// continues, because the laptop was only watching it.
 pub async fn cancel(upload: ChunkHash) -> Result<(), CommandError> {
     let is_for_upload = |spec: BuildJobSpec| matches!(spec.task, BuildTask::Own { upload: Some(job_upload), .. } if job_upload == upload);
-    let started = Instant::now();
-    while started.elapsed() < DISCONNECT_TIMEOUT {
+    let started_at = Instant::now();
+    while started_at.elapsed() < DISCONNECT_TIMEOUT {
         build_job::all()
             .filter(|job| job.spec().is_some_and(is_for_upload) && !job.is_shared())
             .try_for_each(BuildJob::cancel)?;
@@ -164,8 +173,8 @@ struct JobOutputPrinter<'a> {
 }
 
 impl<'a> JobOutputPrinter<'a> {
-    fn new(context: &'a ClientContext, submitted: SubmitResponse) -> Self {
-        if submitted.is_repeated {
+    fn new(context: &'a ClientContext, submit_response: SubmitResponse) -> Self {
+        if submit_response.is_repeated {
             context.print_progress(|| {
                 "an earlier command has begun this build, and this one watches it".to_owned()
             });

@@ -1,5 +1,6 @@
 //! The process that runs a build job. Dropping the job's future stops the build, and deletes its
-//! files.
+//! files. A remote key is one on another machine, such as a CI runner, which signs the release
+//! itself.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use baton_mesh::trust::credential::Credential;
 use baton_source::upload::cache::UploadCache;
 use baton_source::{ReleaseSource, monorepo};
 
-use super::{JobDeployment, canceled, delegation};
+use super::{JobDeployment, canceled_error, delegation};
 use crate::commands::SelectedRelease;
 use crate::release::{self, ReleaseMaker};
 use crate::wait::SilentReporter;
@@ -41,9 +42,9 @@ pub async fn work(context: ClientContext, id: JobId) -> Result<(), CommandError>
         }
         BuildTask::ForKey(key, group, submission) => tokio::select! {
             biased;
-            failed = cancellation(job) => Err(failed),
-            failed = expiry(context, &key) => Err(failed),
-            made = make_for_key(context, job, &key, group, submission) => made,
+            failed = await_cancellation(job) => Err(failed),
+            failed = await_expiry(context, &key) => Err(failed),
+            made = build_for_remote_key(context, job, &key, group, submission) => made,
         },
     };
     job.finish(result)
@@ -56,30 +57,31 @@ async fn deploy(
     deployment: JobDeployment,
     upload: Option<ChunkHash>,
 ) -> Result<String, CommandError> {
-    let JobDeployment { request, builder, files, origin, version } = deployment;
+    let JobDeployment { options, builder, files, origin, version } = deployment;
     let source = ReleaseSource::take_over(&files, origin, version)?;
     let accepted = if builder.is_here {
         let steps = async {
             let release =
-                release::make(context, &request, source, ReleaseMaker::LocalJob(upload)).await?;
-            let accepted = roll_out(context, &request, &SelectedRelease::named(&release.id)).await;
+                release::make(context, &options, source, ReleaseMaker::LocalJob(upload)).await?;
+            let accepted = roll_out(context, &options, &SelectedRelease::named(&release.id)).await;
             release.finish().await;
             accepted
         };
         tokio::select! {
             biased;
-            failed = cancellation(job) => Err(failed),
+            failed = await_cancellation(job) => Err(failed),
             accepted = steps => accepted,
         }
     } else {
         let signer = build::local_publisher(context)?;
-        delegation::deploy(context, (&signer, &builder), &request, source, cancellation(job)).await
+        delegation::deploy(context, (&signer, &builder), &options, source, await_cancellation(job))
+            .await
     };
     accepted?.rollout.ok_or_else(|| CommandError::error("the mesh has started no rollout"))
 }
 
 /// Builds, and returns the id of the release.
-async fn make_for_key(
+async fn build_for_remote_key(
     context: &ClientContext,
     job: BuildJob,
     key: &Credential,
@@ -94,39 +96,36 @@ async fn make_for_key(
     // This job starts no rollout. The remote command has checked its own `allow_downtime`, and
     // waits in the queue itself.
     let (queue, allow_downtime) = (queues.then_some(Duration::ZERO), true);
-    let request = DeployOptions {
+    let options = DeployOptions {
         service,
         version,
         is_clean,
-        queue,
+        queue_timeout: queue,
         allow_downtime,
         ..DeployOptions::new(".".to_owned(), group)
     };
-    Ok(release::make(context, &request, source, ReleaseMaker::RemoteJob(job, key))
+    Ok(release::make(context, &options, source, ReleaseMaker::RemoteJob(job, key))
         .await?
         .finish()
         .await)
 }
 
-async fn cancellation(job: BuildJob) -> CommandError {
+async fn await_cancellation(job: BuildJob) -> CommandError {
     while !job.is_canceled() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    canceled()
+    canceled_error()
 }
 
 /// Waits until a job for a remote key has reached its time limit, or the key is revoked.
-async fn expiry(context: &ClientContext, key: &Credential) -> CommandError {
-    let (started, id) = (Instant::now(), key.key.to_string());
-    while started.elapsed().as_secs() < REMOTE_JOB_HOURS_MAX * 3600 {
+async fn await_expiry(context: &ClientContext, key: &Credential) -> CommandError {
+    let (started_at, key_id) = (Instant::now(), key.key.to_string());
+    while started_at.elapsed().as_secs() < REMOTE_JOB_HOURS_MAX * 3600 {
         tokio::time::sleep(REVOCATION_POLL_INTERVAL).await;
         // The build goes on while the daemon restarts.
-        if context
-            .client
-            .credentials()
-            .await
-            .is_ok_and(|all| all.iter().any(|known| known.key == id && known.is_revoked))
-        {
+        if context.client.credentials().await.is_ok_and(|credentials| {
+            credentials.iter().any(|credential| credential.key == key_id && credential.is_revoked)
+        }) {
             return CommandError::refused(format!("the key {} was revoked", key.name));
         }
     }

@@ -32,13 +32,13 @@ pub enum ImageEntry {
 
 /// Normalizes a path as an engine does: absolute, and without `.` and `..`.
 pub fn absolute(path: &Path) -> PathBuf {
-    path.components().fold(PathBuf::from("/"), |mut whole, part| {
+    path.components().fold(PathBuf::from("/"), |mut normalized, part| {
         match part {
-            Component::Normal(name) => whole.push(name),
-            Component::ParentDir => _ = whole.pop(),
+            Component::Normal(name) => normalized.push(name),
+            Component::ParentDir => _ = normalized.pop(),
             _ => {}
         }
-        whole
+        normalized
     })
 }
 
@@ -47,29 +47,30 @@ pub fn list(
     tree: &Path,
     filter: impl Fn(&Path) -> bool,
 ) -> io::Result<BTreeMap<PathBuf, ImageEntry>> {
-    let mut all = BTreeMap::<PathBuf, ImageEntry>::new();
-    for [headers, contents] in
-        (0..LAYERS_MAX).map(|at| layer_files(tree, at)).take_while(|[it, _]| it.exists())
+    let mut entries = BTreeMap::<PathBuf, ImageEntry>::new();
+    for [headers, contents] in (0..LAYERS_MAX)
+        .map(|number| layer_files(tree, number))
+        .take_while(|[headers, _]| headers.exists())
     {
-        let mut added = Vec::new();
+        let mut layer_entries = Vec::new();
         read_layer(&headers, &contents, |path, entry| {
             let (parent, name) =
                 (path.parent().unwrap_or(&path), path.file_name().unwrap_or_default().as_bytes());
             match name.strip_prefix(WHITEOUT_PREFIX) {
                 _ if name == OPAQUE_WHITEOUT => {
-                    all.retain(|it, _| it == parent || !it.starts_with(parent))
+                    entries.retain(|it, _| it == parent || !it.starts_with(parent))
                 }
                 Some(name) => {
-                    let deleted = parent.join(OsStr::from_bytes(name));
-                    all.retain(|it, _| !it.starts_with(&deleted));
+                    let deleted_path = parent.join(OsStr::from_bytes(name));
+                    entries.retain(|it, _| !it.starts_with(&deleted_path));
                 }
-                None if filter(&path) => added.push((path, entry)),
+                None if filter(&path) => layer_entries.push((path, entry)),
                 None => {}
             }
         })?;
-        all.extend(added);
+        entries.extend(layer_entries);
     }
-    Ok(all)
+    Ok(entries)
 }
 
 fn read_layer(
@@ -84,7 +85,7 @@ fn read_layer(
         && header.as_bytes().iter().any(|it| *it != 0)
     {
         let size = header.entry_size()?;
-        let padded =
+        let padded_size =
             size.checked_next_multiple_of(BLOCK_BYTES).ok_or(io::ErrorKind::InvalidData)?;
         let entry = match header.entry_type() {
             kind @ (EntryType::GNULongName
@@ -92,16 +93,18 @@ fn read_layer(
             | EntryType::XHeader
             | EntryType::XGlobalHeader) => {
                 let mut bytes = Vec::new();
-                (&mut headers).take(padded.min(EXTENSION_BYTES_MAX)).read_to_end(&mut bytes)?;
+                (&mut headers)
+                    .take(padded_size.min(EXTENSION_BYTES_MAX))
+                    .read_to_end(&mut bytes)?;
                 bytes.truncate(usize::try_from(size).unwrap_or(usize::MAX));
                 long_name = extension_name(kind, &bytes).or(long_name);
                 continue;
             }
             EntryType::Directory => ImageEntry::Directory,
             kind if kind.is_file() => {
-                let at = offset;
-                offset = offset.saturating_add(padded);
-                ImageEntry::File(contents.to_owned(), at, size)
+                let file_offset = offset;
+                offset = offset.saturating_add(padded_size);
+                ImageEntry::File(contents.to_owned(), file_offset, size)
             }
             _ => ImageEntry::Other(header.link_name_bytes().unwrap_or_default().into_owned()),
         };
@@ -124,8 +127,12 @@ fn extension_name(kind: EntryType, bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the files below `directory` that were added, changed or deleted between the images of
-/// the releases in `old` and `new`. Does blocking I/O.
-pub fn changed_files(old: &Path, new: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
+/// the releases in `old_tree` and `new_tree`. Does blocking I/O.
+pub fn changed_files(
+    old_tree: &Path,
+    new_tree: &Path,
+    directory: &Path,
+) -> io::Result<Vec<PathBuf>> {
     let hashes = |tree| {
         let mut hashes = BTreeMap::new();
         for (path, entry) in list(tree, |it| it.starts_with(directory))? {
@@ -142,9 +149,14 @@ pub fn changed_files(old: &Path, new: &Path, directory: &Path) -> io::Result<Vec
         }
         io::Result::Ok(hashes)
     };
-    let (old, new) = (hashes(old)?, hashes(new)?);
-    let deleted = old.keys().filter(|path| !new.contains_key(*path));
-    Ok(new.keys().filter(|path| old.get(*path) != new.get(*path)).chain(deleted).cloned().collect())
+    let (old_hashes, new_hashes) = (hashes(old_tree)?, hashes(new_tree)?);
+    let deleted = old_hashes.keys().filter(|path| !new_hashes.contains_key(*path));
+    Ok(new_hashes
+        .keys()
+        .filter(|path| old_hashes.get(*path) != new_hashes.get(*path))
+        .chain(deleted)
+        .cloned()
+        .collect())
 }
 
 #[cfg(test)]

@@ -38,9 +38,9 @@ pub(super) fn join(
 /// names and extended attributes stay with the headers.
 fn copy_header(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<u64>> {
     let mut block = Vec::new();
-    let read = from.take(BLOCK_BYTES).read_to_end(&mut block)?;
+    let bytes_read = from.take(BLOCK_BYTES).read_to_end(&mut block)?;
     to.write_all(&block)?;
-    if (read as u64) < BLOCK_BYTES {
+    if (bytes_read as u64) < BLOCK_BYTES {
         return Ok(None);
     }
     let header = tar::Header::from_byte_slice(&block);

@@ -68,12 +68,13 @@ impl ImageSettings {
         struct Config {
             config: Option<ImageSettings>,
         }
-        let unreadable =
+        let read_error =
             |reason: String| format!("the configuration of its image cannot be read: {reason}");
-        let file = File::open(config_file(tree)).map_err(|it| unreadable(it.to_string()))?;
-        let read = serde_json::from_reader(BufReader::new(file).take(JSON_BYTES_MAX));
-        read.map(|it: Config| it.config.unwrap_or_default())
-            .map_err(|it| unreadable(it.to_string()))
+        let file = File::open(config_file(tree)).map_err(|it| read_error(it.to_string()))?;
+        let parse_result = serde_json::from_reader(BufReader::new(file).take(JSON_BYTES_MAX));
+        parse_result
+            .map(|it: Config| it.config.unwrap_or_default())
+            .map_err(|it| read_error(it.to_string()))
     }
 
     /// Returns whether the image sets this environment variable.
@@ -115,8 +116,8 @@ impl fmt::Display for ImageName {
 
 /// Parses the release id from an image name that an engine lists. `None` if the image is not one of
 /// baton's.
-pub fn parse_release_id(listed: &str) -> Option<ReleaseId> {
-    let name = listed.strip_prefix("localhost/").unwrap_or(listed); // as podman has it
+pub fn parse_release_id(image_name: &str) -> Option<ReleaseId> {
+    let name = image_name.strip_prefix("localhost/").unwrap_or(image_name); // as podman has it
     name.strip_prefix("baton/")?.split_once(':')?.1.parse().ok()
 }
 
@@ -128,14 +129,14 @@ pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Res
     }
     tracing::info!(%engine, image = name, "loading an image");
     let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
-    let written =
+    let write_task =
         tokio::task::spawn_blocking(move || write_archive(&name, &tree, &mut BufWriter::new(pipe)));
-    let loaded = engine.load(archive.into()).await;
-    match written.await {
+    let load_result = engine.load(archive.into()).await;
+    match write_task.await {
         Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(format!("its image cannot be read: {error}"))
         }
-        _ => loaded,
+        _ => load_result,
     }
 }
 
@@ -143,8 +144,9 @@ pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Res
 /// from the release, which could otherwise overwrite any image on the host.
 fn write_archive(name: &str, tree: &Path, writer: &mut impl Write) -> io::Result<()> {
     let mut layers = Vec::new();
-    for [headers, contents] in
-        (0..LAYERS_MAX).map(|at| layer_files(tree, at)).take_while(|[it, _]| it.exists())
+    for [headers, contents] in (0..LAYERS_MAX)
+        .map(|number| layer_files(tree, number))
+        .take_while(|[headers, _]| headers.exists())
     {
         let (headers, contents) = (File::open(headers)?, File::open(contents)?);
         let (path, size) = (
@@ -168,6 +170,7 @@ fn write_archive(name: &str, tree: &Path, writer: &mut impl Write) -> io::Result
     append(writer, "manifest.json", manifest.len() as u64, |writer| {
         writer.write_all(manifest.as_bytes())
     })?;
+    // A tar archive ends with two blocks of zeros.
     pad(writer, 2 * BLOCK_BYTES)?;
     writer.flush()
 }

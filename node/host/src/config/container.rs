@@ -5,7 +5,8 @@ use serde::Serialize;
 
 use baton_files::engine::ContainerEngine;
 
-/// Placeholder for the port of a slot.
+/// Placeholder for the port of a slot, which is one of the two instances of a service that can run
+/// side by side.
 pub const PORT_VARIABLE: &str = "${port}";
 
 /// Names of the keys, for suggestions.
@@ -66,31 +67,31 @@ impl ContainerConfig {
     }
 
     /// Returns the settings for the slot that uses `port`. Inside the container, the service
-    /// listens on `inside`, or by default on the same port.
-    pub fn for_port(&self, port: &str, inside: Option<String>) -> Self {
+    /// listens on `container_port`, or by default on the same port.
+    pub fn for_port(&self, port: &str, container_port: Option<String>) -> Self {
         let mut ports: Vec<_> =
             self.ports.iter().map(|it| it.replace(PORT_VARIABLE, port)).collect();
         if ports.is_empty() && !self.has_host_network() {
-            ports.push(format!("{port}:{}", inside.as_deref().unwrap_or(port)));
+            ports.push(format!("{port}:{}", container_port.as_deref().unwrap_or(port)));
         }
         Self { ports, ..self.clone() }
     }
 
     /// Returns the container port that a published host port maps to.
     pub fn container_port(&self, port: u16) -> u16 {
-        let inside = |published: &String| {
+        let map_port = |published: &String| {
             // Both sides may be ranges, as in 8000-8009:80-89.
             let mut parts = published.trim_end_matches("/tcp").rsplit(':').map(parse_port_range);
-            let (inside, outside) = (parts.next()??, parts.next()??);
-            let offset = outside.contains(&port).then(|| port - outside.start())?;
-            Some(inside.start().saturating_add(offset).min(*inside.end()))
+            let (container_ports, host_ports) = (parts.next()??, parts.next()??);
+            let offset = host_ports.contains(&port).then(|| port - host_ports.start())?;
+            Some(container_ports.start().saturating_add(offset).min(*container_ports.end()))
         };
-        self.ports.iter().find_map(inside).unwrap_or(port)
+        self.ports.iter().find_map(map_port).unwrap_or(port)
     }
 
     /// Returns the options for the engine.
     pub fn options(&self) -> Vec<String> {
-        let all = [
+        let option_values = [
             ("network", self.network.as_slice()),
             ("ip", self.ip.as_slice()),
             ("network-alias", &self.aliases),
@@ -100,15 +101,15 @@ impl ContainerConfig {
             ("memory", self.memory.as_slice()),
             ("cpus", self.cpus.as_slice()),
         ];
-        let options = all.into_iter().flat_map(|(option, values)| {
+        let options = option_values.into_iter().flat_map(|(option, values)| {
             values.iter().map(move |value| format!("--{option}={value}"))
         });
         // Otherwise a setuid executable in the image could escape from the user that the server has
         // chosen.
-        let keeps_user = self.user.is_some()
+        let needs_no_new_privileges = self.user.is_some()
             && !self.arguments.iter().any(|it| it.contains("no-new-privileges"));
         options
-            .chain(keeps_user.then(|| "--security-opt=no-new-privileges".to_owned()))
+            .chain(needs_no_new_privileges.then(|| "--security-opt=no-new-privileges".to_owned()))
             .chain(self.arguments.clone())
             .collect()
     }

@@ -36,21 +36,23 @@ impl GroupSources {
         data_dir: &Path,
     ) -> Result<Self, ConfigError> {
         let path = data_dir.join(FILE);
-        let invalid = |reason: String| ConfigError::Value {
+        let invalid_file_error = |reason: String| ConfigError::Value {
             at: SettingSource::Default,
             key: "groups".to_owned(),
-            why: format!(
+            reason: format!(
                 "{} cannot be read: {reason}. Delete it, and the daemon writes it anew",
                 path.display()
             ),
         };
         let definitions = match std::fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|it| invalid(it.to_string()))?,
+            Ok(bytes) => {
+                serde_json::from_slice(&bytes).map_err(|it| invalid_file_error(it.to_string()))?
+            }
             // A user who cannot read the data directory cannot act on its groups either.
             Err(error) if !path.exists() || error.kind() == io::ErrorKind::PermissionDenied => {
                 GroupDefinitions::new()
             }
-            Err(error) => return Err(invalid(error.to_string())),
+            Err(error) => return Err(invalid_file_error(error.to_string())),
         };
         Ok(Self { tables, definitions })
     }
@@ -62,32 +64,38 @@ impl GroupSources {
         Ok(())
     }
 
-    /// Adjusts the mesh's definitions for this node. When the table of an adopted service is
-    /// removed, as by `baton unadopt`, baton must not generate a unit for that service while the
-    /// node is still a member of the group.
+    /// Adjusts the mesh's definitions for this node. Only a definition with `lists_this_server` set
+    /// gives the node a group that has no table in `node.toml`.
+    ///
+    /// The flag is cleared for an adopted service (one whose unit or container the admin set up).
+    /// It stays cleared when the table is removed, as by `baton unadopt`: baton must not generate a
+    /// unit for that service while the node is still a member of the group.
     pub fn adjust_for_node(
         &self,
         mut definitions: GroupDefinitions,
         is_member: impl Fn(&GroupName) -> bool,
     ) -> GroupDefinitions {
         for (name, definition) in &mut definitions {
-            definition.is_named &= match self.tables.get(name) {
+            definition.lists_this_server &= match self.tables.get(name) {
                 Some(table) => {
                     table.units.is_empty()
                         && table.container.as_ref().is_none_or(|it| it.name.is_none())
                 }
-                None => !is_member(name) || self.definitions.get(name).is_none_or(|it| it.is_named),
+                None => {
+                    !is_member(name)
+                        || self.definitions.get(name).is_none_or(|it| it.lists_this_server)
+                }
             };
         }
         definitions
     }
 
     /// Returns whether `node.toml` has a table for a group.
-    pub fn has_table(&self, group: &GroupName) -> bool {
+    pub fn has_node_toml_section(&self, group: &GroupName) -> bool {
         self.tables.contains_key(group)
     }
 
-    /// Returns, for both slots of each group, whether `node.toml` sets the port.
+    /// Returns, for each group, whether `node.toml` sets `port` and `second_port`.
     pub fn fixed_ports(&self) -> BTreeMap<GroupName, [bool; 2]> {
         self.tables
             .iter()
@@ -101,17 +109,20 @@ impl GroupSources {
     /// of `vars` may be secret, and are left out.
     pub fn display_keys(&self, group: &GroupName) -> BTreeMap<String, String> {
         let Some(table) = self.tables.get(group) else { return BTreeMap::new() };
-        let path = |path: &PathBuf| path.display().to_string();
-        let joined = |all: Vec<String>| Some(all.join(",")).filter(|it| !it.is_empty());
+        let display_path = |path: &PathBuf| path.display().to_string();
+        let join_non_empty = |items: Vec<String>| Some(items.join(",")).filter(|it| !it.is_empty());
         let keys = [
             ("port", table.vars.get("port").cloned()),
             ("second_port", table.second_port.map(|it| it.to_string())),
-            ("vars", joined(table.vars.keys().filter(|it| *it != "port").cloned().collect())),
-            ("units", joined(table.units.clone())),
-            ("directory", table.directory.as_ref().map(path)),
-            ("persist", joined(table.persist.iter().map(path).collect())),
+            (
+                "vars",
+                join_non_empty(table.vars.keys().filter(|it| *it != "port").cloned().collect()),
+            ),
+            ("units", join_non_empty(table.units.clone())),
+            ("directory", table.directory.as_ref().map(display_path)),
+            ("persist", join_non_empty(table.persist.iter().map(display_path).collect())),
             ("user", table.user.clone()),
-            ("env_file", table.environment.file.as_ref().map(path)),
+            ("env_file", table.environment.file.as_ref().map(display_path)),
             ("engine", table.container.as_ref().map(|it| it.engine.to_string())),
             ("site", table.site.map(|it| format!("{it:?}").to_lowercase())),
         ];
@@ -120,17 +131,19 @@ impl GroupSources {
 
     /// Merges the tables and the definitions into the configuration of each group.
     pub fn resolve(&self, data_dir: &Path) -> BTreeMap<GroupName, GroupConfig> {
-        let named = self.definitions.iter().filter(|(_, it)| it.is_named).map(|(name, _)| name);
+        let mesh_groups =
+            self.definitions.iter().filter(|(_, it)| it.lists_this_server).map(|(name, _)| name);
         let resolve = |name: &GroupName| {
             let mut settings = self.tables.get(name).cloned().unwrap_or_default();
             if let Some(definition) = self.definitions.get(name) {
                 settings.fill_in(&definition.layout);
             }
-            let is_kept = self.definitions.get(name).is_some_and(|it| it.layout.keeps_directory);
-            settings.choose_directory(group_directory(data_dir, name), is_kept);
+            let keeps_directory =
+                self.definitions.get(name).is_some_and(|it| it.layout.keeps_directory);
+            settings.choose_directory(group_directory(data_dir, name), keeps_directory);
             (name.clone(), settings.resolve(name, data_dir))
         };
-        self.tables.keys().chain(named).map(resolve).collect_map()
+        self.tables.keys().chain(mesh_groups).map(resolve).collect_map()
     }
 }
 
@@ -153,39 +166,45 @@ impl RawGroupConfig {
         if let Some(port) = layout.port.map(|it| it.to_string())
             && *self.vars.entry("port".to_owned()).or_insert_with(|| port.clone()) != port
         {
-            self.overridden.push("port");
+            self.overridden_keys.push("port");
         }
         if layout.second_port.is_some() {
-            let local = self.second_port;
-            self.second_port = local.or(layout.second_port);
+            let local_port = self.second_port;
+            self.second_port = local_port.or(layout.second_port);
+            // Ignore the mesh's second port if it contradicts the other keys of the table.
             if self.check().is_err() {
-                self.second_port = local;
+                self.second_port = local_port;
             }
-            self.overridden
+            self.overridden_keys
                 .extend((self.second_port != layout.second_port).then_some("second_port"));
         }
-        let checked = |text: &String| match text.strip_prefix('/') {
+        // An absolute path is valid only for a container.
+        let parse_path = |text: &String| match text.strip_prefix('/') {
             Some(_) if self.container.is_none() => None,
-            Some(inner) => unit::parse_persist_path(inner).ok().map(|it| Path::new("/").join(it)),
+            Some(relative_path) => {
+                unit::parse_persist_path(relative_path).ok().map(|it| Path::new("/").join(it))
+            }
             None => unit::parse_persist_path(text).ok(),
         };
-        self.group_persist = layout.persist.iter().filter_map(checked).collect();
+        self.mesh_persist_paths = layout.persist.iter().filter_map(parse_path).collect();
     }
 
     /// Assigns a `directory` to the group if it needs one, together with the group's `persist`
     /// paths.
-    fn choose_directory(&mut self, directory: PathBuf, is_kept: bool) {
-        let persist = self.group_persist.clone();
-        if (persist.is_empty() && !is_kept && self.site.is_none()) || self.container.is_some() {
+    fn choose_directory(&mut self, directory: PathBuf, keeps_directory: bool) {
+        let persist = self.mesh_persist_paths.clone();
+        if (persist.is_empty() && !keeps_directory && self.site.is_none())
+            || self.container.is_some()
+        {
             return;
         }
         // The mesh's paths do not apply to a directory that the admin chose: they could name files
         // that are not meant for the service.
         if self.directory.is_none() {
-            (self.directory, self.persist, self.has_group_directory) =
+            (self.directory, self.persist, self.is_directory_from_mesh) =
                 (Some(directory), persist, true);
         } else if !persist.iter().all(|it| self.persist.contains(it)) {
-            self.overridden.push("persist");
+            self.overridden_keys.push("persist");
         }
     }
 }
@@ -212,7 +231,9 @@ mod tests {
             persist: ["uploads".to_owned()].into(),
             ..ServiceLayout::default()
         };
-        let definitions = [("web".parse().unwrap(), LocalDefinition { layout, is_named })].into();
+        let definitions =
+            [("web".parse().unwrap(), LocalDefinition { layout, lists_this_server: is_named })]
+                .into();
         load().sources.store(definitions, dir.path()).unwrap();
         load().groups
     }
@@ -222,17 +243,17 @@ mod tests {
         assert!(groups("", false).is_empty());
         for (file, is_named) in [("", true), ("[groups.web]", false)] {
             let (_, web) = groups(file, is_named).pop_first().unwrap();
-            assert_eq!(web.second.unwrap().ports, [8000, 8001]);
+            assert_eq!(web.second_slot.unwrap().ports, [8000, 8001]);
             assert!(web.unit.directory.to_str().unwrap().ends_with("-groups/web"));
-            assert_eq!((web.unit.persist, web.overridden), (vec!["uploads".into()], vec![]));
+            assert_eq!((web.unit.persist, web.overridden_keys), (vec!["uploads".into()], vec![]));
         }
         let adopted =
             "[groups.web]\nunit = 'shop.service'\ndirectory = '/srv/shop'\nvars = { port = '80' }";
         let (_, web) = groups(adopted, true).pop_first().unwrap();
         assert_eq!(
-            (web.vars["port"].as_str(), web.second, web.unit.persist.len()),
+            (web.vars["port"].as_str(), web.second_slot, web.unit.persist.len()),
             ("80", None, 0)
         );
-        assert_eq!(web.overridden, ["port", "second_port", "persist"]);
+        assert_eq!(web.overridden_keys, ["port", "second_port", "persist"]);
     }
 }

@@ -13,12 +13,12 @@ use super::{ContainerConfig, UnitConfig};
 /// comments.
 fn edit_document(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<String, TomlError> {
     let mut document: DocumentMut = text.parse()?;
-    let only_comments = document.is_empty() && !text.trim().is_empty();
-    if only_comments {
+    let has_only_comments = document.is_empty() && !text.trim().is_empty();
+    if has_only_comments {
         document = DocumentMut::new();
     }
     change(&mut document);
-    Ok(match only_comments {
+    Ok(match has_only_comments {
         true => format!("{}\n\n{document}", text.trim_end()),
         false => document.to_string(),
     })
@@ -39,7 +39,7 @@ pub fn with_unit(
 
 /// Sets `together` (the units that restart together with an adopted service), `show_release` and
 /// `port_owner`.
-pub fn with_companions(
+pub fn with_adoption_options(
     text: &str,
     group: &GroupName,
     together: &[String],
@@ -70,16 +70,17 @@ pub fn with_container(
     env_file: &Path,
     port: u16,
 ) -> Result<String, TomlError> {
-    let written: DocumentMut = toml::to_string(container).unwrap_or_default().parse()?;
-    let keys = written.iter().filter(|(_, item)| !item.as_array().is_some_and(Array::is_empty));
-    let put = |table: &mut dyn TableLike| {
-        table.insert("env_file", value(&env_file.display().to_string()));
+    let container_toml: DocumentMut = toml::to_string(container).unwrap_or_default().parse()?;
+    let keys =
+        container_toml.iter().filter(|(_, item)| !item.as_array().is_some_and(Array::is_empty));
+    let set_container = |table: &mut dyn TableLike| {
+        table.insert("env_file", string_item(&env_file.display().to_string()));
         table.insert(
             "container",
             Item::Table(keys.map(|(key, item)| (key, item.clone())).collect()),
         );
     };
-    edit_document(text, |document| change_group(document, group, port, put))
+    edit_document(text, |document| change_group(document, group, port, set_container))
 }
 
 fn group_table<'a>(
@@ -91,8 +92,8 @@ fn group_table<'a>(
         groups.set_implicit(true); // only [groups.web] is written
         Item::Table(groups)
     });
-    let new = || Item::Table(Table::new());
-    groups.as_table_like_mut()?.entry(group.as_str()).or_insert_with(new).as_table_like_mut()
+    let new_table = || Item::Table(Table::new());
+    groups.as_table_like_mut()?.entry(group.as_str()).or_insert_with(new_table).as_table_like_mut()
 }
 
 fn change_group(
@@ -107,20 +108,20 @@ fn change_group(
         .entry("vars")
         .or_insert_with(|| Item::Value(Value::InlineTable(toml_edit::InlineTable::new())));
     if let Some(vars) = vars.as_table_like_mut() {
-        vars.insert("port", value(&port.to_string()));
+        vars.insert("port", string_item(&port.to_string()));
     }
 }
 
 fn put_unit(table: &mut dyn TableLike, unit: &UnitConfig, workers: &[String]) {
     if workers.is_empty() {
         table.remove("units");
-        table.insert("unit", value(&unit.name));
+        table.insert("unit", string_item(&unit.name));
     } else {
         table.remove("unit");
         table.insert("units", Item::Value([&unit.name].into_iter().chain(workers).collect()));
     }
     table.remove("user"); // the unit names one
-    table.insert("directory", value(&unit.directory.display().to_string()));
+    table.insert("directory", string_item(&unit.directory.display().to_string()));
     if unit.persist.is_empty() {
         table.remove("persist");
     } else {
@@ -136,16 +137,16 @@ pub fn extract_group(text: &str, group: &GroupName) -> Result<Option<String>, To
     if document.get("groups").and_then(|it| it.get(group.as_str())).is_none() {
         return Ok(None);
     }
-    with_keys("", group, text).map(|it| Some(it.trim_start().to_owned()))
+    with_missing_keys("", group, text).map(|it| Some(it.trim_start().to_owned()))
 }
 
 /// Copies the missing keys of a group's table from `other`. Existing values stay unchanged.
-pub fn with_keys(text: &str, group: &GroupName, other: &str) -> Result<String, TomlError> {
+pub fn with_missing_keys(text: &str, group: &GroupName, other: &str) -> Result<String, TomlError> {
     let other: DocumentMut = other.parse()?;
-    let desired = other.get("groups").and_then(|it| it.get(group.as_str())?.as_table_like());
+    let source_table = other.get("groups").and_then(|it| it.get(group.as_str())?.as_table_like());
     edit_document(text, |document| {
-        if let Some((table, desired)) = group_table(document, group).zip(desired) {
-            add_missing(table, desired);
+        if let Some((table, source_table)) = group_table(document, group).zip(source_table) {
+            add_missing(table, source_table);
         }
     })
 }
@@ -159,34 +160,34 @@ pub fn with_builds(
     edit_document(text, |document| {
         let builds = document.entry("builds").or_insert_with(|| Item::Table(Table::new()));
         if let Some(builds) = builds.as_table_like_mut() {
-            builds.entry(group.as_str()).or_insert_with(|| value(&engine.to_string()));
+            builds.entry(group.as_str()).or_insert_with(|| string_item(&engine.to_string()));
         }
     })
 }
 
-fn add_missing(table: &mut dyn TableLike, desired: &dyn TableLike) {
-    for (key, item) in desired.iter() {
+fn add_missing(table: &mut dyn TableLike, source_table: &dyn TableLike) {
+    for (key, item) in source_table.iter() {
         // A cloned table would keep its position from the other file, so create a new one.
-        let new = || if item.is_table() { Item::Table(Table::new()) } else { item.clone() };
-        let existing = table.entry(key).or_insert_with(new).as_table_like_mut();
-        if let Some((existing, desired)) = existing.zip(item.as_table_like()) {
-            add_missing(existing, desired);
+        let new_item = || if item.is_table() { Item::Table(Table::new()) } else { item.clone() };
+        let subtable = table.entry(key).or_insert_with(new_item).as_table_like_mut();
+        if let Some((subtable, source_subtable)) = subtable.zip(item.as_table_like()) {
+            add_missing(subtable, source_subtable);
         }
     }
 }
 
-/// Sets a `key` such as `groups.web.group_env` to what the user has `typed`, and returns one
-/// candidate file for each interpretation: a TOML value, a string, or a comma-separated list. Only
-/// the config parser knows which type the key takes.
+/// Sets a `key` such as `groups.web.group_env` to the user's input, and returns one candidate file
+/// for each interpretation: a TOML value, a string, or a comma-separated list. Only the config
+/// parser knows which type the key takes.
 ///
 /// # Errors
 /// The text is not TOML, or a parent of the key is not a table.
-pub fn with_value(text: &str, key: &str, typed: &str) -> Result<Vec<String>, String> {
-    let list = typed.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
-    let values = typed.trim().parse::<Value>().into_iter().chain([typed.into(), list]);
-    let with = |mut value: Value| {
+pub fn candidates_with_value(text: &str, key: &str, input: &str) -> Result<Vec<String>, String> {
+    let list = input.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+    let values = input.trim().parse::<Value>().into_iter().chain([input.into(), list]);
+    let text_with_value = |mut value: Value| {
         let mut is_set = false;
-        let new = edit_document(text, |document| {
+        let new_text = edit_document(text, |document| {
             if let Some((table, name)) = parent_table(document, key) {
                 let item = table.entry(name).or_insert(Item::None);
                 // A comment at the end of the line belongs to the value.
@@ -195,22 +196,24 @@ pub fn with_value(text: &str, key: &str, typed: &str) -> Result<Vec<String>, Str
                 (*item, is_set) = (Item::Value(value), true);
             }
         });
-        let new = new.map_err(|error| error.to_string())?;
-        is_set.then_some(new).ok_or_else(|| format!("there is no key {key}"))
+        let new_text = new_text.map_err(|error| error.to_string())?;
+        is_set.then_some(new_text).ok_or_else(|| format!("there is no key {key}"))
     };
-    values.map(with).collect()
+    values.map(text_with_value).collect()
 }
 
 /// Removes a key or a table. Returns `None` if the key does not exist.
 pub fn without_key(text: &str, key: &str) -> Result<Option<String>, TomlError> {
     let mut document: DocumentMut = text.parse()?;
     let Some((table, name)) = parent_table(&mut document, key) else { return Ok(None) };
-    let above = table.key(name).and_then(|it| it.leaf_decor().prefix()).cloned();
+    let leading_comment = table.key(name).and_then(|it| it.leaf_decor().prefix()).cloned();
     let Some(removed) = table.remove(name) else { return Ok(None) };
     // The file's header comment is attached to the first key, and must survive its removal.
-    let above = removed.as_table().map_or(above, |it| it.decor().prefix().cloned());
-    let comments = above.as_ref().and_then(|it| it.as_str()).filter(|it| text.starts_with(it));
-    Ok(Some(format!("{}{document}", comments.unwrap_or_default())))
+    let leading_comment =
+        removed.as_table().map_or(leading_comment, |it| it.decor().prefix().cloned());
+    let header_comment =
+        leading_comment.as_ref().and_then(|it| it.as_str()).filter(|it| text.starts_with(it));
+    Ok(Some(format!("{}{document}", header_comment.unwrap_or_default())))
 }
 
 /// Returns the table that holds a dotted key, and the key's last part. Creates missing tables.
@@ -222,9 +225,9 @@ fn parent_table<'a, 'k>(
     let name = parts.next_back()?;
     for part in parts {
         if !table.contains_key(part) {
-            let mut new = Table::new();
-            new.set_implicit(true);
-            table.insert(part, Item::Table(new));
+            let mut new_table = Table::new();
+            new_table.set_implicit(true);
+            table.insert(part, Item::Table(new_table));
         }
         table = table.get_mut(part)?.as_table_like_mut()?;
     }
@@ -263,15 +266,15 @@ pub fn without_entry(text: &str, key: &str, group: &GroupName) -> Result<String,
     else {
         return Ok(text.to_owned());
     };
-    let is_empty = if let Some(list) = item.as_array_mut() {
+    let became_empty = if let Some(list) = item.as_array_mut() {
         let position = list.iter().position(|name| name.as_str() == Some(group.as_str()));
         position.map(|position| list.remove(position)).is_some() && list.is_empty()
     } else {
         item.as_table_like_mut()
             .is_some_and(|table| table.remove(group.as_str()).is_some() && table.is_empty())
     };
-    let rest = document.to_string();
-    Ok(if is_empty { without_key(&rest, key)?.unwrap_or(rest) } else { rest })
+    let new_text = document.to_string();
+    Ok(if became_empty { without_key(&new_text, key)?.unwrap_or(new_text) } else { new_text })
 }
 
 fn put_balancer(
@@ -281,11 +284,11 @@ fn put_balancer(
     backend: &str,
     socket: Option<&Path>,
 ) {
-    let new = || Item::Table(Table::new());
-    let balancer = document.entry("balancer").or_insert_with(new);
+    let new_table = || Item::Table(Table::new());
+    let balancer = document.entry("balancer").or_insert_with(new_table);
     let Some(balancer) = balancer.as_table_like_mut() else { return };
     if let Some(socket) = socket {
-        balancer.insert("haproxy", value(&socket.display().to_string()));
+        balancer.insert("haproxy", string_item(&socket.display().to_string()));
     }
     let groups = balancer.entry(key).or_insert_with(|| Item::Value(Value::Array(Array::new())));
     let Some(groups) = groups.as_array_mut() else { return };
@@ -293,15 +296,15 @@ fn put_balancer(
         let entry = entry.as_str().unwrap_or_default();
         entry.split('=').next() == Some(group.as_str())
     };
-    let desired =
+    let new_entry =
         if backend == group.as_str() { backend.to_owned() } else { format!("{group}={backend}") };
-    if !groups.iter().any(|entry| entry.as_str() == Some(&desired)) {
+    if !groups.iter().any(|entry| entry.as_str() == Some(&new_entry)) {
         groups.retain(|entry| !belongs_to_group(entry));
-        groups.push(desired);
+        groups.push(new_entry);
     }
 }
 
-fn value(text: &str) -> Item {
+fn string_item(text: &str) -> Item {
     Item::Value(Value::from(text))
 }
 
@@ -328,11 +331,11 @@ mod tests {
         let web: GroupName = "web".parse().unwrap();
         let other = "name = 'evil'\n[groups.web]\nuser = 'a'\nvars = { port = '1', b = '2' }\n[groups.web.container]\nengine = 'docker'\n[groups.api]\n";
         let own = "# mine\n[groups.web]\nvars = { port = '80' }\n[balancer]\n";
-        let both = with_keys(own, &web, other).unwrap();
+        let both = with_missing_keys(own, &web, other).unwrap();
         let desired = "[balancer]\n[groups.web]\nuser = 'a'\nvars = { port = '80', b = '2' }\ncontainer.engine = 'docker'";
         assert_eq!(both.parse::<toml::Table>(), desired.parse(), "{both}");
         assert!(both.starts_with("# mine\n"));
-        assert_eq!(with_keys(&both, &web, other).unwrap(), both);
+        assert_eq!(with_missing_keys(&both, &web, other).unwrap(), both);
         assert!(extract_group(other, &web).unwrap().unwrap().starts_with("[groups.web]\nuser"));
         assert_eq!(extract_group("", &web).unwrap(), None);
     }

@@ -56,18 +56,18 @@ pub enum ConfigError {
         found: String,
     },
     /// A value has the right type, but is invalid.
-    #[error("{at}: {key}: {why}")]
+    #[error("{at}: {key}: {reason}")]
     Value {
         at: SettingSource,
         key: String,
         /// Explanation of the mistake, with a value that would work.
-        why: String,
+        reason: String,
     },
 }
 
 fn hint(nearest: Option<&str>) -> String {
     match nearest {
-        Some(known) => format!(": did you mean \"{known}\"?"),
+        Some(known_key) => format!(": did you mean \"{known_key}\"?"),
         None => {
             let keys: Vec<_> = KEYS.iter().map(|key| key.name).collect();
             format!(": the keys are {} and groups", keys.join(", "))

@@ -57,14 +57,14 @@ pub(super) fn apply(path: &Path, layers: &mut Layers) -> Result<NamedTables, Con
             ("gates", _) => tables.gates = parser.gates(value)?,
             ("notifications", _) => tables.notifications = parser.notifications(value)?,
             (_, Some(key)) => {
-                let read = parser.value(key.name, key.value_type, value)?;
-                layers.set(key, read, parser.location(value));
+                let parsed_value = parser.value(key.name, key.value_type, value)?;
+                layers.set(key, parsed_value, parser.location(value));
             }
             (key_name, None) if key_table::is_table(key_name) => {
                 parser.apply_table(key_name, value, layers)?
             }
             (key_name, None) => {
-                let known: Vec<_> = KEYS
+                let known_keys: Vec<_> = KEYS
                     .iter()
                     .map(|key| key.name)
                     .chain(["groups", "builds", "gates", "notifications"])
@@ -72,7 +72,7 @@ pub(super) fn apply(path: &Path, layers: &mut Layers) -> Result<NamedTables, Con
                 return Err(parser.unknown_key(
                     name,
                     key_name.to_owned(),
-                    nearest(key_name, &known),
+                    nearest(key_name, &known_keys),
                 ));
             }
         }
@@ -86,18 +86,18 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn line(&self, offset: usize) -> SettingSource {
-        let before = self.text.as_bytes().iter().take(offset);
-        let line = before.filter(|byte| **byte == b'\n').count() + 1;
+    fn location_at_offset(&self, offset: usize) -> SettingSource {
+        let preceding_bytes = self.text.as_bytes().iter().take(offset);
+        let line = preceding_bytes.filter(|byte| **byte == b'\n').count() + 1;
         SettingSource::File(self.path.clone(), line)
     }
 
     fn location<T>(&self, spanned: &Spanned<T>) -> SettingSource {
-        self.line(spanned.span().start)
+        self.location_at_offset(spanned.span().start)
     }
 
     fn syntax_error(&self, error: &toml::de::Error) -> ConfigError {
-        let at = self.line(error.span().map_or(0, |span| span.start));
+        let at = self.location_at_offset(error.span().map_or(0, |span| span.start));
         // The error's full text would quote the line, which may hold a token.
         ConfigError::Syntax { at, message: error.message().replace('\n', ", ") }
     }
@@ -118,7 +118,7 @@ impl Parser<'_> {
         expected: &'static str,
     ) -> ConfigError {
         let found = match value.get_ref() {
-            DeValue::Boolean(is) => is.to_string(),
+            DeValue::Boolean(flag) => flag.to_string(),
             DeValue::Integer(number) => format!("the number {}", number.as_str()),
             DeValue::String(_) => "a text".to_owned(),
             DeValue::Array(_) => "a list".to_owned(),
@@ -131,20 +131,20 @@ impl Parser<'_> {
     fn value(
         &self,
         key: &str,
-        shape: ValueType,
+        value_type: ValueType,
         value: &Spanned<DeValue<'_>>,
     ) -> Result<Value, ConfigError> {
-        match (shape, value.get_ref()) {
+        match (value_type, value.get_ref()) {
             (ValueType::Text, DeValue::String(text)) => Ok(Value::Text(text.to_string())),
-            (ValueType::Switch, DeValue::Boolean(is)) => Ok(Value::Switch(*is)),
+            (ValueType::Switch, DeValue::Boolean(flag)) => Ok(Value::Switch(*flag)),
             (ValueType::List, DeValue::Array(items)) => {
                 let texts = items.iter().map(|item| {
                     let text = item.get_ref().as_str().map(str::to_owned);
-                    text.ok_or_else(|| self.type_error(key, item, shape.expected()))
+                    text.ok_or_else(|| self.type_error(key, item, value_type.expected()))
                 });
                 texts.collect::<Result<_, _>>().map(Value::List)
             }
-            _ => Err(self.type_error(key, value, shape.expected())),
+            _ => Err(self.type_error(key, value, value_type.expected())),
         }
     }
 
@@ -167,8 +167,12 @@ impl Parser<'_> {
         for (name, value) in self.table(table, value, "a table of keys")? {
             let key_name = format!("{table}.{}", name.get_ref());
             let Some(key) = key_table::find(&key_name) else {
-                let known: Vec<_> = KEYS.iter().map(|key| key.name).collect();
-                return Err(self.unknown_key(name, key_name.clone(), nearest(&key_name, &known)));
+                let known_keys: Vec<_> = KEYS.iter().map(|key| key.name).collect();
+                return Err(self.unknown_key(
+                    name,
+                    key_name.clone(),
+                    nearest(&key_name, &known_keys),
+                ));
             };
             layers.set(key, self.value(key.name, key.value_type, value)?, self.location(value));
         }
@@ -182,7 +186,7 @@ impl Parser<'_> {
             let group: GroupName = name.get_ref().parse().map_err(|error| ConfigError::Value {
                 at: self.location(name),
                 key: key.clone(),
-                why: format!("{error}"),
+                reason: format!("{error}"),
             })?;
             groups.insert(group, self.group(&key, value)?);
         }
@@ -203,12 +207,12 @@ impl Parser<'_> {
                 "vars" => {
                     group.vars = self.string_table(&key, value)?;
                     if let Some(port) = group.vars.get_mut("port") {
-                        let invalid = |reason| ConfigError::Value {
+                        let invalid_value = |reason| ConfigError::Value {
                             at: self.location(value),
                             key: format!("{key}.port"),
-                            why: reason,
+                            reason,
                         };
-                        *port = group::parse_port_variable(port).map_err(invalid)?;
+                        *port = group::parse_port_variable(port).map_err(invalid_value)?;
                     }
                 }
                 "unit" => group.units.insert(0, self.parse(&key, value, unit::parse_unit_name)?),
@@ -259,21 +263,21 @@ impl Parser<'_> {
                     let reason =
                         "this is a key of the server. Move it above the first [table] of the file"
                             .to_owned();
-                    return Err(ConfigError::Value { at: self.location(name), key, why: reason });
+                    return Err(ConfigError::Value { at: self.location(name), key, reason });
                 }
                 // The likely mistake is a variable outside the `vars` table.
                 _ => {
-                    let known = nearest(key_name, &group::KEYS);
-                    return Err(self.unknown_key(name, key, known.or(Some("vars"))));
+                    let nearest_key = nearest(key_name, &group::KEYS);
+                    return Err(self.unknown_key(name, key, nearest_key.or(Some("vars"))));
                 }
             }
         }
-        let invalid = |reason: &str| ConfigError::Value {
+        let invalid_value = |reason: &str| ConfigError::Value {
             at: self.location(value),
             key: key.to_owned(),
-            why: reason.to_owned(),
+            reason: reason.to_owned(),
         };
-        group.check().map_err(invalid)?;
+        group.check().map_err(invalid_value)?;
         Ok(group)
     }
 
@@ -286,26 +290,26 @@ impl Parser<'_> {
         let engine = table.get("engine").ok_or_else(|| ConfigError::Value {
             at: self.location(value),
             key: key.to_owned(),
-            why: "name the engine: engine = \"docker\", or \"podman\"".to_owned(),
+            reason: "name the engine: engine = \"docker\", or \"podman\"".to_owned(),
         })?;
         let mut config =
             ContainerConfig::new(self.parse(&format!("{key}.engine"), engine, str::parse)?);
         for (name, value) in table {
             let key_name = name.get_ref().as_ref();
             let key = format!("{key}.{key_name}");
-            let text = || self.parse(&key, value, |it| Ok(Some(it.to_owned())));
-            let list = || self.parse_list(&key, value, |it| Ok(it.to_owned()));
+            let parse_text = || self.parse(&key, value, |it| Ok(Some(it.to_owned())));
+            let parse_texts = || self.parse_list(&key, value, |it| Ok(it.to_owned()));
             match key_name {
                 "engine" => {}
                 "name" => config.name = Some(self.parse(&key, value, container::parse_name)?),
-                "network" => config.network = text()?,
-                "ip" => config.ip = text()?,
-                "aliases" => config.aliases = list()?,
-                "ports" => config.ports = list()?,
-                "volumes" => config.volumes = list()?,
-                "user" => config.user = text()?,
-                "memory" => config.memory = text()?,
-                "cpus" => config.cpus = text()?,
+                "network" => config.network = parse_text()?,
+                "ip" => config.ip = parse_text()?,
+                "aliases" => config.aliases = parse_texts()?,
+                "ports" => config.ports = parse_texts()?,
+                "volumes" => config.volumes = parse_texts()?,
+                "user" => config.user = parse_text()?,
+                "memory" => config.memory = parse_text()?,
+                "cpus" => config.cpus = parse_text()?,
                 "arguments" => {
                     config.arguments = self.parse_list(&key, value, container::parse_argument)?
                 }
@@ -350,13 +354,10 @@ impl Parser<'_> {
             self.table("builds", value, "a table with lines such as web = \"docker\"")?
         {
             let key = format!("builds.{}", name.get_ref());
-            let invalid = |reason| ConfigError::Value {
-                at: self.location(name),
-                key: key.clone(),
-                why: reason,
-            };
+            let invalid_value =
+                |reason| ConfigError::Value { at: self.location(name), key: key.clone(), reason };
             let group =
-                name.get_ref().parse::<GroupName>().map_err(|it| invalid(it.to_string()))?;
+                name.get_ref().parse::<GroupName>().map_err(|it| invalid_value(it.to_string()))?;
             builds.insert(group, self.parse(&key, value, str::parse)?);
         }
         Ok(builds)
@@ -366,15 +367,14 @@ impl Parser<'_> {
         let mut gates = Gates::new();
         for (name, value) in self.table("gates", value, "tables such as [gates.errors]")? {
             let key = format!("gates.{}", name.get_ref());
-            let invalid = |reason| ConfigError::Value {
-                at: self.location(name),
-                key: key.clone(),
-                why: reason,
-            };
+            let invalid_value =
+                |reason| ConfigError::Value { at: self.location(name), key: key.clone(), reason };
             let gate = name.get_ref().parse::<GateName>();
-            let gate = gate.map_err(|error| invalid(error.to_string()))?;
+            let gate = gate.map_err(|error| invalid_value(error.to_string()))?;
             if gate.is_approval() || gate.is_none() {
-                return Err(invalid(format!("{gate} has a meaning of its own: use another name")));
+                return Err(invalid_value(format!(
+                    "{gate} has a meaning of its own: use another name"
+                )));
             }
             gates.insert(gate, self.gate(&key, value)?);
         }
@@ -383,37 +383,40 @@ impl Parser<'_> {
 
     fn gate(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<GateConfig, ConfigError> {
         let mut gate = RawGateConfig::default();
-        let text = |text: &str| Ok(text.to_owned());
+        let parse_text = |text: &str| Ok(text.to_owned());
         for (name, value) in self.table(key, value, "a table such as [gates.errors]")? {
             let key_name = name.get_ref().as_ref();
             let key = format!("{key}.{key_name}");
             match key_name {
                 "prometheus" => gate.prometheus = Some(self.parse(&key, value, gate::parse_url)?),
-                "query" => gate.query = Some(self.parse(&key, value, text)?),
+                "query" => gate.query = Some(self.parse(&key, value, parse_text)?),
                 "pass" => gate.pass = Some(self.parse(&key, value, str::parse)?),
                 "fail" => gate.fail = Some(self.parse(&key, value, str::parse)?),
-                "requests" => gate.requests = Some(self.parse(&key, value, text)?),
+                "requests" => gate.requests = Some(self.parse(&key, value, parse_text)?),
                 "min_requests" => gate.min_requests = Some(self.count(&key, value)?),
-                "command" => gate.command = self.parse_list(&key, value, text)?,
+                "command" => gate.command = self.parse_list(&key, value, parse_text)?,
                 "http" => gate.http = Some(self.parse(&key, value, gate::parse_url)?),
                 "timeout" => gate.timeout = Some(self.parse(&key, value, gate::parse_duration)?),
                 _ => return Err(self.unknown_key(name, key, nearest(key_name, &gate::KEYS))),
             }
         }
         let at = self.location(value);
-        let invalid =
-            |reason: &str| ConfigError::Value { at, key: key.to_owned(), why: reason.to_owned() };
-        gate.resolve().map_err(invalid)
+        let invalid_value = |reason: &str| ConfigError::Value {
+            at,
+            key: key.to_owned(),
+            reason: reason.to_owned(),
+        };
+        gate.resolve().map_err(invalid_value)
     }
 
     fn notifications(&self, value: &Spanned<DeValue<'_>>) -> Result<Notifications, ConfigError> {
         let tables = self.table("notifications", value, "tables such as [notifications.chat]")?;
-        let mut all = Notifications::new();
+        let mut notifications = Notifications::new();
         for (name, value) in tables {
             let key = format!("notifications.{}", name.get_ref());
-            all.insert(name.get_ref().to_string(), self.notification(&key, value)?);
+            notifications.insert(name.get_ref().to_string(), self.notification(&key, value)?);
         }
-        Ok(all)
+        Ok(notifications)
     }
 
     fn notification(
@@ -422,15 +425,15 @@ impl Parser<'_> {
         value: &Spanned<DeValue<'_>>,
     ) -> Result<NotificationConfig, ConfigError> {
         let mut settings = RawNotificationConfig::default();
-        let text = |text: &str| Ok(text.to_owned());
+        let parse_text = |text: &str| Ok(text.to_owned());
         for (name, value) in self.table(key, value, "a table such as [notifications.chat]")? {
             let key_name = name.get_ref().as_ref();
             let key = format!("{key}.{key_name}");
-            let address = || self.parse(&key, value, notification::parse_webhook);
+            let parse_address = || self.parse(&key, value, notification::parse_webhook);
             match key_name {
-                "webhook" => settings.webhooks.push((WebhookFormat::Event, address()?)),
-                "slack" => settings.webhooks.push((WebhookFormat::Slack, address()?)),
-                "teams" => settings.webhooks.push((WebhookFormat::Teams, address()?)),
+                "webhook" => settings.webhooks.push((WebhookFormat::Event, parse_address()?)),
+                "slack" => settings.webhooks.push((WebhookFormat::Slack, parse_address()?)),
+                "teams" => settings.webhooks.push((WebhookFormat::Teams, parse_address()?)),
                 "headers" => {
                     settings.headers = self.parse_list(&key, value, notification::parse_header)?
                 }
@@ -451,11 +454,11 @@ impl Parser<'_> {
                     settings.smtp =
                         Some(self.parse(&key, value, notification::parse_mail_server)?)
                 }
-                "user" => settings.user = Some(self.parse(&key, value, text)?),
+                "user" => settings.user = Some(self.parse(&key, value, parse_text)?),
                 "password_file" => {
                     settings.password_file = Some(self.parse(&key, value, unit::parse_file_path)?)
                 }
-                "command" => settings.command = self.parse_list(&key, value, text)?,
+                "command" => settings.command = self.parse_list(&key, value, parse_text)?,
                 "events" => {
                     settings.events =
                         Some(self.parse_list(&key, value, notification::parse_event_kinds)?)
@@ -473,7 +476,7 @@ impl Parser<'_> {
         settings.resolve().map_err(|reason| ConfigError::Value {
             at,
             key: key.to_owned(),
-            why: reason.to_owned(),
+            reason: reason.to_owned(),
         })
     }
 
@@ -504,15 +507,15 @@ impl Parser<'_> {
         key: &str,
         value: &Spanned<DeValue<'_>>,
     ) -> Result<BTreeMap<String, PathBuf>, ConfigError> {
-        let read = |(name, path): (String, String)| {
+        let parse_credential = |(name, path): (String, String)| {
             Ok((unit::parse_credential_name(&name)?, unit::parse_file_path(&path)?))
         };
-        let invalid = |reason| ConfigError::Value {
-            at: self.location(value),
-            key: key.to_owned(),
-            why: reason,
-        };
-        self.string_table(key, value)?.into_iter().map(|it| read(it).map_err(invalid)).collect()
+        let invalid_value =
+            |reason| ConfigError::Value { at: self.location(value), key: key.to_owned(), reason };
+        self.string_table(key, value)?
+            .into_iter()
+            .map(|it| parse_credential(it).map_err(invalid_value))
+            .collect()
     }
 
     fn parse<T>(
@@ -526,7 +529,7 @@ impl Parser<'_> {
         parse(text).map_err(|reason| ConfigError::Value {
             at: self.location(value),
             key: key.to_owned(),
-            why: reason,
+            reason,
         })
     }
 

@@ -82,11 +82,15 @@ impl FromStr for Threshold {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts = |(sign, comparison)| Some((comparison, text.trim().strip_prefix(sign)?));
-        let parsed = Comparison::ALL.into_iter().find_map(parts).and_then(|(comparison, rest)| {
-            let limit = rest.trim().parse().ok().filter(|limit: &f64| limit.is_finite())?;
-            Some(Self { comparison, limit })
-        });
+        let strip_operator =
+            |(sign, comparison)| Some((comparison, text.trim().strip_prefix(sign)?));
+        let parsed = Comparison::ALL.into_iter().find_map(strip_operator).and_then(
+            |(comparison, limit_text)| {
+                let limit =
+                    limit_text.trim().parse().ok().filter(|limit: &f64| limit.is_finite())?;
+                Some(Self { comparison, limit })
+            },
+        );
         parsed.ok_or_else(|| {
             format!("\"{text}\" is not a condition: write <, <=, > or >= and a number, such as \"< 0.01\"")
         })
@@ -140,15 +144,15 @@ impl RawGateConfig {
         let has_query_keys = [&self.query, &self.requests].into_iter().any(Option::is_some)
             || [self.pass, self.fail].into_iter().any(|it| it.is_some())
             || self.min_requests.is_some();
-        let missing = "a gate with prometheus also needs query, pass, fail and requests";
+        let missing_key_error = "a gate with prometheus also needs query, pass, fail and requests";
         let (check, default_timeout) = match (self.prometheus, self.http, self.command.as_slice()) {
             (Some(server), None, []) => {
                 let check = PrometheusCheck {
                     server,
-                    query: self.query.ok_or(missing)?,
-                    pass: self.pass.ok_or(missing)?,
-                    fail: self.fail.ok_or(missing)?,
-                    requests: self.requests.ok_or(missing)?,
+                    query: self.query.ok_or(missing_key_error)?,
+                    pass: self.pass.ok_or(missing_key_error)?,
+                    fail: self.fail.ok_or(missing_key_error)?,
+                    requests: self.requests.ok_or(missing_key_error)?,
                     min_requests: self.min_requests.unwrap_or(1.0),
                 };
                 (GateCheck::Prometheus(check), REQUEST_TIMEOUT)
@@ -170,8 +174,10 @@ impl RawGateConfig {
 
 /// Validates an HTTP or HTTPS URL, and removes trailing slashes.
 pub(super) fn parse_url(text: &str) -> Result<String, String> {
-    let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
-    match rest.filter(|rest| !rest.is_empty() && !text.contains(char::is_whitespace)) {
+    let host_and_path = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+    match host_and_path
+        .filter(|host_and_path| !host_and_path.is_empty() && !text.contains(char::is_whitespace))
+    {
         Some(_) => Ok(text.trim_end_matches('/').to_owned()),
         None => {
             Err(format!("\"{text}\" is not an address: write http://HOST:PORT or https://HOST"))

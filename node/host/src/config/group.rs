@@ -1,7 +1,7 @@
 //! The table `[groups.NAME]` of the config file: how this node runs the service of one group.
 //!
 //! An adopted service runs under a systemd unit that the admin wrote. For any other service, baton
-//! generates the unit.
+//! generates the unit. A slot is one of the two instances of a service that can run side by side.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,10 +21,10 @@ pub struct GroupConfig {
     pub vars: BTreeMap<String, String>,
     /// Systemd unit that runs the service, where systemd runs services.
     pub unit: UnitConfig,
-    /// Commands that run at the steps of the service.
+    /// Commands that run at certain points of the service's lifecycle.
     pub hooks: HooksConfig,
     /// Second slot, for two instances side by side.
-    pub second: Option<SecondSlot>,
+    pub second_slot: Option<SecondSlot>,
     /// Names of adopted units that run workers from the same files.
     pub workers: Vec<String>,
     /// Names of adopted units that restart together with the service, while the server is drained.
@@ -49,9 +49,9 @@ pub struct GroupConfig {
     /// Whether the service gets the variables that the mesh has for the group.
     pub takes_group_env: bool,
     /// Keys of the group's definition in the mesh that this server overrides.
-    pub overridden: Vec<&'static str>,
+    pub overridden_keys: Vec<&'static str>,
     /// The `persist` paths from the group's definition in the mesh.
-    pub group_persist: Vec<PathBuf>,
+    pub mesh_persist_paths: Vec<PathBuf>,
     /// The service's directory from before the mesh gave it `persist` paths. Builds from that time
     /// contain this path in their files.
     pub former_directory: Option<PathBuf>,
@@ -79,10 +79,10 @@ impl GroupConfig {
     /// Returns the mesh's `persist` paths that do not apply on this server, because its admin chose
     /// the directory and did not list them.
     pub fn ignored_persist_paths(&self) -> Vec<PathBuf> {
-        let is_kept = |path: &&PathBuf| {
+        let is_persisted = |path: &&PathBuf| {
             self.container.is_some() || self.unit.persist.iter().any(|it| path.starts_with(it))
         };
-        self.group_persist.iter().filter(|it| !is_kept(it)).cloned().collect()
+        self.mesh_persist_paths.iter().filter(|it| !is_persisted(it)).cloned().collect()
     }
 
     /// Returns the adopted units of the workers.
@@ -114,21 +114,21 @@ impl GroupConfig {
     }
 
     pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
-        Slot::BOTH.into_iter().take(1 + usize::from(self.second.is_some()))
+        Slot::BOTH.into_iter().take(1 + usize::from(self.second_slot.is_some()))
     }
 
     /// Returns how requests reach the second slot, or `None` if there is only one slot.
     pub fn side_by_side(&self) -> Option<SideBySide> {
-        let SecondSlot { ports: [_, port], shares_socket } = self.second?;
+        let SecondSlot { ports: [_, port], shares_socket } = self.second_slot?;
         Some(if shares_socket { SideBySide::Socket } else { SideBySide::Port(port) })
     }
 
     /// Returns the unit of a slot. Both slots of an adopted service are instances of one template,
     /// named by their ports.
     pub fn slot_unit(&self, slot: Slot) -> UnitConfig {
-        let first = &self.unit.name;
-        let name = match (slot, self.second, first.split_once('@')) {
-            (Slot::First, ..) | (_, None, _) => first.clone(),
+        let first_unit = &self.unit.name;
+        let name = match (slot, self.second_slot, first_unit.split_once('@')) {
+            (Slot::First, ..) | (_, None, _) => first_unit.clone(),
             (_, Some(SecondSlot { ports: [_, port], .. }), Some((template, _))) => {
                 format!("{template}@{port}.service")
             }
@@ -159,10 +159,10 @@ pub(super) struct RawGroupConfig {
     pub(super) reload: Vec<String>,
     pub(super) site: Option<SiteKind>,
     pub(super) group_env: Option<bool>,
-    pub(super) overridden: Vec<&'static str>,
-    pub(super) group_persist: Vec<PathBuf>,
+    pub(super) overridden_keys: Vec<&'static str>,
+    pub(super) mesh_persist_paths: Vec<PathBuf>,
     /// Whether the mesh has chosen `directory`, and not the administrator.
-    pub(super) has_group_directory: bool,
+    pub(super) is_directory_from_mesh: bool,
 }
 
 /// Names of the keys, for suggestions.
@@ -211,7 +211,7 @@ impl RawGroupConfig {
             );
         }
         match (self.units.first(), &self.directory, &self.user) {
-            (Some(first), ..) if self.units.iter().skip(1).any(|it| it == first) => {
+            (Some(service_unit), ..) if self.units.iter().skip(1).any(|it| it == service_unit) => {
                 Err("a unit is named twice: write either unit or units")
             }
             (Some(_), None, _) => Err("a service that a unit runs needs both unit and directory"),
@@ -219,7 +219,7 @@ impl RawGroupConfig {
             (None, None, _) if !self.persist.is_empty() => {
                 Err("persist needs the directory in which these files are, such as \"/srv/shop\"")
             }
-            _ => self.second().map(drop),
+            _ => self.second_slot().map(drop),
         }
     }
 
@@ -240,7 +240,7 @@ impl RawGroupConfig {
             _ if self.second_port.is_some() => Err(
                 "with second_port the server is never drained, so no unit can restart with the service: remove together, or second_port",
             ),
-            named if named.iter().any(|it| self.units.contains(it)) => {
+            together_units if together_units.iter().any(|it| self.units.contains(it)) => {
                 Err("a unit is named twice: remove it from units, or from together")
             }
             _ => Ok(()),
@@ -260,24 +260,31 @@ impl RawGroupConfig {
         }
     }
 
-    fn second(&self) -> Result<Option<SecondSlot>, &'static str> {
-        let first = self.vars.get("port").and_then(|port| port.parse::<u16>().ok());
-        match (first, self.second_port, self.units.first()) {
+    fn second_slot(&self) -> Result<Option<SecondSlot>, &'static str> {
+        let first_port = self.vars.get("port").and_then(|port| port.parse::<u16>().ok());
+        match (first_port, self.second_port, self.units.first()) {
             (_, None, _) if self.socket => {
                 Err("socket needs a second_port, on which each new release is tried first")
             }
             (_, None, _) => Ok(None),
             (None, ..) => Err("second_port needs a first one, such as vars = { port = \"8000\" }"),
-            _ if first == self.second_port => Err("second_port must differ from the port in vars"),
+            _ if first_port == self.second_port => {
+                Err("second_port must differ from the port in vars")
+            }
             (.., Some(_)) if self.socket => {
                 Err("socket needs a unit that baton writes: remove socket, or unit")
             }
-            (Some(first), _, Some(unit)) if !unit.ends_with(&format!("@{first}.service")) => Err(
-                "second_port needs a template unit whose instance is the port, such as shop@8000.service",
-            ),
-            (Some(first), Some(second), _) => {
-                Ok(Some(SecondSlot { ports: [first, second], shares_socket: self.socket }))
+            (Some(first_port), _, Some(unit))
+                if !unit.ends_with(&format!("@{first_port}.service")) =>
+            {
+                Err(
+                    "second_port needs a template unit whose instance is the port, such as shop@8000.service",
+                )
             }
+            (Some(first_port), Some(second_port), _) => Ok(Some(SecondSlot {
+                ports: [first_port, second_port],
+                shares_socket: self.socket,
+            })),
         }
     }
 
@@ -285,13 +292,13 @@ impl RawGroupConfig {
     /// `current` link, where the admin also finds the files.
     pub(super) fn resolve(self, group: &GroupName, data_dir: &Path) -> GroupConfig {
         let default_directory = || baton_files::paths::current_link(data_dir, group);
-        let second = self.second().unwrap_or_default(); // `check` has refused errors
+        let second_slot = self.second_slot().unwrap_or_default(); // `check` has refused errors
         let mut units = self.units.into_iter();
         let (name, origin) = match units.next() {
             Some(name) => (name, UnitOrigin::Adopted),
             None => (generated_unit_name(group), UnitOrigin::Generated { user: self.user }),
         };
-        let has_own_directory = self.directory.is_some() && !self.has_group_directory;
+        let has_custom_directory = self.directory.is_some() && !self.is_directory_from_mesh;
         let unit = UnitConfig {
             name,
             directory: self.directory.unwrap_or_else(default_directory),
@@ -301,13 +308,13 @@ impl RawGroupConfig {
         };
         GroupConfig {
             takes_group_env: self.group_env.unwrap_or(!unit.is_adopted()),
-            overridden: self.overridden,
-            group_persist: self.group_persist,
-            former_directory: self.has_group_directory.then(default_directory),
+            overridden_keys: self.overridden_keys,
+            mesh_persist_paths: self.mesh_persist_paths,
+            former_directory: self.is_directory_from_mesh.then(default_directory),
             vars: self.vars,
             unit,
             hooks: self.hooks,
-            second,
+            second_slot,
             workers: units.collect(),
             together: self.together,
             show_release: self.show_release.unwrap_or_default(),
@@ -316,7 +323,7 @@ impl RawGroupConfig {
             container: self.container,
             reload: self.reload,
             site: self.site,
-            has_custom_directory: has_own_directory,
+            has_custom_directory,
         }
     }
 }
@@ -328,6 +335,6 @@ pub(super) fn parse_port_variable(text: &str) -> Result<String, String> {
     if digits.is_empty() || !digits.bytes().all(|it| it.is_ascii_digit()) {
         return Ok(text.to_owned());
     }
-    let reason = |_| format!("{digits} is not a port: write a number up to 65535");
-    digits.parse::<u16>().map(|_| digits.to_owned()).map_err(reason)
+    let invalid_port = |_| format!("{digits} is not a port: write a number up to 65535");
+    digits.parse::<u16>().map(|_| digits.to_owned()).map_err(invalid_port)
 }

@@ -19,8 +19,8 @@ pub(super) enum Value {
 pub(super) struct Layers(BTreeMap<&'static str, (Value, SettingSource)>);
 
 impl Layers {
-    pub(super) fn set(&mut self, key: &ConfigKey, value: Value, at: SettingSource) {
-        self.0.insert(key.name, (value, at));
+    pub(super) fn set(&mut self, key: &ConfigKey, value: Value, source: SettingSource) {
+        self.0.insert(key.name, (value, source));
     }
 
     pub(super) fn defaults() -> Result<Self, ConfigError> {
@@ -44,8 +44,8 @@ impl Layers {
     ) -> Result<(), ConfigError> {
         for key in key_table::all() {
             if let Some(text) = env(&key.env_var()).filter(|text| !text.is_empty()) {
-                let at = SettingSource::Env(key.env_var());
-                self.set(key, parse_value(key, &text, &at)?, at);
+                let source = SettingSource::Env(key.env_var());
+                self.set(key, parse_value(key, &text, &source)?, source);
             }
         }
         Ok(())
@@ -58,8 +58,8 @@ impl Layers {
     ) -> Result<(), ConfigError> {
         for key in key_table::all() {
             if let Some(text) = flag(key.name) {
-                let at = SettingSource::Flag(key.flag());
-                self.set(key, parse_value(key, &text, &at)?, at);
+                let source = SettingSource::Flag(key.flag());
+                self.set(key, parse_value(key, &text, &source)?, source);
             }
         }
         Ok(())
@@ -76,7 +76,7 @@ impl Layers {
 
     /// Returns the source of a value; [`SettingSource::Default`] if it is not set.
     pub(super) fn source(&self, key: &str) -> SettingSource {
-        self.0.get(key).map_or(SettingSource::Default, |(_, at)| at.clone())
+        self.0.get(key).map_or(SettingSource::Default, |(_, source)| source.clone())
     }
 
     /// Parses the key's value with `read`. Returns `None` if the key is not set.
@@ -85,12 +85,13 @@ impl Layers {
         key: &str,
         read: impl Fn(&str) -> Result<T, String>,
     ) -> Result<Option<T>, ConfigError> {
-        let Some((Value::Text(text), at)) = self.0.get(key) else { return Ok(None) };
-        let why = |why| ConfigError::Value { at: at.clone(), key: key.to_owned(), why };
+        let Some((Value::Text(text), source)) = self.0.get(key) else { return Ok(None) };
+        let invalid_value =
+            |reason| ConfigError::Value { at: source.clone(), key: key.to_owned(), reason };
         if text.is_empty() {
-            return Err(why("is empty: give it a value, or remove the line".to_owned()));
+            return Err(invalid_value("is empty: give it a value, or remove the line".to_owned()));
         }
-        read(text).map(Some).map_err(why)
+        read(text).map(Some).map_err(invalid_value)
     }
 
     /// Like [`Self::text`], for a key that always has a value.
@@ -102,7 +103,7 @@ impl Layers {
         self.text(key, read)?.ok_or_else(|| ConfigError::Value {
             at: SettingSource::Default,
             key: key.to_owned(),
-            why: "is not set".to_owned(),
+            reason: "is not set".to_owned(),
         })
     }
 
@@ -112,20 +113,21 @@ impl Layers {
         key: &str,
         read: impl Fn(&str) -> Result<T, String>,
     ) -> Result<Vec<T>, ConfigError> {
-        let Some((Value::List(items), at)) = self.0.get(key) else { return Ok(Vec::new()) };
-        let why = |why| ConfigError::Value { at: at.clone(), key: key.to_owned(), why };
-        items.iter().map(|item| read(item).map_err(why)).collect()
+        let Some((Value::List(items), source)) = self.0.get(key) else { return Ok(Vec::new()) };
+        let invalid_value =
+            |reason| ConfigError::Value { at: source.clone(), key: key.to_owned(), reason };
+        items.iter().map(|item| read(item).map_err(invalid_value)).collect()
     }
 }
 
 /// Parses a text as a value of the key's type.
-fn parse_value(key: &ConfigKey, text: &str, at: &SettingSource) -> Result<Value, ConfigError> {
+fn parse_value(key: &ConfigKey, text: &str, source: &SettingSource) -> Result<Value, ConfigError> {
     match (key.value_type, text) {
         (ValueType::Text, text) => Ok(Value::Text(text.to_owned())),
         (ValueType::Switch, "true" | "1" | "yes") => Ok(Value::Switch(true)),
         (ValueType::Switch, "false" | "0" | "no") => Ok(Value::Switch(false)),
         (ValueType::Switch, other) => Err(ConfigError::Type {
-            at: at.clone(),
+            at: source.clone(),
             key: key.name.to_owned(),
             expected: key.value_type.expected(),
             found: format!("\"{other}\""),

@@ -76,7 +76,7 @@ pub struct Config {
     pub remote_listen: Option<SocketAddr>,
     /// Unix socket of the API.
     pub api_socket: PathBuf,
-    /// Directory with a subdirectory for the shim of each service.
+    /// Directory with a subdirectory for each service's shim (the process that runs the service).
     pub run_dir: PathBuf,
     /// Addresses (`host:port`) of the nodes to contact first.
     pub bootstrap: Vec<String>,
@@ -89,7 +89,7 @@ pub struct Config {
     pub sources: GroupSources,
     /// Groups whose Dockerfiles may be built here, each with its engine.
     pub builds: BTreeMap<GroupName, ContainerEngine>,
-    /// Gates that this node measures.
+    /// Gates (checks of a release during a rollout) that this node measures.
     pub gates: BTreeMap<GateName, GateConfig>,
     /// Web page, metrics and log.
     pub monitoring: MonitoringConfig,
@@ -169,10 +169,10 @@ impl Config {
 
     /// Parses and validates the text of a `node.toml` as the daemon would.
     pub fn from_text(text: &str) -> Result<Self, String> {
-        let failed = |error: io::Error| format!("a temporary file: {error}");
-        let file =
-            baton_files::access::temporary_file(std::env::temp_dir(), "node").map_err(failed)?;
-        baton_files::access::FileAccess::Private.write(&file, text).map_err(failed)?;
+        let temp_file_error = |error: io::Error| format!("a temporary file: {error}");
+        let file = baton_files::access::temporary_file(std::env::temp_dir(), "node")
+            .map_err(temp_file_error)?;
+        baton_files::access::FileAccess::Private.write(&file, text).map_err(temp_file_error)?;
         Self::load(Some(file.path()), |_| None, |_| None).map_err(|error| {
             error
                 .to_string()
@@ -181,7 +181,7 @@ impl Config {
     }
 
     /// Returns the groups whose service runs under a unit that the administrator wrote.
-    pub fn adopted(&self) -> impl Iterator<Item = (&GroupName, &UnitConfig)> {
+    pub fn adopted_units(&self) -> impl Iterator<Item = (&GroupName, &UnitConfig)> {
         let units = self.groups.iter().map(|(name, group)| (name, &group.unit));
         units.filter(|(_, unit)| unit.is_adopted())
     }
@@ -197,18 +197,18 @@ impl Config {
     }
 
     fn build(layers: &Layers, tables: NamedTables) -> Result<Self, ConfigError> {
-        let path = |text: &str| Ok(PathBuf::from(text));
-        let rate = |text: &str| text.parse().map_err(error_message);
-        let data_dir = layers.required("data_dir", path)?;
+        let parse_path = |text: &str| Ok(PathBuf::from(text));
+        let parse_rate = |text: &str| text.parse().map_err(error_message);
+        let data_dir = layers.required("data_dir", parse_path)?;
         let sources = GroupSources::load(tables.groups, &data_dir)?;
         let backends = layers.list("balancer.groups", parse_backend)?.collect_map();
-        let nginx_group = |text: &str| match text.parse().map_err(error_message)? {
+        let parse_nginx_group = |text: &str| match text.parse().map_err(error_message)? {
             group if backends.contains_key(&group) => Err(format!(
                 "{text} is in balancer.groups, too, and a server can have only one balancer of a group"
             )),
             group => Ok(group),
         };
-        let nginx = layers.list("balancer.nginx", nginx_group)?.into_iter().collect_set();
+        let nginx = layers.list("balancer.nginx", parse_nginx_group)?.into_iter().collect_set();
         Ok(Self {
             name: match layers.text("name", parse_name)? {
                 Some(name) => name,
@@ -223,15 +223,15 @@ impl Config {
             agent_check: layers.required("agent_check", parse_address_or_off)?,
             remote_listen: layers.required("remote_listen", parse_address_or_off)?,
             api_socket: api_socket(layers, &data_dir)?,
-            run_dir: layers.text("run_dir", path)?.unwrap_or_else(|| data_dir.join("run")),
+            run_dir: layers.text("run_dir", parse_path)?.unwrap_or_else(|| data_dir.join("run")),
             bootstrap: layers.list("bootstrap", parse_host_and_port)?,
             bandwidth: Bandwidth {
-                upload: layers.text("bandwidth.upload", rate)?,
-                download: layers.text("bandwidth.download", rate)?,
-                between_zones: layers.text("bandwidth.between_zones", rate)?,
+                upload: layers.text("bandwidth.upload", parse_rate)?,
+                download: layers.text("bandwidth.download", parse_rate)?,
+                between_zones: layers.text("bandwidth.between_zones", parse_rate)?,
             },
             balancer: BalancerConfig {
-                haproxy: layers.required("balancer.haproxy", path)?,
+                haproxy: layers.required("balancer.haproxy", parse_path)?,
                 backends,
                 nginx,
                 manages_backends: layers.switch("balancer.follow"),
@@ -262,7 +262,7 @@ fn error_message(error: impl std::error::Error) -> String {
 fn read_token(text: &str) -> Result<Option<JoinToken>, String> {
     match text.parse() {
         Err(TokenError::FormatV1) => Ok(None),
-        read => read.map(Some).map_err(error_message),
+        result => result.map(Some).map_err(error_message),
     }
 }
 
@@ -276,7 +276,7 @@ fn host_name() -> Result<NodeName, ConfigError> {
     parse_name(&uname.nodename().to_string_lossy()).map_err(|error| ConfigError::Value {
         at: SettingSource::Default,
         key: "name".to_owned(),
-        why: format!("the host's name does not do: {error}; set name"),
+        reason: format!("the host's name does not do: {error}; set name"),
     })
 }
 
@@ -313,8 +313,8 @@ fn parse_log_format(text: &str) -> Result<LogFormat, String> {
 fn parse_backend(text: &str) -> Result<(GroupName, String), String> {
     let (group, backend) = text.split_once('=').unwrap_or((text, text));
     let group = group.parse().map_err(error_message)?;
-    let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':');
-    if !backend.split('+').all(|name| !name.is_empty() && name.chars().all(letter)) {
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':');
+    if !backend.split('+').all(|name| !name.is_empty() && name.chars().all(is_allowed_char)) {
         return Err(format!("\"{backend}\" is not the name of a backend: use a-z A-Z 0-9 - _ . :"));
     }
     Ok((group, backend.to_owned()))
@@ -322,30 +322,30 @@ fn parse_backend(text: &str) -> Result<(GroupName, String), String> {
 
 /// Validates a `host:port`. An IPv6 address must be in brackets.
 fn parse_host_and_port(text: &str) -> Result<String, String> {
-    let valid = text.rsplit_once(':').is_some_and(|(host, port)| {
-        let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-        let named = !host.is_empty() && host.chars().all(letter);
-        let numbered = text.parse::<SocketAddr>().is_ok();
-        (named || numbered) && port.parse::<u16>().is_ok_and(|port| port != 0)
+    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
+        let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+        let is_host_name = !host.is_empty() && host.chars().all(is_allowed_char);
+        let is_ip_address = text.parse::<SocketAddr>().is_ok();
+        (is_host_name || is_ip_address) && port.parse::<u16>().is_ok_and(|port| port != 0)
     });
-    if valid && text.len() <= TOKEN_ADDRESS_BYTES_MAX {
+    if is_valid && text.len() <= TOKEN_ADDRESS_BYTES_MAX {
         return Ok(text.to_owned());
     }
     Err(format!("\"{text}\" is not host:port: write web-1.example:7400 or [2001:db8::1]:7400"))
 }
 
 fn api_socket(layers: &Layers, data_dir: &Path) -> Result<PathBuf, ConfigError> {
-    let set = layers.text("api_socket", |text| Ok(PathBuf::from(text)))?;
-    let derived = set.is_none();
-    let path = set.unwrap_or_else(|| data_dir.join("baton.sock"));
+    let configured_path = layers.text("api_socket", |text| Ok(PathBuf::from(text)))?;
+    let is_default = configured_path.is_none();
+    let path = configured_path.unwrap_or_else(|| data_dir.join("baton.sock"));
     let bytes = path.as_os_str().len();
     if bytes <= SOCKET_PATH_BYTES_MAX {
         return Ok(path);
     }
     Err(ConfigError::Value {
-        at: layers.source(if derived { "data_dir" } else { "api_socket" }),
+        at: layers.source(if is_default { "data_dir" } else { "api_socket" }),
         key: "api_socket".to_owned(),
-        why: format!(
+        reason: format!(
             "{} has {bytes} bytes, and the system takes {SOCKET_PATH_BYTES_MAX}: set a shorter path",
             path.display()
         ),

@@ -123,9 +123,10 @@ impl RawNotificationConfig {
             ([], true, false) => NotificationChannel::Command(command),
             _ => return Err("a destination has one of webhook, slack, teams, email and command"),
         };
-        let notable =
+        let default_events =
             || EventKind::ALL.into_iter().filter(|kind| kind.notifies_by_default()).collect_set();
-        let events = events.map_or_else(notable, |kinds| kinds.into_iter().flatten().collect_set());
+        let events =
+            events.map_or_else(default_events, |kinds| kinds.into_iter().flatten().collect_set());
         Ok(NotificationConfig { channel, events })
     }
 }
@@ -140,10 +141,11 @@ pub(super) fn parse_event_kinds(text: &str) -> Result<Vec<EventKind>, String> {
         return Ok(kinds);
     }
     let names = EventKind::ALL.map(|kind| kind.to_string());
-    let known: Vec<_> =
+    let known_names: Vec<_> =
         ["all", "trouble"].into_iter().chain(names.iter().map(String::as_str)).collect();
-    let advice = nearest(text, &known).map_or_else(|| known.join(", "), str::to_owned);
-    Err(format!("\"{text}\" is no kind of event: write {advice}"))
+    let suggestion =
+        nearest(text, &known_names).map_or_else(|| known_names.join(", "), str::to_owned);
+    Err(format!("\"{text}\" is no kind of event: write {suggestion}"))
 }
 
 /// Parses the address of a webhook. The error does not repeat the text, which may be a secret.

@@ -39,7 +39,7 @@ fn join_token(mesh: &str) -> String {
     let root = SecretKey::from_seed([1; 32]);
     let terms = TokenTerms {
         expires: UnixTime(2_000_000_000),
-        uses: 1,
+        uses_max: 1,
         role: MemberRole::Member,
         rights: ServerRights::all(),
     };

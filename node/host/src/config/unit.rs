@@ -99,8 +99,10 @@ impl UnitConfig {
     /// Returns whether the directory of `inner` lies inside this unit's releases: below its
     /// directory, and not below a `persist` path.
     pub fn covers(&self, inner: &Self) -> bool {
-        let below = inner.directory.strip_prefix(&self.directory);
-        below.is_ok_and(|below| !self.persist.iter().any(|kept| below.starts_with(kept)))
+        let relative_path = inner.directory.strip_prefix(&self.directory);
+        relative_path.is_ok_and(|relative_path| {
+            !self.persist.iter().any(|persist_path| relative_path.starts_with(persist_path))
+        })
     }
 
     /// Whether the administrator wrote the unit.
@@ -116,9 +118,10 @@ pub fn generated_unit_name(group: &GroupName) -> String {
 
 /// Checks the name of a service's unit, which becomes a part of a path.
 pub(super) fn parse_unit_name(text: &str) -> Result<String, String> {
-    let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, ':' | '-' | '_' | '.' | '@');
+    let is_allowed_char =
+        |c: char| c.is_ascii_alphanumeric() || matches!(c, ':' | '-' | '_' | '.' | '@');
     let stem = text.strip_suffix(".service").unwrap_or_default();
-    if !stem.is_empty() && text.len() <= NAME_BYTES_MAX && text.chars().all(letter) {
+    if !stem.is_empty() && text.len() <= NAME_BYTES_MAX && text.chars().all(is_allowed_char) {
         return Ok(text.to_owned());
     }
     Err(format!(
@@ -145,24 +148,25 @@ pub(super) fn parse_file_path(text: &str) -> Result<PathBuf, String> {
 
 fn absolute_path(text: &str) -> Option<PathBuf> {
     let path = Path::new(text);
-    let normal = path.components().skip(1).all(|part| matches!(part, Component::Normal(_)));
-    (path.is_absolute() && path.parent().is_some() && normal).then(|| path.components().collect())
+    let is_normalized = path.components().skip(1).all(|part| matches!(part, Component::Normal(_)));
+    (path.is_absolute() && path.parent().is_some() && is_normalized)
+        .then(|| path.components().collect())
 }
 
 /// Checks a path below the directory of a service.
 pub(super) fn parse_persist_path(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
-    let inside = path.components().all(|part| matches!(part, Component::Normal(_)));
-    if !text.is_empty() && inside {
+    let stays_inside = path.components().all(|part| matches!(part, Component::Normal(_)));
+    if !text.is_empty() && stays_inside {
         return reject_special_chars(text).map(|()| path.components().collect());
     }
     Err(format!("\"{text}\" is not a path inside the service's directory, such as uploads"))
 }
 
 pub(super) fn parse_user(text: &str) -> Result<String, String> {
-    let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    if starts && text.chars().all(letter) {
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let has_valid_start = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    if has_valid_start && text.chars().all(is_allowed_char) {
         return Ok(text.to_owned());
     }
     Err(format!("\"{text}\" is not the name of a user, such as shop"))
@@ -170,8 +174,8 @@ pub(super) fn parse_user(text: &str) -> Result<String, String> {
 
 /// Checks the name of a credential, which becomes the name of a file.
 pub(super) fn parse_credential_name(text: &str) -> Result<String, String> {
-    let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(letter) {
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(is_allowed_char) {
         return Ok(text.to_owned());
     }
     Err(format!("\"{text}\" is not the name of a credential, such as tls.key"))

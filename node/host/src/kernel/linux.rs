@@ -129,8 +129,11 @@ pub fn open_diagnostics() -> io::Result<OwnedFd> {
 /// Opens a socket that gets a copy of each packet which a filter accepts. This needs the capability
 /// `CAP_NET_RAW`.
 pub fn watch_packets(filter: &[Instruction]) -> io::Result<Socket> {
-    let all = Protocol::from(i32::from(u16::try_from(libc::ETH_P_ALL).unwrap_or_default().to_be()));
-    let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(all))?;
-    let steps = filter.iter().map(|&(code, yes, no, value)| SockFilter::new(code, yes, no, value));
-    socket.attach_filter(&Vec::from_iter(steps)).map(|()| socket)
+    let all_protocols =
+        Protocol::from(i32::from(u16::try_from(libc::ETH_P_ALL).unwrap_or_default().to_be()));
+    let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(all_protocols))?;
+    let instructions = filter.iter().map(|&(code, jump_if_true, jump_if_false, value)| {
+        SockFilter::new(code, jump_if_true, jump_if_false, value)
+    });
+    socket.attach_filter(&Vec::from_iter(instructions)).map(|()| socket)
 }

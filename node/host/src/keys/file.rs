@@ -28,14 +28,14 @@ pub(super) enum WriteMode {
 
 /// Returns the text and the permission bits of a file; `None` if there is no such file.
 pub(super) fn read(path: &Path) -> Result<Option<(String, u32)>, KeyError> {
-    let failed = |error| KeyError::Io { path: path.to_owned(), verb: "read", error };
+    let read_error = |error| KeyError::Io { path: path.to_owned(), verb: "read", error };
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(failed)?,
+        opened => opened.map_err(read_error)?,
     };
-    let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o777;
+    let mode = file.metadata().map_err(read_error)?.permissions().mode() & 0o777;
     let mut text = String::new();
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(failed)?;
+    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(read_error)?;
     Ok(Some((text, mode)))
 }
 
@@ -46,12 +46,12 @@ pub(super) fn write_private(
     text: &str,
     mode: WriteMode,
 ) -> Result<(), KeyError> {
-    let failed = |error| KeyError::Io { path: path.to_owned(), verb: "written", error };
-    make_dir(data_dir, FileAccess::Traversable).map_err(failed)?;
+    let write_error = |error| KeyError::Io { path: path.to_owned(), verb: "written", error };
+    make_dir(data_dir, FileAccess::Traversable).map_err(write_error)?;
     if matches!(mode, WriteMode::Replace) {
         return AtomicWriter::durable(FileAccess::Private)
             .write(path, text.as_bytes())
-            .map_err(failed);
+            .map_err(write_error);
     }
     // Random, so that two processes that create a key at once do not share it.
     let suffix = HEXLOWER.encode(random_seed()?.get(..8).unwrap_or_default());
@@ -64,7 +64,7 @@ pub(super) fn write_private(
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             Err(KeyError::Exists(path.to_owned()))
         }
-        put => put.and_then(|()| sync_dir(data_dir)).map_err(failed),
+        link_result => link_result.and_then(|()| sync_dir(data_dir)).map_err(write_error),
     }
 }
 
@@ -85,7 +85,7 @@ fn make_dir(dir: &Path, access: FileAccess) -> io::Result<()> {
     }
     match access.create_new_directory(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
-        made => made?,
+        result => result?,
     }
     sync_dir(parent.unwrap_or(Path::new(".")))
 }

@@ -51,7 +51,7 @@ pub struct MeshFile {
     /// Voters and addresses of the token that the node joined with. A founder needs none.
     pub contacts: MeshContacts,
     /// Whether the mesh has admitted the node. Until then, a new join token can replace this file.
-    pub admitted: bool,
+    pub is_admitted: bool,
 }
 
 /// The TOML form of [`MeshFile`].
@@ -79,7 +79,7 @@ impl MeshFile {
         if is_mesh_file_v1(&text) {
             return Err(KeyError::FormatV1(data_dir.to_owned()));
         }
-        Self::parse(&text, node).map(Some).map_err(|why| KeyError::Mesh { path, why })
+        Self::parse(&text, node).map(Some).map_err(|reason| KeyError::Mesh { path, reason })
     }
 
     /// Returns the ID of the mesh without checking the certificate, or `None` if there is no file.
@@ -88,8 +88,8 @@ impl MeshFile {
         let Some((text, _)) = read(&path)? else { return Ok(None) };
         let malformed =
             |error: toml::de::Error| MeshFileError::Malformed(error.message().to_owned());
-        let read = toml::from_str::<MeshFileToml>(&text).map_err(malformed);
-        read.map(|it| Some(it.mesh)).map_err(|why| KeyError::Mesh { path, why })
+        let parsed_file = toml::from_str::<MeshFileToml>(&text).map_err(malformed);
+        parsed_file.map(|it| Some(it.mesh)).map_err(|reason| KeyError::Mesh { path, reason })
     }
 
     fn parse(text: &str, node: NodeId) -> Result<Self, MeshFileError> {
@@ -105,7 +105,7 @@ impl MeshFile {
         if certificate.node != node {
             return Err(MeshFileError::OtherNode { expected: node, found: certificate.node });
         }
-        Ok(Self { mesh, name, certificate, contacts, admitted })
+        Ok(Self { mesh, name, certificate, contacts, is_admitted: admitted })
     }
 
     /// Writes the file, replacing any existing one.
@@ -115,12 +115,12 @@ impl MeshFile {
             mesh: self.mesh,
             name: self.name.clone(),
             contacts: self.contacts.clone(),
-            admitted: self.admitted,
+            admitted: self.is_admitted,
             certificate: HEXLOWER.encode(&codec::encode(&self.certificate)),
         });
         let text = text.map_err(|error| KeyError::Mesh {
             path: path.clone(),
-            why: MeshFileError::Malformed(error.to_string()),
+            reason: MeshFileError::Malformed(error.to_string()),
         })?;
         write_private(data_dir, &path, &format!("# Written by baton.\n{text}"), WriteMode::Replace)
     }
@@ -129,8 +129,8 @@ impl MeshFile {
 /// Records that the mesh has admitted the node with this certificate.
 pub fn mark_admitted(data_dir: &Path, certificate: &NodeCertificate) -> Result<(), KeyError> {
     match MeshFile::load(data_dir, certificate.node)? {
-        Some(file) if !file.admitted && file.certificate == *certificate => {
-            MeshFile { admitted: true, ..file }.store(data_dir)
+        Some(file) if !file.is_admitted && file.certificate == *certificate => {
+            MeshFile { is_admitted: true, ..file }.store(data_dir)
         }
         _ => Ok(()),
     }
@@ -169,7 +169,7 @@ mod tests {
             name: "prod".parse().unwrap(),
             certificate: founder_certificate(&root, [2; 32], node),
             contacts: MeshContacts { voters, addresses: vec!["10.0.0.1:7400".into()] },
-            admitted: false,
+            is_admitted: false,
         }
     }
 
@@ -198,7 +198,7 @@ mod tests {
         let load_error = |text: &str, node| {
             fs::write(&path, text).unwrap();
             match MeshFile::load(dir.path(), node) {
-                Err(KeyError::Mesh { why, .. }) => why,
+                Err(KeyError::Mesh { reason: why, .. }) => why,
                 other => panic!("{other:?}"),
             }
         };

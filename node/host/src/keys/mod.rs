@@ -26,7 +26,8 @@ pub enum KeyFile {
     /// Root key of the mesh, which issues tokens. It is best kept on a single node, or only on
     /// paper.
     Root,
-    /// The key with which the founder signed releases in format 1.
+    /// The key with which the mesh's first server signed releases in format 1, baton's first data
+    /// format.
     PublisherV1,
 }
 
@@ -70,8 +71,8 @@ pub enum KeyError {
     #[error("{} has the first format of baton's data; to convert it, once: baton migrate", .0.display())]
     FormatV1(PathBuf),
     /// The mesh file is damaged.
-    #[error("{}: {why}; restore the file from a backup, or remove it and join with a new token", path.display())]
-    Mesh { path: PathBuf, why: MeshFileError },
+    #[error("{}: {reason}; restore the file from a backup, or remove it and join with a new token", path.display())]
+    Mesh { path: PathBuf, reason: MeshFileError },
 }
 
 /// Reads a key, or returns `None` if there is no file. If other users can read the file, this only
@@ -120,7 +121,7 @@ pub fn load_or_create(data_dir: &Path, key: KeyFile) -> Result<SecretKey, KeyErr
     match create(data_dir, key) {
         // Another process created the key first, so use that key.
         Err(KeyError::Exists(path)) => load(data_dir, key)?.ok_or(KeyError::NoKey(path)),
-        created => created,
+        result => result,
     }
 }
 

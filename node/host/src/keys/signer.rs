@@ -37,15 +37,20 @@ pub fn create_signer(data_dir: &Path, root: &SecretKey, name: KeyName) -> Result
 /// nowhere else.
 pub fn store_signer(data_dir: &Path, signer: &Signer) -> Result<(), KeyError> {
     let (path, text) = (data_dir.join(SIGNER_FILE), format!("{}\n", signer.to_secret_text()));
-    if let Some((previous, _)) = read(&path)? {
-        let old = path.with_extension("old");
-        let earlier = match std::fs::read_to_string(&old) {
+    if let Some((previous_key, _)) = read(&path)? {
+        let archive_path = path.with_extension("old");
+        let archived_keys = match std::fs::read_to_string(&archive_path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(KeyError::Io { path: old, verb: "read", error });
+                return Err(KeyError::Io { path: archive_path, verb: "read", error });
             }
-            earlier => earlier.unwrap_or_default(),
+            result => result.unwrap_or_default(),
         };
-        write_private(data_dir, &old, &(earlier + &previous), WriteMode::Replace)?;
+        write_private(
+            data_dir,
+            &archive_path,
+            &(archived_keys + &previous_key),
+            WriteMode::Replace,
+        )?;
     }
     write_private(data_dir, &path, &text, WriteMode::Replace)
 }

@@ -33,13 +33,13 @@ impl NginxBinary {
         let path = crate::executable::find("nginx").ok_or("nginx is not installed here")?;
         let output =
             Command::new(&path).arg("-V").output().map_err(|error| format!("nginx: {error}"))?;
-        let program = Self { path, options: String::from_utf8_lossy(&output.stderr).into_owned() };
+        let binary = Self { path, options: String::from_utf8_lossy(&output.stderr).into_owned() };
         // Earlier versions have no `keepalive_timeout` for an upstream.
-        match program.option("nginx/").filter(|_| program.version() < Some(vec![1, 15, 3])) {
-            Some(old) => Err(format!(
-                "baton needs nginx 1.15.3 or newer, and this is {old}. On Red Hat 8: dnf module switch-to nginx:1.22"
+        match binary.option("nginx/").filter(|_| binary.version() < Some(vec![1, 15, 3])) {
+            Some(old_version) => Err(format!(
+                "baton needs nginx 1.15.3 or newer, and this is {old_version}. On Red Hat 8: dnf module switch-to nginx:1.22"
             )),
-            None => Ok(program),
+            None => Ok(binary),
         }
     }
 
@@ -72,9 +72,10 @@ impl NginxBinary {
         self.option("--error-log-path=")
     }
 
-    pub fn pid_file(&self, texts: &ConfigFiles) -> PathBuf {
-        let named = syntax::parse(texts).children_named("pid").next().map(|it| it.word(1));
-        let file = named.or(self.option("--pid-path=")).unwrap_or("logs/nginx.pid");
+    pub fn pid_file(&self, config_files: &ConfigFiles) -> PathBuf {
+        let configured_path =
+            syntax::parse(config_files).children_named("pid").next().map(|it| it.word(1));
+        let file = configured_path.or(self.option("--pid-path=")).unwrap_or("logs/nginx.pid");
         Path::new(self.option("--prefix=").unwrap_or("/usr/local/nginx")).join(file)
     }
 
@@ -92,22 +93,24 @@ impl NginxBinary {
                 character.is_ascii_digit() || matches!(character, '#' | ':' | ' ')
             };
             let cause = cause.map_or(stderr.trim(), |it| it.trim_start_matches(is_id_char));
-            let is_late = cause.starts_with("\"map_hash_") && cause.contains("is duplicate");
-            let help = if is_late { LATE_MAP_SETTING_HINT } else { "" };
+            let is_late_map_setting =
+                cause.starts_with("\"map_hash_") && cause.contains("is duplicate");
+            let help = if is_late_map_setting { LATE_MAP_SETTING_HINT } else { "" };
             return Err(format!("nginx -t fails: {cause}{help}"));
         }
-        let mut texts = ConfigFiles::new();
+        let mut config_files = ConfigFiles::new();
         for line in String::from_utf8_lossy(&output.stdout).lines() {
             let path =
                 line.strip_prefix("# configuration file ").and_then(|it| it.strip_suffix(':'));
             // A config file may itself contain such a line, so check the path.
             if let Some(path) = path.map(Path::new).filter(|candidate| {
-                candidate.is_file() && texts.iter().all(|(known, _)| known != candidate)
+                candidate.is_file()
+                    && config_files.iter().all(|(known_path, _)| known_path != candidate)
             }) {
-                texts.push((path.to_owned(), read(path)?.unwrap_or_default()));
+                config_files.push((path.to_owned(), read(path)?.unwrap_or_default()));
             }
         }
-        Ok(texts)
+        Ok(config_files)
     }
 
     /// Writes the files in order, and keeps them only if nginx's test and `accept` both pass.
@@ -118,26 +121,29 @@ impl NginxBinary {
         accept: impl FnOnce(&ConfigFiles) -> Result<(), String>,
     ) -> Result<ConfigFiles, String> {
         let mut backups = Vec::new();
-        let written = files.iter().try_for_each(|(path, text)| {
+        let write_result = files.iter().try_for_each(|(path, text)| {
             let path = file::follow_links(path).map_err(|error| path_error(path, &error))?;
-            let old = read(&path)?;
-            if old.as_ref() != Some(text) {
+            let old_text = read(&path)?;
+            if old_text.as_ref() != Some(text) {
                 let directory = FileAccess::Public.ensure_directory(path.with_file_name(""));
                 directory
                     .and_then(|()| file::replace(&path, text))
                     .map_err(|error| path_error(&path, &error))?;
-                backups.push((path, old));
+                backups.push((path, old_text));
             }
             Ok(())
         });
-        let texts =
-            written.and_then(|()| self.test()).and_then(|texts| accept(&texts).map(|()| texts));
-        for (path, old) in backups.iter().rev().filter(|_| texts.is_err()) {
-            let restored =
-                old.as_ref().map_or_else(|| fs::remove_file(path), |old| file::replace(path, old));
+        let config_files = write_result
+            .and_then(|()| self.test())
+            .and_then(|config_files| accept(&config_files).map(|()| config_files));
+        // On failure, restore the previous files.
+        for (path, old_text) in backups.iter().rev().filter(|_| config_files.is_err()) {
+            let restored = old_text
+                .as_ref()
+                .map_or_else(|| fs::remove_file(path), |old_text| file::replace(path, old_text));
             restored.map_err(|error| format!("cannot restore {}", path_error(path, &error)))?;
         }
-        texts
+        config_files
     }
 }
 

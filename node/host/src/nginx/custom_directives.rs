@@ -64,14 +64,15 @@ pub struct CustomDirectives {
 
 impl CustomDirectives {
     /// Reads the `http` block, and the files `*.conf` and `*.location` in a directory. This works
-    /// even if nginx rejects those files. Blocks.
+    /// even if nginx rejects those files. Does blocking I/O.
     pub fn read(directory: &Path) -> Self {
-        let include = |pattern: PathBuf| with_included(format!("include {};", pattern.display()));
+        let read_matching =
+            |pattern: PathBuf| with_included_files(format!("include {};", pattern.display()));
         let main = binary::read(Path::new(MAIN_CONFIG)).ok().flatten().unwrap_or_default();
         Self::parse(
-            &with_included(main),
-            &include(directory.join("*.conf")),
-            &include(directory.join("*.location")),
+            &with_included_files(main),
+            &read_matching(directory.join("*.conf")),
+            &read_matching(directory.join("*.location")),
         )
     }
 
@@ -80,12 +81,13 @@ impl CustomDirectives {
     pub fn parse(main: &ConfigFiles, server: &ConfigFiles, location: &ConfigFiles) -> Self {
         let [main, server, location] = [main, server, location].map(syntax::parse);
         let blocks = main.children_named("http").map(|http| (NginxContext::Http, http));
-        let is_step =
+        let is_rewrite_directive =
             |line: &Directive<'_>| ["return", "set", "rewrite", "break"].contains(&line.word(0));
-        let has_settings = |condition: &Directive<'_>| !condition.block.iter().all(is_step);
-        let binds_location = location.children_named("if").any(has_settings)
+        let has_settings =
+            |condition: &Directive<'_>| !condition.block.iter().all(is_rewrite_directive);
+        let has_uninherited_directive = location.children_named("if").any(has_settings)
             || location.children_named("try_files").next().is_some();
-        let mut custom = Self { has_uninherited_directive: binds_location, ..Self::default() };
+        let mut custom = Self { has_uninherited_directive, ..Self::default() };
         for (context, block) in
             blocks.chain([(NginxContext::Server, &server), (NginxContext::Location, &location)])
         {
@@ -104,12 +106,12 @@ impl CustomDirectives {
     }
 
     /// Returns whether any of these directives is set for the site.
-    pub fn has(&self, names: &[&str]) -> bool {
+    pub fn has_any(&self, names: &[&str]) -> bool {
         self.directives.iter().any(|(_, name, _)| names.contains(&name.as_str()))
     }
 
-    /// Like [`Self::has`], but ignores the `http` block.
-    pub fn has_in_site(&self, names: &[&str]) -> bool {
+    /// Like [`Self::has_any`], but ignores the `http` block.
+    pub fn has_any_in_site(&self, names: &[&str]) -> bool {
         self.directives.iter().any(|(context, name, _)| {
             *context != NginxContext::Http && names.contains(&name.as_str())
         })
@@ -134,11 +136,11 @@ impl CustomDirectives {
     }
 
     /// Returns the directives of the defaults that the admin has not overridden.
-    pub fn applicable_defaults(&self, settings: &[NginxDefault]) -> Vec<&'static str> {
-        settings
+    pub fn applicable_defaults(&self, defaults: &[NginxDefault]) -> Vec<&'static str> {
+        defaults
             .iter()
-            .filter(|setting| !self.has(setting.overridden_by))
-            .map(|setting| setting.lines)
+            .filter(|default| !self.has_any(default.overridden_by))
+            .map(|default| default.lines)
             .collect()
     }
 
@@ -158,22 +160,24 @@ pub fn has_top_level(text: &str, directive: &'static str) -> bool {
 
 /// Returns the main config text, followed by all files that it includes. An unreadable file counts
 /// as empty, because nginx will report it.
-fn with_included(main: String) -> ConfigFiles {
-    let mut texts = vec![(PathBuf::from(MAIN_CONFIG), main)];
-    let mut at = 0;
-    while let Some(file) = texts.get(at).cloned() {
-        let alone = vec![file];
-        let config = syntax::parse(&alone);
+fn with_included_files(main: String) -> ConfigFiles {
+    let mut config_files = vec![(PathBuf::from(MAIN_CONFIG), main)];
+    let mut file_index = 0;
+    while let Some(file) = config_files.get(file_index).cloned() {
+        let single_file = vec![file];
+        let config = syntax::parse(&single_file);
         let includes = config.descendants().into_iter().filter(|line| line.word(0) == "include");
         for path in includes.flat_map(included_files) {
-            if texts.len() < FILES_MAX && texts.iter().all(|(known, _)| *known != path) {
+            if config_files.len() < FILES_MAX
+                && config_files.iter().all(|(known_path, _)| *known_path != path)
+            {
                 let text = binary::read(&path).ok().flatten().unwrap_or_default();
-                texts.push((path, text));
+                config_files.push((path, text));
             }
         }
-        at += 1;
+        file_index += 1;
     }
-    texts
+    config_files
 }
 
 /// Returns the files that match an `include` directive.
@@ -203,8 +207,8 @@ mod tests {
         fs::write(directory.path().join("own.conf"), lines).unwrap();
         let custom = CustomDirectives::read(directory.path());
         assert!(
-            custom.has_in_site(&["client_max_body_size"])
-                && !custom.has_in_site(&["underscores_in_headers"])
+            custom.has_any_in_site(&["client_max_body_size"])
+                && !custom.has_any_in_site(&["underscores_in_headers"])
         );
         assert!(custom.applicable_defaults(&[BODY_LIMIT]).is_empty());
     }

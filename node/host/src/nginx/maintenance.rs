@@ -24,7 +24,7 @@ pub fn location() -> String {
 /// Returns the directive that sends rejected requests to the page, unless the admin has configured
 /// error pages.
 pub fn error_page(custom: &CustomDirectives) -> String {
-    if custom.has(&["error_page"]) {
+    if custom.has_any(&["error_page"]) {
         String::new()
     } else {
         format!("error_page 503 {LOCATION};\n")

@@ -18,7 +18,7 @@ use crate::site::{SiteKind, include_path};
 
 /// Name of the symlink to the previous view (a directory that holds one release for a site). It
 /// exists next to the views while pages of the previous release may still be loading.
-pub const FORMER_VIEW: &str = "former";
+pub const PREVIOUS_VIEW_LINK: &str = "former";
 
 /// Media types that are missing from older `mime.types` files. Browsers reject a JavaScript module
 /// or WebAssembly that has the wrong type.
@@ -84,7 +84,7 @@ pub struct SiteIncludes<'a> {
     /// Rules of the release that is in service, or is about to be.
     pub rules: &'a SiteRules,
     /// Release that is about to be replaced, with its rules.
-    pub former: Option<(ReleaseId, &'a SiteRules)>,
+    pub previous_release: Option<(ReleaseId, &'a SiteRules)>,
     /// Proxies that are trusted to report the client's address. `None` if baton knows no balancer
     /// for the group.
     pub proxies: Option<&'a BTreeSet<IpAddr>>,
@@ -97,30 +97,30 @@ pub struct SiteIncludes<'a> {
 impl SiteIncludes<'_> {
     /// Returns the path and content of each include file.
     pub fn files(&self) -> Vec<(PathBuf, String)> {
-        let text = |lines: Vec<&str>| format!("{MANAGED_HEADER}{}\n", lines.join("\n"));
-        let settings = format!(
+        let file_text = |lines: Vec<&str>| format!("{MANAGED_HEADER}{}\n", lines.join("\n"));
+        let fastcgi_include = format!(
             "include {}/*.fastcgi;\n",
             crate::site::snippets_directory(self.group).display()
         );
-        let php = (self.kind == SiteKind::Php).then(|| {
+        let php_file = (self.kind == SiteKind::Php).then(|| {
             (
                 include_path(self.group, "php"),
-                text(self.custom.applicable_defaults(&PHP_DEFAULTS)) + &settings,
+                file_text(self.custom.applicable_defaults(&PHP_DEFAULTS)) + &fastcgi_include,
             )
         });
-        let always = [
-            (include_path(self.group, "files"), text(self.static_directives())),
+        let common_files = [
+            (include_path(self.group, "files"), file_text(self.static_directives())),
             (include_path(self.group, "rules"), self.server_directives()),
         ];
-        php.into_iter().chain(always).collect()
+        php_file.into_iter().chain(common_files).collect()
     }
 
     fn static_directives(&self) -> Vec<&'static str> {
         let custom = self.custom;
         let mut lines = custom.applicable_defaults(&STATIC_DEFAULTS);
-        lines.extend((!custom.has_in_site(&["gzip"])).then_some("gzip on;"));
-        lines.extend((!custom.has(&["absolute_redirect"])).then_some("absolute_redirect off;"));
-        let has_caching = custom.has(&["expires"])
+        lines.extend((!custom.has_any_in_site(&["gzip"])).then_some("gzip on;"));
+        lines.extend((!custom.has_any(&["absolute_redirect"])).then_some("absolute_redirect off;"));
+        let has_caching = custom.has_any(&["expires"])
             || [NginxContext::Http, NginxContext::Server]
                 .into_iter()
                 .any(|context| custom.has_header(context, "add_header", "Cache-Control"));
@@ -133,22 +133,24 @@ impl SiteIncludes<'_> {
     fn server_directives(&self) -> String {
         let mut text = MANAGED_HEADER.to_owned();
         let custom = self.custom;
-        let root = (!custom.has_in_site(&["root"])).then_some("root $baton_root;");
+        let root = (!custom.has_any_in_site(&["root"])).then_some("root $baton_root;");
         // Otherwise the admin's locations, such as one for a directory, would redirect to the
         // internal port.
         let redirects =
-            (!custom.has_in_site(&["absolute_redirect"])).then_some("absolute_redirect off;");
+            (!custom.has_any_in_site(&["absolute_redirect"])).then_some("absolute_redirect off;");
         for line in root.into_iter().chain(redirects).chain(custom.request_header_defaults()) {
             let _ = writeln!(text, "{line}");
         }
-        let unknown =
+        let missing_types =
             MEDIA_TYPES.iter().filter(|(extension, _)| !custom.knows_extension(extension));
-        let unknown =
-            String::from_iter(unknown.map(|(extension, name)| format!(" {name} {extension};")));
-        if !unknown.is_empty() {
+        let missing_types = String::from_iter(
+            missing_types.map(|(extension, name)| format!(" {name} {extension};")),
+        );
+        if !missing_types.is_empty() {
             // A block with its own `types` inherits no other types.
-            let usual = if custom.has_in_site(&["types"]) { "" } else { "include mime.types;\n" };
-            let _ = writeln!(text, "{usual}types {{{unknown} }}");
+            let standard_types =
+                if custom.has_any_in_site(&["types"]) { "" } else { "include mime.types;\n" };
+            let _ = writeln!(text, "{standard_types}types {{{missing_types} }}");
         }
         if self.is_in_maintenance {
             // Let probes through. They come from this machine and, unlike a local proxy, send no
@@ -161,7 +163,7 @@ impl SiteIncludes<'_> {
             );
         }
         text += &self.release_directives();
-        if custom.has_in_site(&["index", "autoindex"]) {
+        if custom.has_any_in_site(&["index", "autoindex"]) {
             text += "if (-d $request_filename) { set $baton_directory yes; }\n";
         }
         let _ = writeln!(
@@ -174,16 +176,18 @@ impl SiteIncludes<'_> {
         text
     }
 
-    /// Returns the directives for the root, the fallback and the closed paths.
+    /// Returns the directives for the root, the fallback and the closed paths (those that the site
+    /// refuses to serve).
     ///
     /// During a switch, each request uses the rules of the release that the directory resolved to.
     /// The files of one release are therefore never served with the root of the other.
     fn release_directives(&self) -> String {
-        let former = self.former.filter(|(_, rules)| *rules != self.rules);
-        let releases =
-            [("present", self.rules)].into_iter().chain(former.map(|(_, rules)| ("former", rules)));
+        let previous_release = self.previous_release.filter(|(_, rules)| *rules != self.rules);
+        let releases = [("present", self.rules)]
+            .into_iter()
+            .chain(previous_release.map(|(_, rules)| ("former", rules)));
         let mut text = "set $baton_release present;\n".to_owned();
-        if let Some((release, _)) = former {
+        if let Some((release, _)) = previous_release {
             let _ = writeln!(
                 text,
                 "if ($baton_site ~ \"-{release}$\") {{ set $baton_release former; }}"
@@ -201,12 +205,13 @@ impl SiteIncludes<'_> {
             }
         }
         // Falls back to the previous release for a missing asset. Only a view has the link to that
-        // release next to it. A visit gets no fallback, because it must notice what the new release
-        // is missing. `/dev/null` disables the fallback, since no file exists below it.
+        // release next to it. A visit (baton's own test requests to the site) gets no fallback,
+        // because it must notice what the new release is missing. `/dev/null` disables the
+        // fallback, since no file exists below it.
         let _ = writeln!(
             text,
             "set $baton_former /dev/null;\n\
-             if ($uri ~* \"\\.({ASSET_EXTENSIONS})$\") {{ set $baton_former $baton_site/../{FORMER_VIEW}; }}\n\
+             if ($uri ~* \"\\.({ASSET_EXTENSIONS})$\") {{ set $baton_former $baton_site/../{PREVIOUS_VIEW_LINK}; }}\n\
              if ($baton_site !~ \"\\.baton/[^/]+$\") {{ set $baton_former /dev/null; }}\n\
              if ($http_user_agent ~ ^baton-visit) {{ set $baton_former /dev/null; }}\n\
              if (-e $baton_site$baton_prefix$uri) {{ set $baton_former /dev/null; }}\n\
@@ -219,9 +224,9 @@ impl SiteIncludes<'_> {
                      if ($request_method !~ ^(GET|HEAD|POST)$) { set $baton_index $request_filename/index.php; }\n\
                      if (-f $baton_index) { rewrite /$ ${uri}index.php; }\n";
         }
-        let closed =
+        let closed_paths =
             releases.flat_map(|(name, rules)| rules.closed.iter().map(move |entry| (name, entry)));
-        for (position, (name, entry)) in closed.enumerate() {
+        for (position, (name, entry)) in closed_paths.enumerate() {
             if position == 0 {
                 // A request for `/about` can also serve `about.html`.
                 text += "set $baton_path $baton_release$baton_prefix$uri;\n\
@@ -240,7 +245,7 @@ impl SiteIncludes<'_> {
     fn proxy_directives(&self) -> String {
         // With `set_real_ip_from`, nginx has already replaced the balancer's address with the
         // client's.
-        let has_real_ip = self.custom.has(&["set_real_ip_from"]);
+        let has_real_ip = self.custom.has_any(&["set_real_ip_from"]);
         let peer = if has_real_ip { "$realip_remote_addr" } else { "$remote_addr" };
         let mut text = String::new();
         if let Some(proxies) = self.proxies {
@@ -262,7 +267,7 @@ impl SiteIncludes<'_> {
 /// Returns the regular expression for an entry of `closed`. Special characters are escaped, so an
 /// entry cannot inject nginx syntax.
 fn closed_path_regex(entry: &str) -> String {
-    let (start, path) =
+    let (prefix_regex, path) =
         entry.strip_prefix(ANY_DIRECTORY).map_or(("", entry), |rest| ("(?s:.*/)?", rest));
     let escaped = path.bytes().map(|byte| match byte {
         b'*' => "[^/]*".to_owned(),
@@ -272,7 +277,7 @@ fn closed_path_regex(entry: &str) -> String {
         }
         other => format!("\\x{other:02x}"),
     });
-    [start.to_owned()].into_iter().chain(escaped).collect()
+    [prefix_regex.to_owned()].into_iter().chain(escaped).collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use baton_base::id::GroupName;
 use baton_rollout::cluster::document::site::SiteSettings;
 
 use crate::site::{self, SiteKind};
-use crate::snippet_files::{domain_directory, read_snippet};
+use crate::snippet_files::{balancer_snippets_directory, read_snippet};
 
 pub const SETTINGS_FILE_PREFIX: &str = "baton-settings.";
 
@@ -40,7 +40,7 @@ impl NginxHop {
         if matches!(self, Self::Site { .. }) {
             site::snippets_directory(group)
         } else {
-            domain_directory(group)
+            balancer_snippets_directory(group)
         }
     }
 
@@ -56,6 +56,7 @@ impl NginxHop {
         text.extend(request_timeout.map(|time| {
             format!("{module}_read_timeout {0}s;\n{module}_send_timeout {0}s;\n", time.0.as_secs())
         }));
+        // Only the first nginx on the request's path gets its connections from the CDN.
         if !cdn.is_empty() && !matches!(self, Self::Site { is_first: false, .. }) {
             text.extend(cdn.iter().map(|network| format!("set_real_ip_from {network};\n")));
             text.extend((self != Self::Behind).then_some(REAL_IP_DIRECTIVES));
@@ -64,18 +65,19 @@ impl NginxHop {
     }
 
     fn php_directives(self, settings: &SiteSettings) -> String {
-        let sizes = settings
+        let size_limits = settings
             .max_upload
             .map(|size| format!("upload_max_filesize={0}K\\npost_max_size={0}K", size.kibibytes));
-        let time =
+        let time_limit =
             settings.request_timeout.map(|time| format!("max_execution_time={}", time.0.as_secs()));
-        let values = Vec::from_iter(sizes.into_iter().chain(time)).join("\\n");
-        let is_read = matches!(self, Self::Site { kind: SiteKind::Php, .. }) && !values.is_empty();
-        String::from_iter(is_read.then(|| format!("fastcgi_param PHP_VALUE \"{values}\";\n")))
+        let values = Vec::from_iter(size_limits.into_iter().chain(time_limit)).join("\\n");
+        let is_needed =
+            matches!(self, Self::Site { kind: SiteKind::Php, .. }) && !values.is_empty();
+        String::from_iter(is_needed.then(|| format!("fastcgi_param PHP_VALUE \"{values}\";\n")))
     }
 
     /// Returns the files that are out of date on this server, each with its desired content. `None`
-    /// means that the file must be removed. Blocks.
+    /// means that the file must be removed. Does blocking I/O.
     pub fn outdated_files(
         self,
         group: &GroupName,
@@ -97,7 +99,7 @@ impl NginxHop {
     /// Returns the hops on a server that `serves` a group of this `kind`, `balances` it, or both.
     pub fn for_server(
         kind: Option<baton_rollout::cluster::settings::definition::GroupKind>,
-        (has_domains, is_behind): (bool, bool),
+        (has_domains, is_behind_external_balancer): (bool, bool),
         (serves, balances): (bool, bool),
     ) -> Vec<Self> {
         let site = kind
@@ -106,7 +108,7 @@ impl NginxHop {
             .map(|kind| Self::Site { kind, is_first: !has_domains });
         [
             (balances && has_domains).then_some(Self::Domain),
-            (serves && is_behind).then_some(Self::Behind),
+            (serves && is_behind_external_balancer).then_some(Self::Behind),
             site,
         ]
         .into_iter()

@@ -31,8 +31,8 @@ pub struct Directive<'a> {
 impl<'a> Directive<'a> {
     /// Returns the word at an index without its quotes, or an empty string. Index 0 is the
     /// directive's name.
-    pub fn word(&self, at: usize) -> &'a str {
-        self.words.get(at).map_or("", |word| word.trim_matches(['"', '\'']))
+    pub fn word(&self, index: usize) -> &'a str {
+        self.words.get(index).map_or("", |word| word.trim_matches(['"', '\'']))
     }
 
     /// Returns the direct children with this name.
@@ -43,10 +43,10 @@ impl<'a> Directive<'a> {
     /// Returns the `include` in this block that includes `file`, directly or through another file.
     pub fn find_include(&self, file: &Path) -> Option<&Self> {
         let mut includes = self.children_named("include");
-        let named = includes.find(|it| file.ends_with(it.word(1)));
+        let direct_include = includes.find(|it| file.ends_with(it.word(1)));
         // An `include` with a glob is recognized by the file's directives that follow it.
-        let first = || self.block.iter().position(|it| it.file == file);
-        named.or_else(|| self.block.get(first()?.checked_sub(1)?))
+        let first_directive_index = || self.block.iter().position(|it| it.file == file);
+        direct_include.or_else(|| self.block.get(first_directive_index()?.checked_sub(1)?))
     }
 
     /// Returns whether the block includes this file.
@@ -76,22 +76,22 @@ impl fmt::Display for Directive<'_> {
 pub fn parse(config_files: &ConfigFiles) -> Directive<'_> {
     let (file, text) =
         config_files.first().map_or((Path::new(""), ""), |(file, text)| (file, text));
-    let block = Parser { texts: config_files, file, text, offset: 0, counted: (0, 1) }.block(0);
+    let block = Parser { config_files, file, text, offset: 0, line_cursor: (0, 1) }.block(0);
     Directive { file, line: 0, span: 0..0, words: Vec::new(), block }
 }
 
 struct Parser<'a> {
-    texts: &'a ConfigFiles,
+    config_files: &'a ConfigFiles,
     file: &'a Path,
     text: &'a str,
     offset: usize,
     /// The offset up to which lines have been counted, and the line number there.
-    counted: (usize, usize),
+    line_cursor: (usize, usize),
 }
 
 impl<'a> Parser<'a> {
     fn block(&mut self, depth: usize) -> Vec<Directive<'a>> {
-        let (mut all, mut words, mut start) = (Vec::new(), Vec::new(), 0);
+        let (mut directives, mut words, mut start) = (Vec::new(), Vec::new(), 0);
         while let Some(token) = self.next_token().filter(|it| *it != "}") {
             if words.is_empty() {
                 start = self.offset - token.len();
@@ -100,31 +100,30 @@ impl<'a> Parser<'a> {
                 words.push(token);
                 continue;
             }
-            let (line, span, goes_deeper) =
+            let (line, span, can_nest) =
                 (self.line_at(start), start..self.offset, depth < DEPTH_MAX);
-            let block =
-                if token == "{" && goes_deeper { self.block(depth + 1) } else { Vec::new() };
+            let block = if token == "{" && can_nest { self.block(depth + 1) } else { Vec::new() };
             let directive =
                 Directive { file: self.file, line, span, words: std::mem::take(&mut words), block };
-            let pattern =
-                (directive.word(0) == "include" && goes_deeper).then(|| directive.word(1));
-            all.push(directive);
-            all.extend(pattern.into_iter().flat_map(|it| self.included(it, depth + 1)));
+            let pattern = (directive.word(0) == "include" && can_nest).then(|| directive.word(1));
+            directives.push(directive);
+            directives
+                .extend(pattern.into_iter().flat_map(|it| self.parse_included(it, depth + 1)));
         }
-        all
+        directives
     }
 
     fn line_at(&mut self, offset: usize) -> usize {
-        let (from, line) = self.counted;
-        let passed = self.text.get(from..offset).unwrap_or_default();
-        self.counted = (offset.max(from), line + passed.matches('\n').count());
-        self.counted.1
+        let (from, line) = self.line_cursor;
+        let new_text = self.text.get(from..offset).unwrap_or_default();
+        self.line_cursor = (offset.max(from), line + new_text.matches('\n').count());
+        self.line_cursor.1
     }
 
-    fn included(&self, pattern: &str, depth: usize) -> Vec<Directive<'a>> {
-        let (config_files, main) =
-            (self.texts, self.texts.first().and_then(|(file, _)| file.parent()));
-        let pattern = main.unwrap_or(Path::new("")).join(pattern);
+    fn parse_included(&self, pattern: &str, depth: usize) -> Vec<Directive<'a>> {
+        let (config_files, config_dir) =
+            (self.config_files, self.config_files.first().and_then(|(file, _)| file.parent()));
+        let pattern = config_dir.unwrap_or(Path::new("")).join(pattern);
         let glob =
             globset::GlobBuilder::new(&pattern.to_string_lossy()).literal_separator(true).build();
         let glob = glob.ok().map(|it| it.compile_matcher());
@@ -133,7 +132,7 @@ impl<'a> Parser<'a> {
         let files = config_files.iter().filter(|(file, _)| is_match(file) && file != self.file);
         files
             .flat_map(|(file, text)| {
-                Self { texts: config_files, file, text, offset: 0, counted: (0, 1) }.block(depth)
+                Self { config_files, file, text, offset: 0, line_cursor: (0, 1) }.block(depth)
             })
             .collect()
     }
@@ -156,16 +155,17 @@ fn token_length(text: &[u8]) -> Option<usize> {
         return Some(1);
     }
     let quote = b"\"'".contains(&first).then_some(first);
-    let (mut at, mut before) = (usize::from(quote.is_some()), 0);
-    while let Some(byte) = text.get(at).copied() {
+    let (mut position, mut previous_byte) = (usize::from(quote.is_some()), 0);
+    while let Some(byte) = text.get(position).copied() {
         match (byte, quote) {
-            (b'\\', _) => at += 1,
-            (_, Some(quote)) if byte == quote => return Some(at + 1),
-            (b'{', None) if before == b'$' => {}
+            (b'\\', _) => position += 1,
+            (_, Some(quote)) if byte == quote => return Some(position + 1),
+            // The brace of `${name}` belongs to the word.
+            (b'{', None) if previous_byte == b'$' => {}
             (b';' | b'{' | b' ' | b'\t' | b'\r' | b'\n', None) => break,
             _ => {}
         }
-        (at, before) = (at + 1, byte);
+        (position, previous_byte) = (position + 1, byte);
     }
-    Some(at.min(text.len()))
+    Some(position.min(text.len()))
 }

@@ -1,7 +1,8 @@
 //! Default size of the largest request body, as nginx and PHP spell it.
 
-/// A macro, because `concat!` takes only literals. A preset with another size would count as edited
-/// by the admin, so a change of the size needs a migration.
+/// The limit in megabytes. It is a macro, because `concat!` takes only literals. Changing it needs
+/// a migration: an existing preset (a config snippet that baton creates) with the old size would
+/// count as edited by the admin.
 macro_rules! megabytes {
     () => {
         100
@@ -14,7 +15,7 @@ pub const DIRECTIVE: &str = concat!("client_max_body_size ", megabytes!(), "m;")
 pub const SITE_SNIPPET: &str = concat!("client_max_body_size ", megabytes!(), "m;\n");
 
 /// Preset snippet of a balancer.
-pub const DOMAIN_SNIPPET: &str = concat!(
+pub const BALANCER_SNIPPET: &str = concat!(
     "# Files *.conf in this directory are for the block server, and *.location for its location.\n",
     "client_max_body_size ",
     megabytes!(),

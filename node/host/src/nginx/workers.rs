@@ -30,7 +30,7 @@ pub struct WorkerConnections {
     /// Number of connections to each upstream server.
     pub servers: BTreeMap<SocketAddr, u32>,
     /// Number of clients that have no upstream connection yet, as during an upload.
-    pub waiting: u32,
+    pub waiting_clients: u32,
 }
 
 impl NginxWorkers {
@@ -48,8 +48,9 @@ impl NginxWorkers {
     }
 
     fn from_master(master: u32) -> Self {
-        let listed = std::fs::read_to_string(format!("/proc/{master}/task/{master}/children"));
-        let children = match listed {
+        let children_file =
+            std::fs::read_to_string(format!("/proc/{master}/task/{master}/children"));
+        let children = match children_file {
             Ok(ids) => ids.split_whitespace().filter_map(|it| it.parse().ok()).collect(),
             // Not every kernel has that file.
             Err(_) => Vec::from_iter(
@@ -60,6 +61,7 @@ impl NginxWorkers {
         for id in children {
             let title = std::fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
             if title.contains("worker") {
+                // An old worker's title is "nginx: worker process is shutting down".
                 if title.contains("is shut") { &mut old } else { &mut current }.insert(id);
             }
         }
@@ -78,9 +80,9 @@ impl NginxWorkers {
             if processes::name(self.master).is_none() {
                 return Err("nginx does not run".to_owned());
             }
-            let now = Self::from_master(self.master);
-            if !now.current.is_empty() && now.current.is_disjoint(&self.current) {
-                return Ok(now);
+            let snapshot = Self::from_master(self.master);
+            if !snapshot.current.is_empty() && snapshot.current.is_disjoint(&self.current) {
+                return Ok(snapshot);
             }
         }
         Err(format!("nginx has not reloaded within {RELOAD_TIMEOUT:?}: see its error log"))
@@ -91,12 +93,12 @@ impl NginxWorkers {
         if self.old.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let failed = |error| format!("cannot see the connections of nginx: {error}");
-        let connections = tcp_table::connections(self.master).map_err(failed)?;
+        let read_error = |error| format!("cannot see the connections of nginx: {error}");
+        let connections = tcp_table::connections(self.master).map_err(read_error)?;
         let listening_ports = HashSet::<u16>::from_iter(
-            tcp_table::listening().map_err(failed)?.iter().map(|it| it.local.port()),
+            tcp_table::listening().map_err(read_error)?.iter().map(|it| it.local.port()),
         );
-        let count = |worker: &u32| {
+        let count_connections = |worker: &u32| {
             let (sockets, mut counts, mut clients) =
                 (processes::sockets(*worker), WorkerConnections::default(), 0_u32);
             for connection in connections.iter().filter(|entry| {
@@ -107,9 +109,9 @@ impl NginxWorkers {
                     false => *counts.servers.entry(connection.peer).or_default() += 1,
                 }
             }
-            counts.waiting = clients.saturating_sub(counts.servers.values().sum());
+            counts.waiting_clients = clients.saturating_sub(counts.servers.values().sum());
             (*worker, counts)
         };
-        Ok(self.old.iter().map(count).collect_map())
+        Ok(self.old.iter().map(count_connections).collect_map())
     }
 }

@@ -34,10 +34,10 @@ pub(super) fn add_reader(path: &Path, mode: u32, user: u32) -> io::Result<()> {
 
 /// Copies the ACL of `from` to `to`, if there is one.
 pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let mut list = [0_u8; ACL_BYTES_MAX];
-    let length = lgetxattr(from, ATTRIBUTE, list.as_mut_slice()).ok();
-    let Some(list) = length.and_then(|length| list.get(..length)) else { return Ok(()) };
-    Ok(lsetxattr(to, ATTRIBUTE, list, XattrFlags::empty())?)
+    let mut acl = [0_u8; ACL_BYTES_MAX];
+    let length = lgetxattr(from, ATTRIBUTE, acl.as_mut_slice()).ok();
+    let Some(acl) = length.and_then(|length| acl.get(..length)) else { return Ok(()) };
+    Ok(lsetxattr(to, ATTRIBUTE, acl, XattrFlags::empty())?)
 }
 
 /// Returns the mode that `stat` reports once a file has an ACL. The group bits then show the ACL
@@ -48,30 +48,37 @@ pub(super) fn mode_with_acl(mode: u32) -> u32 {
 
 /// Returns the users named in a file's ACL. The set is empty if there is no ACL.
 pub(super) fn readers(path: &Path) -> BTreeSet<u32> {
-    let mut list = [0_u8; ACL_BYTES_MAX];
-    let length = lgetxattr(path, ATTRIBUTE, list.as_mut_slice()).unwrap_or(0);
-    decode(list.get(..length).unwrap_or_default())
+    let mut acl = [0_u8; ACL_BYTES_MAX];
+    let length = lgetxattr(path, ATTRIBUTE, acl.as_mut_slice()).unwrap_or(0);
+    decode(acl.get(..length).unwrap_or_default())
 }
 
-fn decode(list: &[u8]) -> BTreeSet<u32> {
-    let user = |entry: &[u8]| match *entry {
+fn decode(acl: &[u8]) -> BTreeSet<u32> {
+    let named_user = |entry: &[u8]| match *entry {
         [NAMED_USER, 0, _, _, a, b, c, d] => Some(u32::from_le_bytes([a, b, c, d])),
         _ => None,
     };
-    list.get(size_of_val(&VERSION)..).unwrap_or_default().chunks(8).filter_map(user).collect_set()
+    // After the version, each entry has 8 bytes: the tag, the permissions and the ID.
+    acl.get(size_of_val(&VERSION)..)
+        .unwrap_or_default()
+        .chunks(8)
+        .filter_map(named_user)
+        .collect_set()
 }
 
 fn encode(mode: u32, users: &BTreeSet<u32>) -> Vec<u8> {
-    let named = users.iter().map(|user| (NAMED_USER, (mode & 0o500) >> 6, *user));
-    let rest =
+    let user_entries = users.iter().map(|user| (NAMED_USER, (mode & 0o500) >> 6, *user));
+    let other_entries =
         [(GROUP, mode >> 3, NO_ID), (MASK, mode_with_acl(mode) >> 3, NO_ID), (OTHERS, mode, NO_ID)];
-    let mut list = VERSION.to_le_bytes().to_vec();
-    for (kind, bits, id) in std::iter::once((OWNER, mode >> 6, NO_ID)).chain(named).chain(rest) {
+    let mut acl = VERSION.to_le_bytes().to_vec();
+    for (kind, bits, id) in
+        std::iter::once((OWNER, mode >> 6, NO_ID)).chain(user_entries).chain(other_entries)
+    {
         let [rights, ..] = (bits & 0o7).to_le_bytes();
-        list.extend([kind, 0, rights, 0]);
-        list.extend(id.to_le_bytes());
+        acl.extend([kind, 0, rights, 0]);
+        acl.extend(id.to_le_bytes());
     }
-    list
+    acl
 }
 
 #[cfg(test)]

@@ -36,17 +36,17 @@ impl Store {
     ) -> Result<Vec<ReleaseId>, StoreError> {
         let manifest = self.manifest(new)?;
         let directories = manifest.service().map(|spec| spec.assets.as_slice()).unwrap_or_default();
-        let tops = Vec::from_iter(
+        let top_level_dirs = Vec::from_iter(
             directories.iter().filter_map(|path| path.components().next()).map(Path::new),
         );
-        let mut grown = Vec::new();
+        let mut extended_releases = Vec::new();
         for (from, to) in [(old, new), (new, old)] {
             if self.link_assets(directories, from, to)? {
-                self.refresh_trees(&self.release_dir(to)?, &tops)?;
-                grown.push(to);
+                self.refresh_trees(&self.release_dir(to)?, &top_level_dirs)?;
+                extended_releases.push(to);
             }
         }
-        Ok(grown)
+        Ok(extended_releases)
     }
 
     /// Links the assets of `from` into `to`, and returns whether `to` was missing any. Only files
@@ -61,24 +61,25 @@ impl Store {
         let (source, target, manifest) = (self.tree(from)?, self.tree(to)?, self.manifest(from)?);
         let (target_manifest, assets) =
             (self.manifest(to)?, manifest.entries().iter().filter(|it| is_asset(directories, it)));
-        let missing =
-            Vec::from_iter(assets.filter(|it| target_manifest.get(it.path.as_str()).is_none()));
-        for entry in &missing {
+        let missing_assets = Vec::from_iter(
+            assets.filter(|entry| target_manifest.get(entry.path.as_str()).is_none()),
+        );
+        for entry in &missing_assets {
             link(&source, &target, &entry.path)
                 .at("add the static file", &path_in_tree(&target, &entry.path))?;
         }
-        Ok(!missing.is_empty())
+        Ok(!missing_assets.is_empty())
     }
 }
 
 /// Hidden files are excluded, because a framework such as Sprockets treats any file with a certain
 /// name as its own asset manifest.
 fn is_asset(directories: &[SafePath], entry: &ManifestEntry) -> bool {
-    let mut below = directories
+    let mut path_suffixes = directories
         .iter()
         .filter_map(|directory| entry.path.as_str().strip_prefix(directory.as_str()));
     matches!(entry.kind, EntryKind::File { .. })
-        && below.any(|rest| rest.starts_with('/') && !rest.contains("/."))
+        && path_suffixes.any(|suffix| suffix.starts_with('/') && !suffix.contains("/."))
 }
 
 fn link(source: &Path, target: &Path, path: &SafePath) -> io::Result<()> {
@@ -92,7 +93,7 @@ fn link(source: &Path, target: &Path, path: &SafePath) -> io::Result<()> {
         from = openat(&from, directory, DIRECTORY_FLAGS, Mode::empty())?;
         to = match open_or_create_dir(&to, directory) {
             Err(Errno::NOTDIR | Errno::LOOP) => return Ok(()), // the release has something else of this name
-            entered => entered?,
+            result => result?,
         };
     }
     match linkat(&from, name, &to, name, AtFlags::empty()) {
@@ -104,10 +105,10 @@ fn link(source: &Path, target: &Path, path: &SafePath) -> io::Result<()> {
 /// Opens a directory, creating it first if necessary.
 fn open_or_create_dir(parent: &OwnedFd, name: &str) -> Result<OwnedFd, Errno> {
     let mode = Mode::from(0o755);
-    let made = mkdirat(parent, name, mode);
-    made.or_else(|error| if error == Errno::EXIST { Ok(()) } else { Err(error) })?;
+    let mkdir_result = mkdirat(parent, name, mode);
+    mkdir_result.or_else(|error| if error == Errno::EXIST { Ok(()) } else { Err(error) })?;
     let directory = openat(parent, name, DIRECTORY_FLAGS, Mode::empty())?;
-    if made.is_ok() {
+    if mkdir_result.is_ok() {
         fchmod(&directory, mode)?; // whatever the daemon's umask is
     }
     Ok(directory)

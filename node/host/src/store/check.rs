@@ -1,4 +1,5 @@
-//! Checks a staged release against its manifest, and repairs what differs.
+//! Checks a staged release (one that is complete on this disk) against its manifest, and repairs
+//! what differs.
 //!
 //! A damaged release stays in place, because a service may be running from it. It is fetched again
 //! like a new release, mostly from its own intact chunks. Each damaged file is then replaced with
@@ -31,7 +32,9 @@ impl Store {
         let dir = self.release_dir(release)?;
         let tree = dir.join(TREE);
         let damaged = match read_manifest(&dir, release) {
-            Ok(manifest) => paths(&tree, &self.damaged_entries(&tree, &manifest, CheckScope::All)),
+            Ok(manifest) => {
+                entry_paths(&tree, &self.damaged_entries(&tree, &manifest, CheckScope::All))
+            }
             Err(_) => vec![dir.join(MANIFEST)],
         };
         Ok(self.record_damage(release, damaged))
@@ -41,11 +44,11 @@ impl Store {
     pub fn check_changed(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
         let dir = self.release_dir(release)?;
         let tree = self.staged_tree(release).ok();
-        let Some(tree) = tree.filter(|_| has_manifest(&dir, release)) else {
+        let Some(tree) = tree.filter(|_| has_intact_manifest(&dir, release)) else {
             return self.check(release);
         };
         let damaged = self.damaged_entries(&tree.dir, &tree.manifest, CheckScope::Unverified);
-        Ok(self.record_damage(release, paths(&tree.dir, &damaged)))
+        Ok(self.record_damage(release, entry_paths(&tree.dir, &damaged)))
     }
 
     /// Returns the entries that differ from the manifest, and all entries below them.
@@ -91,66 +94,82 @@ impl Store {
         }
         disk::ensure_dir(&to.join(TREE))?;
         disk::sync_dir(to)?;
-        let numbered = (1..=u32::MAX).map(|number| to.join(DAMAGED).join(number.to_string()));
-        let unused = numbered.filter(|dir| !dir.exists());
+        let backup_dirs = (1..=u32::MAX).map(|number| to.join(DAMAGED).join(number.to_string()));
+        let unused_backup_dirs = backup_dirs.filter(|dir| !dir.exists());
         let damaged = self.damaged_entries(&to.join(TREE), manifest, CheckScope::Unverified);
         // A directory comes before its content.
-        for (entry, aside) in damaged.into_iter().zip(unused) {
-            replace(from, to, entry, &aside)?;
+        for (entry, backup_dir) in damaged.into_iter().zip(unused_backup_dirs) {
+            replace(from, to, entry, &backup_dir)?;
         }
         self.refresh_trees(to, &[Path::new("")])?;
         self.discard(from)
     }
 }
 
-fn paths(tree: &Path, entries: &[&ManifestEntry]) -> Vec<PathBuf> {
+fn entry_paths(tree: &Path, entries: &[&ManifestEntry]) -> Vec<PathBuf> {
     entries.iter().map(|it| path_in_tree(tree, &it.path)).collect()
 }
 
 /// Returns whether the header and the manifest in `dir` are those of the release, without decoding
 /// the manifest.
-fn has_manifest(dir: &Path, release: ReleaseId) -> bool {
+fn has_intact_manifest(dir: &Path, release: ReleaseId) -> bool {
     let header = read_header(dir, release).and_then(|signed| decode_header(release, &signed));
     header.is_ok_and(|decoded| {
-        fs::read(dir.join(MANIFEST)).is_ok_and(|frame| matches_pieces(&frame, &decoded.manifest))
+        fs::read(dir.join(MANIFEST))
+            .is_ok_and(|frame| matches_pieces(&frame, &decoded.manifest_pieces))
     })
 }
 
-/// Replaces a damaged entry in `to` with the entry from `from`. The damaged entry moves to `aside`.
-fn replace(from: &Path, to: &Path, entry: &ManifestEntry, aside: &Path) -> Result<(), StoreError> {
-    let [good, bad] = [from, to].map(|dir| path_in_tree(&dir.join(TREE), &entry.path));
-    let (Some(good_parent), Some(parent)) = (good.parent(), bad.parent()) else { return Ok(()) };
-    let mode = good_parent.metadata().at("look at", good_parent)?.mode();
-    [good_parent, parent].iter().try_for_each(|dir| disk::set_mode(dir, WRITABLE_DIR_MODE))?;
-    if let Ok(old) = bad.symlink_metadata() {
-        lchown(&good, Some(old.uid()), Some(old.gid())).at("change the owner of", &good)?;
-        set_aside(&bad, aside, entry)?;
+/// Replaces a damaged entry in `to` with the entry from `from`. The damaged entry moves to
+/// `backup_dir`.
+fn replace(
+    from: &Path,
+    to: &Path,
+    entry: &ManifestEntry,
+    backup_dir: &Path,
+) -> Result<(), StoreError> {
+    let [intact_path, damaged_path] =
+        [from, to].map(|dir| path_in_tree(&dir.join(TREE), &entry.path));
+    let (Some(intact_parent), Some(damaged_parent)) = (intact_path.parent(), damaged_path.parent())
+    else {
+        return Ok(());
+    };
+    let mode = intact_parent.metadata().at("look at", intact_parent)?.mode();
+    [intact_parent, damaged_parent]
+        .iter()
+        .try_for_each(|dir| disk::set_mode(dir, WRITABLE_DIR_MODE))?;
+    if let Ok(old_metadata) = damaged_path.symlink_metadata() {
+        lchown(&intact_path, Some(old_metadata.uid()), Some(old_metadata.gid()))
+            .at("change the owner of", &intact_path)?;
+        set_aside(&damaged_path, backup_dir, entry)?;
     }
     match entry.kind {
         EntryKind::Dir { mode } => {
-            disk::ensure_dir(&bad)?;
-            disk::set_mode(&bad, mode & RELEASE_MODE_BITS)?;
+            disk::ensure_dir(&damaged_path)?;
+            disk::set_mode(&damaged_path, mode & RELEASE_MODE_BITS)?;
         }
-        EntryKind::File { .. } | EntryKind::Symlink { .. } => disk::rename(&good, &bad)?,
+        EntryKind::File { .. } | EntryKind::Symlink { .. } => {
+            disk::rename(&intact_path, &damaged_path)?
+        }
     }
-    [good_parent, parent]
+    [intact_parent, damaged_parent]
         .iter()
         .try_for_each(|dir| disk::set_mode(dir, mode & RELEASE_MODE_BITS))?;
-    disk::sync_dir(parent)
+    disk::sync_dir(damaged_parent)
 }
 
 /// Preserves the entry at `path` in the new directory `dir`, because an admin or a service may have
 /// changed it on purpose.
 fn set_aside(path: &Path, dir: &Path, entry: &ManifestEntry) -> Result<(), StoreError> {
-    let damaged = dir.parent().unwrap_or(dir);
-    disk::ensure_private_dir(damaged)?;
+    let backups_root = dir.parent().unwrap_or(dir);
+    disk::ensure_private_dir(backups_root)?;
     disk::ensure_dir(dir)?;
-    let aside = dir.join(path.file_name().unwrap_or_default());
+    let backup_path = dir.join(path.file_name().unwrap_or_default());
     // A hard link keeps the file available at `path` throughout. A directory can be neither linked
     // nor replaced by a rename.
-    if matches!(entry.kind, EntryKind::Dir { .. }) || !disk::hard_link(path, &aside) {
-        disk::rename(path, &aside)?;
+    if matches!(entry.kind, EntryKind::Dir { .. }) || !disk::hard_link(path, &backup_path) {
+        disk::rename(path, &backup_path)?;
     }
-    tracing::warn!(path = %path.display(), kept_at = %aside.display(), "replacing a damaged file");
-    [dir, damaged].into_iter().try_for_each(disk::sync_dir)
+    tracing::warn!(path = %path.display(), kept_at = %backup_path.display(), "replacing a damaged file");
+    [dir, backups_root].into_iter().try_for_each(disk::sync_dir)
 }

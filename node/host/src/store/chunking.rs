@@ -53,10 +53,10 @@ struct FileCopy<'a> {
 /// sets its mode. Returns its entry with that chunk, or `None` if the file needs
 /// [`copy_and_chunk`].
 pub(super) fn copy_small(
-    (originals, source): (&DirHandle, &Path),
-    (copies, tree): (&DirHandle, &Path),
+    (source_dir, source): (&DirHandle, &Path),
+    (tree_dir, tree): (&DirHandle, &Path),
     ManifestEntry { path, kind }: &ManifestEntry,
-    listed: FileStamp,
+    listed_stamp: FileStamp,
     params: ChunkParams,
 ) -> Result<Option<ManifestEntry>, StoreError> {
     let EntryKind::File { mode, size, .. } = *kind else { return Ok(None) };
@@ -64,14 +64,14 @@ pub(super) fn copy_small(
         return Ok(None);
     }
     let from = &source.join(path);
-    let original = originals.open_file(path).at("read", from)?;
+    let original = source_dir.open_file(path).at("read", from)?;
     let bytes = read(&original, from, 0, size as usize)?;
-    let is_as_listed =
-        FileStamp::from_metadata(&original.metadata().at("look at", from)?) == listed;
-    if !is_as_listed || !disk::can_write_whole(mode, &bytes) {
+    let is_unchanged =
+        FileStamp::from_metadata(&original.metadata().at("look at", from)?) == listed_stamp;
+    if !is_unchanged || !disk::can_write_whole(mode, &bytes) {
         return Ok(None);
     }
-    if let Err(error) = disk::write_whole(copies, path, mode, &bytes) {
+    if let Err(error) = disk::write_whole(tree_dir, path, mode, &bytes) {
         return Err(error).at("write", &tree.join(path));
     }
     let kind = EntryKind::File { mode, size, chunks: vec![ChunkRef::from_bytes(&bytes)] };
@@ -89,23 +89,26 @@ pub(super) fn copy_and_chunk(
     offer: OfferFn<'_>,
 ) -> Result<Vec<ChunkRef>, StoreError> {
     let (original, copy) = (File::open(from).at("read", from)?, disk::open_to_fill(to)?);
-    let state = || original.metadata().map(|it| (it.len(), it.modified().ok())).at("look at", from);
-    let before = state()?;
-    let check_unchanged = || match before.0 == size && state()? == before {
+    let size_and_mtime =
+        || original.metadata().map(|it| (it.len(), it.modified().ok())).at("look at", from);
+    let state_before = size_and_mtime()?;
+    let check_unchanged = || match state_before.0 == size && size_and_mtime()? == state_before {
         true => Ok(()),
         false => Err(StoreError::source(from, SourceError::Changed)),
     };
-    let is_shared = size > 0 && disk::reflink(&original, &copy, to);
+    let is_reflink = size > 0 && disk::reflink(&original, &copy, to);
     disk::set_len(&copy, to, size)?;
-    let original = (!is_shared).then_some((&original, from));
+    let original = (!is_reflink).then_some((&original, from));
     let file = FileCopy { original, copy: &copy, path: to, size, params };
-    let step = params.max() as u64 * SEGMENT_CHUNKS;
-    let segment = |at: usize| at as u64 * step..size.min((at as u64 + 1) * step);
-    let count = usize::try_from(size.div_ceil(step)).unwrap_or(usize::MAX);
-    let segments =
-        parallel::map_indices(count, |at| file.chunk_segment(segment(at), progress, offer))?;
+    let segment_bytes = params.max() as u64 * SEGMENT_CHUNKS;
+    let segment_range =
+        |index: usize| index as u64 * segment_bytes..size.min((index as u64 + 1) * segment_bytes);
+    let segment_count = usize::try_from(size.div_ceil(segment_bytes)).unwrap_or(usize::MAX);
+    let segments = parallel::map_indices(segment_count, |index| {
+        file.chunk_segment(segment_range(index), progress, offer)
+    })?;
     check_unchanged()?;
-    file.join(segments)
+    file.merge_segments(segments)
 }
 
 impl FileCopy<'_> {
@@ -116,30 +119,30 @@ impl FileCopy<'_> {
         progress: &dyn Fn(u64),
         offer: OfferFn<'_>,
     ) -> Result<OffsetChunks, StoreError> {
-        let (mut cuts, mut offered, mut start) = (OffsetChunks::new(), 0, segment.start);
+        let (mut chunks, mut offered_count, mut start) = (OffsetChunks::new(), 0, segment.start);
         let read_size = self.params.max() * READ_CHUNKS;
         let capacity = (segment.end - start).min((read_size + self.params.max()) as u64);
         // The window starts with the bytes that have been read but not yet chunked.
-        let (mut window, mut uncut) = (vec![0; capacity as usize], 0);
+        let (mut window, mut unchunked_len) = (vec![0; capacity as usize], 0);
         for offset in segment.clone().step_by(read_size) {
             let len = (segment.end - offset).min(read_size as u64);
-            let (filled, _) = window.split_at_mut(uncut + len as usize);
-            self.copy_range(offset, filled.split_at_mut(uncut).1)?;
+            let (filled, _) = window.split_at_mut(unchunked_len + len as usize);
+            self.copy_range(offset, filled.split_at_mut(unchunked_len).1)?;
             let is_last = offset + len == self.size;
-            let mut rest = &*filled;
-            while rest.len() >= self.params.max() || (is_last && !rest.is_empty()) {
-                let (chunk, after) = rest.split_at(self.params.next_len(rest));
-                cuts.push((start, self.hash(start, chunk)));
-                (start, rest) = (start + chunk.len() as u64, after);
+            let mut unchunked = &*filled;
+            while unchunked.len() >= self.params.max() || (is_last && !unchunked.is_empty()) {
+                let (chunk, remainder) = unchunked.split_at(self.params.next_len(unchunked));
+                chunks.push((start, self.hash(start, chunk)));
+                (start, unchunked) = (start + chunk.len() as u64, remainder);
             }
-            uncut = rest.len();
-            filled.copy_within(filled.len() - uncut.., 0);
-            if cuts.len() - offered >= OFFER_BATCH_CHUNKS || offset + len == segment.end {
-                offer(cuts.split_at(std::mem::replace(&mut offered, cuts.len())).1);
+            unchunked_len = unchunked.len();
+            filled.copy_within(filled.len() - unchunked_len.., 0);
+            if chunks.len() - offered_count >= OFFER_BATCH_CHUNKS || offset + len == segment.end {
+                offer(chunks.split_at(std::mem::replace(&mut offered_count, chunks.len())).1);
             }
             progress(len);
         }
-        Ok(cuts)
+        Ok(chunks)
     }
 
     /// Copies a range, and leaves its content in `bytes`.
@@ -167,12 +170,12 @@ impl FileCopy<'_> {
 
     /// Merges the segments into the chunks that a single pass over the file would find. Computes
     /// the chunks that no segment has.
-    fn join(&self, segments: Vec<OffsetChunks>) -> Result<Vec<ChunkRef>, StoreError> {
-        let mut known = segments.into_iter().flatten().peekable();
+    fn merge_segments(&self, segments: Vec<OffsetChunks>) -> Result<Vec<ChunkRef>, StoreError> {
+        let mut segment_chunks = segments.into_iter().flatten().peekable();
         let (mut chunks, mut start) = (Vec::new(), 0);
         while start < self.size {
-            while known.next_if(|(offset, _)| *offset < start).is_some() {}
-            let chunk = match known.next_if(|(offset, _)| *offset == start) {
+            while segment_chunks.next_if(|(offset, _)| *offset < start).is_some() {}
+            let chunk = match segment_chunks.next_if(|(offset, _)| *offset == start) {
                 Some((_, chunk)) => chunk,
                 None => self.chunk_at(start)?,
             };

@@ -1,5 +1,5 @@
-//! Copies a staged release out of the store. This needs no open store, so another process can do
-//! it.
+//! Copies a staged release (one that is complete on this disk) out of the store. This needs no open
+//! store, so another process can do it.
 
 use std::path::Path;
 use std::sync::Arc;

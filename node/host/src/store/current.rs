@@ -39,16 +39,19 @@ impl Store {
     ) -> Result<(), StoreError> {
         let staged = self.state().staged.get(&release).cloned();
         let staged = staged.ok_or(StoreError::Unknown(release))?;
-        let (link, currents) = (self.layout.current(name), self.layout.currents());
+        let (link, links_dir) = (self.layout.current(name), self.layout.current_links());
         // No group's name starts with a dot.
-        let new = currents.join(format!(".new-{}", self.next_number()));
-        if new.symlink_metadata().is_ok() {
-            disk::remove_file(&new)?;
+        let temporary_link = links_dir.join(format!(".new-{}", self.next_number()));
+        if temporary_link.symlink_metadata().is_ok() {
+            disk::remove_file(&temporary_link)?;
         }
-        let target = Layout::link(&staged.service, release);
-        disk::ensure_symlink(&new, &target.with_file_name(tree.file_name().unwrap_or_default()))?;
-        disk::rename(&new, &link)?;
-        disk::sync_dir(&currents)
+        let target = Layout::link_target(&staged.service, release);
+        disk::ensure_symlink(
+            &temporary_link,
+            &target.with_file_name(tree.file_name().unwrap_or_default()),
+        )?;
+        disk::rename(&temporary_link, &link)?;
+        disk::sync_dir(&links_dir)
     }
 
     /// Removes the symlink `name`, if it exists.
@@ -56,7 +59,7 @@ impl Store {
         if self.current(name)?.is_some() {
             disk::remove_file(&self.layout.current(name))?;
         }
-        disk::sync_dir(&self.layout.currents())
+        disk::sync_dir(&self.layout.current_links())
     }
 
     pub fn current_link(&self, name: &str) -> PathBuf {

@@ -77,9 +77,9 @@ pub(super) fn remove_files(path: &Path, hashes: &HashCache) -> io::Result<()> {
         for entry in dir.entries()? {
             let (name, kind) = (entry.file_name(), entry.file_type()?);
             if kind.is_dir() {
-                let inner = DirHandle::open(&dir.join(&name))?;
-                if inner.is_on_same_mount(dir)? {
-                    remove_in(&inner, hashes)?;
+                let subdir = DirHandle::open(&dir.join(&name))?;
+                if subdir.is_on_same_mount(dir)? {
+                    remove_in(&subdir, hashes)?;
                 }
             } else if kind.is_file() {
                 let unlink = || Ok(unlinkat(dir.file(), &name, AtFlags::empty())?);
@@ -98,7 +98,7 @@ pub(super) fn remove_tree(path: &Path) -> Result<(), StoreError> {
             make_dirs_writable(path)?;
             baton_files::remove::tree(path).at("remove", path)?;
         }
-        removed => removed.at("remove", path)?,
+        result => result.at("remove", path)?,
     }
     #[cfg(test)]
     record_change(DiskChange::Remove(path.to_owned()));
@@ -119,12 +119,12 @@ fn make_dirs_writable(path: &Path) -> Result<(), StoreError> {
 pub(super) fn ensure_symlink(path: &Path, target: &Path) -> Result<(), StoreError> {
     match symlink(target, path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            let made = fs::read_link(path).at("read the link", path)?;
-            if made != target {
+            let existing_target = fs::read_link(path).at("read the link", path)?;
+            if existing_target != target {
                 return Err(error).at("make the link", path);
             }
         }
-        made => made.at("make the link", path)?,
+        result => result.at("make the link", path)?,
     }
     #[cfg(test)]
     record_change(DiskChange::MakeLink(path.to_owned(), target.to_owned()));
@@ -139,8 +139,8 @@ pub(super) fn ensure_dir(path: &Path) -> Result<(), StoreError> {
 fn ensure_dir_with(path: &Path, access: FileAccess) -> Result<(), StoreError> {
     match access.create_new_directory(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-        made => {
-            made.at("make the directory", path)?;
+        result => {
+            result.at("make the directory", path)?;
             #[cfg(test)]
             record_change(DiskChange::MakeDir(path.to_owned(), access.directory_mode()));
             Ok(())
@@ -187,7 +187,7 @@ pub(super) fn open_to_fill(path: &Path) -> Result<File, StoreError> {
     options.read(true).write(true).create(true).truncate(false);
     options.custom_flags(libc::O_NOFOLLOW);
     let file = match FileAccess::Private.open(&mut options, path) {
-        // An interrupted seal has already applied the mode from the release.
+        // An interrupted attempt to finish the release has already applied the file's final mode.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.exists() => {
             set_mode(path, PRIVATE_FILE)?;
             FileAccess::Private.open(&mut options, path).at("open", path)?
@@ -264,8 +264,8 @@ pub(super) fn read_at(
     // Read into spare capacity, to avoid zeroing the buffer first.
     let mut bytes = Vec::with_capacity(len);
     while bytes.len() < len {
-        let at = offset + bytes.len() as u64;
-        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), at) {
+        let position = offset + bytes.len() as u64;
+        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), position) {
             Ok(0) => return Ok(None),
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error).at("read", path),

@@ -61,14 +61,14 @@ impl FileCache {
 impl CacheState {
     fn touch(&mut self, key: FileKey) -> Option<Arc<File>> {
         self.clock += 1;
-        let (last, file) = self.files.get_mut(&key)?;
-        *last = self.clock;
+        let (last_used, file) = self.files.get_mut(&key)?;
+        *last_used = self.clock;
         Some(Arc::clone(file))
     }
 
     fn insert(&mut self, key: FileKey, file: Arc<File>) -> Arc<File> {
         if self.files.len() >= OPEN_MAX {
-            let oldest = self.files.iter().min_by_key(|(_, (last, _))| *last);
+            let oldest = self.files.iter().min_by_key(|(_, (last_used, _))| *last_used);
             if let Some(oldest) = oldest.map(|(key, _)| *key) {
                 self.files.remove(&oldest);
             }

@@ -48,7 +48,7 @@ impl Layout {
         self.root.join("staging")
     }
 
-    pub fn currents(&self) -> PathBuf {
+    pub fn current_links(&self) -> PathBuf {
         self.root.join(CURRENT_LINKS_DIR)
     }
 
@@ -67,12 +67,12 @@ impl Layout {
     }
 
     pub fn current(&self, name: &str) -> PathBuf {
-        self.currents().join(name)
+        self.current_links().join(name)
     }
 
     /// Returns the target of a group's link. It is relative, so that the data directory can be
     /// moved.
-    pub fn link(service: &ServiceName, release: ReleaseId) -> PathBuf {
+    pub fn link_target(service: &ServiceName, release: ReleaseId) -> PathBuf {
         Path::new("../releases").join(service.as_str()).join(release.to_string()).join(TREE)
     }
 

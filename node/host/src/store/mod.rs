@@ -11,7 +11,8 @@
 //! - [`Store::pack`]: turn a directory into a staged release
 //! - [`Store::begin`], [`Store::write_manifest_piece`], [`Store::prepare`], [`Store::write_chunk`],
 //!   [`Store::seal`]: receive a release from the mesh
-//! - [`Store::reserve_portion`]: receive chunks before their release is complete on the seed
+//! - [`Store::reserve_portion`]: receive a portion, which is a run of chunks that another node
+//!   sends while it is still packing the release
 //! - [`Store::export`], [`Store::import`]: transfer a release as one file, from a machine outside
 //!   the mesh
 //! - [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
@@ -94,11 +95,11 @@ pub struct Store {
     portions: portions::Portions,
     state: Mutex<State>,
     /// Blocks readers while a release's directory is moved to `releases/`.
-    moving: RwLock<()>,
+    move_lock: RwLock<()>,
     /// Held while retired releases are deleted.
-    purging: Mutex<()>,
+    purge_lock: Mutex<()>,
     /// Held while a mountable tree is created or updated.
-    mirroring: Mutex<()>,
+    mirror_lock: Mutex<()>,
     /// Lock file, held as long as the store is open.
     _lock: File,
 }
@@ -118,7 +119,7 @@ struct State {
     /// LRU cache of the trees of staged releases. The most recently used one is last.
     cached_trees: Vec<(ReleaseId, Arc<Tree>)>,
     /// Directories in the trash that nobody is deleting yet.
-    retired: Vec<PathBuf>,
+    retired_dirs: Vec<PathBuf>,
     /// Counter for unique names of temporary files and directories.
     counter: u64,
 }
@@ -157,13 +158,13 @@ impl Store {
         let root = data_dir.canonicalize().at("find the directory", data_dir)?;
         let layout = Layout { root };
         let lock = lock(&layout.lock())?;
-        for dir in [layout.releases(), layout.staging(), layout.currents(), layout.trash()] {
+        for dir in [layout.releases(), layout.staging(), layout.current_links(), layout.trash()] {
             disk::ensure_dir(&dir)?;
         }
         disk::sync_dir(&layout.root)?;
         let staged = scan_staged(&layout)?;
         let state = Mutex::new(State { staged, ..State::default() });
-        let (files, portions, moving, purging, mirroring) = Default::default();
+        let (files, portions, move_lock, purge_lock, mirror_lock) = Default::default();
         let hashes = HashCache::for_directory(&layout.releases());
         let store = Self {
             layout,
@@ -171,9 +172,9 @@ impl Store {
             hashes,
             portions,
             state,
-            moving,
-            purging,
-            mirroring,
+            move_lock,
+            purge_lock,
+            mirror_lock,
             _lock: lock,
         };
         store.empty_trash()?;
@@ -218,7 +219,7 @@ impl Store {
     /// The release or its manifest is not here, or has changed on the disk.
     pub fn manifest(&self, release: ReleaseId) -> Result<Arc<Manifest>, StoreError> {
         match self.partial(release).and_then(|partial| partial.tree()) {
-            Ok(filled) => Ok(Arc::clone(&filled.tree.manifest)),
+            Ok(partial_tree) => Ok(Arc::clone(&partial_tree.tree.manifest)),
             Err(_) => Ok(Arc::clone(&self.staged_tree(release)?.manifest)),
         }
     }
@@ -250,8 +251,9 @@ impl Store {
 
     /// Returns the newest staged release of a service that can be read.
     fn newest_tree(&self, service: &ServiceName) -> Option<Arc<Tree>> {
-        let same = self.list().into_iter().rev().filter(|staged| staged.service == *service);
-        same.map(|staged| self.staged_tree(staged.id)).find_map(Result::ok)
+        let service_releases =
+            self.list().into_iter().rev().filter(|staged| staged.service == *service);
+        service_releases.map(|staged| self.staged_tree(staged.id)).find_map(Result::ok)
     }
 
     fn is_usable(&self, release: ReleaseId) -> bool {
@@ -272,11 +274,11 @@ impl State {
     }
 
     fn cached_tree(&mut self, release: ReleaseId) -> Option<Arc<Tree>> {
-        let at = self.cached_trees.iter().position(|(id, _)| *id == release)?;
+        let position = self.cached_trees.iter().position(|(id, _)| *id == release)?;
         self.staged.get(&release)?; // it may have been removed while its manifest was read
-        let used = self.cached_trees.remove(at);
-        let tree = Arc::clone(&used.1);
-        self.cached_trees.push(used);
+        let cache_entry = self.cached_trees.remove(position);
+        let tree = Arc::clone(&cache_entry.1);
+        self.cached_trees.push(cache_entry);
         Some(tree)
     }
 
@@ -326,7 +328,7 @@ pub fn header_files(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
 fn read_header(dir: &Path, release: ReleaseId) -> Result<SignedHeader, StoreError> {
     let path = dir.join(HEADER);
     let bytes = fs::read(&path).at("read", &path)?;
-    let signed = codec::decode::<SignedHeader>(&bytes).ok().filter(|read| read.id() == release);
+    let signed = codec::decode::<SignedHeader>(&bytes).ok().filter(|header| header.id() == release);
     signed.ok_or(StoreError::Corrupted { path, offset: 0 })
 }
 

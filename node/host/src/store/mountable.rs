@@ -1,4 +1,5 @@
-//! Trees onto which a unit can mount the `persist` paths.
+//! Trees onto which a unit can mount the `persist` paths: the files and directories that belong to
+//! the server, and outlive a release.
 //!
 //! Each `persist` path needs a placeholder in the release: a mount point or a symlink. The stored
 //! files are never changed for this, so that every version of baton can start them. Instead, a
@@ -47,7 +48,7 @@ impl Placeholder {
         }
     }
 
-    fn create(&self, tree: &Path, inside: &Path) -> io::Result<()> {
+    fn create(&self, tree: &Path, relative_path: &Path) -> io::Result<()> {
         // A symlink in the release, or an earlier placeholder, could redirect root's deletion to
         // outside the tree.
         let make_missing: crate::dir_handle::CreateDirFn = |path| match path.symlink_metadata() {
@@ -59,8 +60,8 @@ impl Placeholder {
             Err(_) => create_public_dirs(path),
         };
         let parent = DirHandle::open(tree)?
-            .open_subdir_with(inside.parent().unwrap_or(inside), make_missing)?;
-        let path = &parent.join(inside.file_name().unwrap_or_default());
+            .open_subdir_with(relative_path.parent().unwrap_or(relative_path), make_missing)?;
+        let path = &parent.join(relative_path.file_name().unwrap_or_default());
         if self.exists_at(path) {
             return Ok(());
         }
@@ -84,43 +85,43 @@ impl Store {
         placeholders: &[(PathBuf, Placeholder)],
     ) -> Result<PathBuf, StoreError> {
         let tree = self.tree(release)?;
-        let is_inside = |path: &Path| {
+        let has_real_parents = |path: &Path| {
             path.ancestors()
                 .skip(1)
                 .all(|parent| Placeholder::Directory.exists_at(&tree.join(parent)))
         };
-        if placeholders
-            .iter()
-            .all(|(path, placeholder)| is_inside(path) && placeholder.exists_at(&tree.join(path)))
-        {
+        // The stored tree will do if it already has every placeholder.
+        if placeholders.iter().all(|(path, placeholder)| {
+            has_real_parents(path) && placeholder.exists_at(&tree.join(path))
+        }) {
             return Ok(tree);
         }
         let hash = blake3::hash(format!("{placeholders:?}").as_bytes()).to_hex();
-        let mountable = tree.with_file_name(format!("{PREFIX}{group}-{hash:.8}"));
-        if mountable.exists() {
-            return Ok(mountable);
+        let mountable_dir = tree.with_file_name(format!("{PREFIX}{group}-{hash:.8}"));
+        if mountable_dir.exists() {
+            return Ok(mountable_dir);
         }
         // Another thread may have been creating the tree in advance.
-        let _mirroring = lock_ignoring_poison(&self.mirroring);
-        if mountable.exists() {
-            return Ok(mountable);
+        let _mirroring = lock_ignoring_poison(&self.mirror_lock);
+        if mountable_dir.exists() {
+            return Ok(mountable_dir);
         }
         // If a crash leaves this directory behind, the daemon removes it at its next start.
-        let new = self.layout.staging().join(format!("pack-{}", self.next_number()));
-        let made = mirror(&tree, &new, &self.hashes)
+        let temporary_dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
+        let result = mirror(&tree, &temporary_dir, &self.hashes)
             .and_then(|()| {
                 placeholders
                     .iter()
-                    .try_for_each(|(path, placeholder)| placeholder.create(&new, path))
+                    .try_for_each(|(path, placeholder)| placeholder.create(&temporary_dir, path))
             })
             .at("make the places of `persist` for", &tree)
-            .and_then(|()| disk::sync_file_system(&new))
-            .and_then(|()| disk::rename(&new, &mountable));
-        if let Err(error) = made {
-            let _ = disk::remove_tree(&new); // the first error says more
+            .and_then(|()| disk::sync_file_system(&temporary_dir))
+            .and_then(|()| disk::rename(&temporary_dir, &mountable_dir));
+        if let Err(error) = result {
+            let _ = disk::remove_tree(&temporary_dir); // the first error says more
             return Err(error);
         }
-        disk::sync_dir(&tree.with_file_name("")).map(|()| mountable)
+        disk::sync_dir(&tree.with_file_name("")).map(|()| mountable_dir)
     }
 
     /// Updates the mountable trees of a release from its stored files, after a repair, a change of
@@ -132,7 +133,7 @@ impl Store {
     /// Like [`Self::refresh_mountable`], but only for some top-level entries of the release in
     /// `dir`.
     pub(super) fn refresh_trees(&self, dir: &Path, parts: &[&Path]) -> Result<(), StoreError> {
-        let _mirroring = lock_ignoring_poison(&self.mirroring);
+        let _mirroring = lock_ignoring_poison(&self.mirror_lock);
         let is_mountable = |path: &PathBuf| {
             path.file_name().is_some_and(|it| it.to_string_lossy().starts_with(PREFIX))
         };
@@ -149,7 +150,7 @@ impl Store {
 /// Mirrors every entry of `from` into `to`. An existing entry of a different type stays, because it
 /// is a placeholder.
 fn mirror(from: &Path, to: &Path, hashes: &HashCache) -> io::Result<()> {
-    let unfinished =
+    let dirs_without_permissions =
         parallel::walk_breadth_first((from.to_owned(), to.to_owned()), |(from, to)| {
             let (names, source) = mirror_entry(from, to, hashes)?;
             let children = names.iter().map(|name| (from.join(name), to.join(name))).collect();
@@ -157,7 +158,7 @@ fn mirror(from: &Path, to: &Path, hashes: &HashCache) -> io::Result<()> {
         })?;
     // Handle the content before its directory, whose mode may forbid writes, and whose owner could
     // plant symlinks.
-    unfinished.iter().flatten().rev().try_for_each(|(from, to, source)| {
+    dirs_without_permissions.iter().flatten().rev().try_for_each(|(from, to, source)| {
         lchown(to, Some(source.uid()), Some(source.gid()))?;
         fs::set_permissions(to, source.permissions())?;
         super::acl::copy(from, to)
@@ -186,9 +187,9 @@ fn mirror_entry(
             // The temporary name must be unique, because other threads replace other files in this
             // directory.
             let name = blake3::hash(to.as_os_str().as_encoded_bytes()).to_hex();
-            let new = to.with_file_name(format!(".baton-new-{name:.16}"));
-            let _ = fs::remove_file(&new); // of a crash
-            fs::hard_link(from, &new).and_then(|()| fs::rename(&new, to))?;
+            let temporary_path = to.with_file_name(format!(".baton-new-{name:.16}"));
+            let _ = fs::remove_file(&temporary_path); // of a crash
+            fs::hard_link(from, &temporary_path).and_then(|()| fs::rename(&temporary_path, to))?;
         }
         None if source.is_dir() => FileAccess::Public.create_new_directory(to)?,
         None => fs::hard_link(from, to)?,
@@ -197,9 +198,9 @@ fn mirror_entry(
         return Ok(Default::default());
     }
     let (open_from, open_to) = (DirHandle::open(from)?, DirHandle::open(to)?);
-    let listed = if existing.is_some() { open_to.entries()? } else { Vec::new() };
-    let inodes = listed.iter().map(|it| (it.file_name(), it.ino())).collect_map();
-    let mut remaining = Vec::new();
+    let existing_entries = if existing.is_some() { open_to.entries()? } else { Vec::new() };
+    let inodes = existing_entries.iter().map(|it| (it.file_name(), it.ino())).collect_map();
+    let mut remaining_names = Vec::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -209,14 +210,14 @@ fn mirror_entry(
                 hashes.link(&open_from, name.as_ref(), || open_to.hard_link(&open_from, &name))?;
             }
             (false, Some(inode)) if *inode == entry.ino() => {}
-            _ => remaining.push(name),
+            _ => remaining_names.push(name),
         }
     }
     // Only a directory that is not world-readable can have an ACL to copy.
     let permissions = DirPermissions::from_metadata(&source);
     let has_permissions =
         open_to.permissions()? == permissions && permissions.mode & 0o005 == 0o005;
-    Ok((remaining, (!has_permissions).then_some(source)))
+    Ok((remaining_names, (!has_permissions).then_some(source)))
 }
 
 /// Creates a directory and its parents as world-readable, regardless of the daemon's umask.

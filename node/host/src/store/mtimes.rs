@@ -26,23 +26,23 @@ impl Store {
         let (old_tree, new_tree, now) = (self.tree(served)?, self.tree(next)?, SystemTime::now());
         let files =
             new.entries().iter().filter(|entry| matches!(entry.kind, EntryKind::File { .. }));
-        let dated = parallel::map_items(&Vec::from_iter(files), |entry| {
-            let earlier = old.get(entry.path.as_str());
-            let is_same = earlier.is_some_and(|it| it.kind.chunks() == entry.kind.chunks());
-            let since = earlier
+        let result = parallel::map_items(&Vec::from_iter(files), |entry| {
+            let served_entry = old.get(entry.path.as_str());
+            let is_same = served_entry.is_some_and(|it| it.kind.chunks() == entry.kind.chunks());
+            let served_mtime = served_entry
                 .and_then(|old_entry| modified(&path_in_tree(&old_tree, &old_entry.path)).ok());
-            let minimum = match since {
-                Some(since) if is_same => since,
+            let minimum = match served_mtime {
+                Some(served_mtime) if is_same => served_mtime,
                 // HTTP dates have a resolution of one second.
-                Some(since) => {
-                    since.checked_add(Duration::from_secs(1)).map_or(now, |it| it.max(now))
+                Some(served_mtime) => {
+                    served_mtime.checked_add(Duration::from_secs(1)).map_or(now, |it| it.max(now))
                 }
                 None => now,
             };
             let path = path_in_tree(&new_tree, &entry.path);
             raise_mtime(&path, minimum).at("set the time of", &path)
         });
-        dated.map(drop)
+        result.map(drop)
     }
 }
 

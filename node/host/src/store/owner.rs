@@ -31,14 +31,14 @@ impl Store {
         user: &str,
     ) -> Result<(), StoreError> {
         let (tree, manifest) = (self.tree(release)?, self.manifest(release)?);
-        let restricted = manifest.entries().iter().filter(|entry| is_restricted(entry));
-        let mut restricted = restricted.peekable();
-        if restricted.peek().is_none() {
+        let restricted_entries = manifest.entries().iter().filter(|entry| is_restricted(entry));
+        let mut restricted_entries = restricted_entries.peekable();
+        if restricted_entries.peek().is_none() {
             return Ok(());
         }
         let user = user::id(user).at("find the owner for", &tree)?;
         let mut has_directory = false;
-        for entry in restricted {
+        for entry in restricted_entries {
             let path = path_in_tree(&tree, &entry.path);
             let (EntryKind::File { mode, .. } | EntryKind::Dir { mode }) = entry.kind else {
                 continue;
@@ -48,12 +48,14 @@ impl Store {
             if previous_owner == user {
                 continue;
             }
+            // Root can read the file anyway. Failing to add the ACL matters only if another group
+            // still runs the release.
             if previous_owner != 0
                 && let Err(error) = acl::add_reader(&path, mode & RELEASE_MODE_BITS, previous_owner)
-                && let Some(other) = self.other_group_running(release, group)
+                && let Some(other_group) = self.other_group_running(release, group)
             {
                 let cause = io::Error::other(format!(
-                    "the group {other} runs this release as another user, and the file takes no ACL: {error}. Give both groups one \
+                    "the group {other_group} runs this release as another user, and the file takes no ACL: {error}. Give both groups one \
                      `user` in node.toml, or let everybody read the file"
                 ));
                 return Err(StoreError::Io { action: "share", path, cause });
@@ -67,12 +69,12 @@ impl Store {
 
     /// Returns a group other than `group` whose `current` link points to `release`.
     fn other_group_running(&self, release: ReleaseId, group: &GroupName) -> Option<String> {
-        std::fs::read_dir(self.layout.currents()).ok()?.flatten().find_map(|link| {
+        std::fs::read_dir(self.layout.current_links()).ok()?.flatten().find_map(|link| {
             let name = link.file_name().into_string().ok()?;
             // The links of slots and workers have the group's name before a `+`.
-            let other = name.split('+').next()?;
-            let is_other = other != group.as_str() && !other.starts_with('.');
-            (is_other && self.current(&name).ok()? == Some(release)).then(|| other.to_owned())
+            let other_group = name.split('+').next()?;
+            let is_other = other_group != group.as_str() && !other_group.starts_with('.');
+            (is_other && self.current(&name).ok()? == Some(release)).then(|| other_group.to_owned())
         })
     }
 }

@@ -1,5 +1,5 @@
-//! Packs a directory into a staged release. The release is a copy, so later changes to the
-//! directory cannot reach the mesh.
+//! Packs a directory into a staged release (one that is complete and synced in the store). The
+//! release is a copy, so later changes to the directory cannot reach the mesh.
 
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
@@ -55,10 +55,10 @@ pub struct PackRequest {
     /// Inputs of the build that has made the directory, if any.
     pub build: Option<BuildRecord>,
     /// Paths below the directory that are left out.
-    pub except: Vec<PathBuf>,
+    pub excluded_paths: Vec<PathBuf>,
     /// Releases that the mesh knows, whether or not they are on this host. Their versions are
     /// already in use.
-    pub known: Vec<SignedHeader>,
+    pub known_releases: Vec<SignedHeader>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,7 +107,8 @@ impl Store {
     }
 
     /// Like [`Self::pack`], but calls `offer` as soon as a new release can be served, which is
-    /// before its files are synced. Portions of large files are sent even earlier.
+    /// before its files are synced. Portions (runs of chunks) of large files are sent to `sink`
+    /// even earlier.
     ///
     /// # Errors
     /// As for [`Self::pack`]. An error can also occur after `offer` was called.
@@ -123,13 +124,14 @@ impl Store {
             return Err(StoreError::source(source, SourceError::ContainsStore));
         }
         let started = SystemTime::now();
-        let listing = walk(&source, &request.except)?;
+        let listing = walk(&source, &request.excluded_paths)?;
+        // If the copy would take more than half of the free space, empty the trash first.
         if self.free_bytes()? / 2 < listing.size_bytes {
             self.purge()?;
         }
         let dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
         disk::ensure_private_dir(&dir)?;
-        let free = self.free_bytes()?;
+        let free_bytes = self.free_bytes()?;
         let packed =
             self.pack_into(&dir, request, (&source, &listing, started), progress, sink, offer);
         let packed = packed.map_err(|error| match error.missing_bytes() {
@@ -137,7 +139,7 @@ impl Store {
             Some(_) => StoreError::NoSpace {
                 path: self.layout.root.clone(),
                 needed: listing.size_bytes,
-                available: free,
+                available: free_bytes,
             },
             None => error,
         });
@@ -172,8 +174,8 @@ impl Store {
     ) -> Result<PackedRelease, StoreError> {
         let tree = dir.join(TREE);
         make_dirs(&tree, &listing.entries)?;
-        let file = load_service_file(source)?;
-        let service = request.service.clone().or(file.service);
+        let service_file = load_service_file(source)?;
+        let service = request.service.clone().or(service_file.service);
         let service = service.ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
         let params = self.chunk_params(&service, listing.size_bytes);
         let counter =
@@ -185,89 +187,109 @@ impl Store {
             .iter()
             .any(|staged| staged.service == service && staged.version == request.version);
         let predecessor = is_new.then(|| self.predecessor(&service, params)).flatten();
-        let stamped = Vec::from_iter(listing.entries.iter().zip(&listing.stamps));
-        let open = DirHandle::open(&tree).at("open", &tree)?;
-        let originals = DirHandle::open(source).at("open", source)?;
-        let mut entries = parallel::map_items(&stamped, |(entry, stamp)| {
-            if let Some(earlier) = &predecessor
-                && let Some(equal) = earlier.matching_entry(&originals, entry, **stamp)
-                && self.link_if_intact(&earlier.files, (&open, &tree), equal)?
+        // Hard-link the files that are unchanged since the previous release. A stamp is the
+        // metadata that reveals a change to a file.
+        let entries_with_stamps = Vec::from_iter(listing.entries.iter().zip(&listing.stamps));
+        let tree_dir = DirHandle::open(&tree).at("open", &tree)?;
+        let source_dir = DirHandle::open(source).at("open", source)?;
+        let mut entries = parallel::map_items(&entries_with_stamps, |(entry, stamp)| {
+            if let Some(previous_release) = &predecessor
+                && let Some(identical_entry) =
+                    previous_release.matching_entry(&source_dir, entry, **stamp)
+                && self.link_if_intact(
+                    &previous_release.files,
+                    (&tree_dir, &tree),
+                    identical_entry,
+                )?
             {
-                counter.add(1, size_of_entry(equal));
-                return Ok(Some(equal.clone()));
+                counter.add(1, size_of_entry(identical_entry));
+                return Ok(Some(identical_entry.clone()));
             }
             Ok::<_, StoreError>(None)
         })?;
-        let mut has_mode = Vec::from_iter(entries.iter().map(Option::is_some));
+        let mut has_final_mode = Vec::from_iter(entries.iter().map(Option::is_some));
         // Start with the largest files, so that their portions keep the network busy while the
         // small files are read.
-        let unread =
-            listing.entries.iter().enumerate().filter(|(at, _)| has_mode.get(*at) == Some(&false));
+        let files_to_copy = listing
+            .entries
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| has_final_mode.get(*index) == Some(&false));
         let (mut large, small): (Vec<_>, Vec<_>) =
-            unread.partition(|(_, it)| size_of_entry(it) >= LARGE_FILE_BYTES);
+            files_to_copy.partition(|(_, it)| size_of_entry(it) >= LARGE_FILE_BYTES);
         large.sort_by_key(|(_, it)| Reverse(size_of_entry(it)));
         let uses_portions = is_new
             && large.iter().map(|(_, it)| size_of_entry(it)).sum::<u64>()
                 >= PORTIONS_TOTAL_BYTES_MIN;
         let portion_sender =
             sink.filter(|_| uses_portions).map(|it| PortionSender::new(self, it, &service));
-        for (unread, portion_sender) in [(large, portion_sender), (small, None)] {
-            let copied = parallel::map_items(&unread, |&(at, entry)| {
-                if let Some(stamp) = listing.stamps.get(at)
-                    && let Some(copy) =
-                        copy_small((&originals, source), (&open, &tree), entry, *stamp, params)?
+        for (files_to_copy, portion_sender) in [(large, portion_sender), (small, None)] {
+            let copied = parallel::map_items(&files_to_copy, |&(index, entry)| {
+                if let Some(stamp) = listing.stamps.get(index)
+                    && let Some(copy) = copy_small(
+                        (&source_dir, source),
+                        (&tree_dir, &tree),
+                        entry,
+                        *stamp,
+                        params,
+                    )?
                 {
                     counter.add(1, size_of_entry(entry));
-                    return Ok((at, copy, true));
+                    return Ok((index, copy, true));
                 }
-                let offer = |cuts: &[_]| {
+                let offer = |chunks: &[_]| {
                     portion_sender.iter().for_each(|sender| {
-                        sender.offer(at, &path_in_tree(&tree, &entry.path), cuts)
+                        sender.offer(index, &path_in_tree(&tree, &entry.path), chunks)
                     })
                 };
                 copy_entry(source, &tree, entry, params, &counter, &offer)
-                    .map(|copy| (at, copy, false))
+                    .map(|copy| (index, copy, false))
             })?;
-            for (at, entry, is_final) in copied {
-                has_mode.get_mut(at).into_iter().for_each(|mark| *mark = is_final);
-                entries.get_mut(at).map(|it| it.replace(entry));
+            for (index, entry, got_final_mode) in copied {
+                has_final_mode.get_mut(index).into_iter().for_each(|flag| *flag = got_final_mode);
+                entries.get_mut(index).map(|it| it.replace(entry));
             }
         }
         failpoint::reach(Failpoint::AllRead);
         let entries = entries.into_iter().flatten().collect();
-        let rejected = |error| StoreError::source(source, error);
-        let has_runtime = file.runtime.is_shipped() && tree.join(runtime::DIRECTORY).is_dir();
-        let spec = file.spec.map(|spec| ServiceSpec { has_runtime, ..spec });
-        let manifest = Manifest::new(params, spec, entries).map_err(rejected)?;
-        let (frame, pieces) = manifest.to_frame().map_err(rejected)?;
+        let source_error = |error| StoreError::source(source, error);
+        let has_runtime =
+            service_file.runtime.is_shipped() && tree.join(runtime::DIRECTORY).is_dir();
+        let spec = service_file.spec.map(|spec| ServiceSpec { has_runtime, ..spec });
+        let manifest = Manifest::new(params, spec, entries).map_err(source_error)?;
+        let (frame, pieces) = manifest.to_frame().map_err(source_error)?;
         let header = Header {
             service,
             version: request.version.clone(),
             sequence: request.sequence,
             expires: request.expires,
-            manifest: pieces,
+            manifest_pieces: pieces,
             size_bytes: manifest.size_bytes(),
-            files: manifest.file_count(),
+            file_count: manifest.file_count(),
             ready_path: manifest.service().and_then(|spec| spec.ready.path()),
             is_grpc: manifest
                 .service()
                 .is_some_and(|spec| matches!(spec.ready.probe, ReadinessProbe::Grpc(_))),
-            intended: manifest
+            intended_responses: manifest
                 .service()
                 .map(|spec| spec.ready.intended.clone())
                 .unwrap_or_default(),
-            closed: manifest.service().map(|spec| spec.site.closed.clone()).unwrap_or_default(),
-            has_once: manifest.service().is_some_and(|spec| !spec.once.is_empty()),
+            blocked_paths: manifest
+                .service()
+                .map(|spec| spec.site.closed.clone())
+                .unwrap_or_default(),
+            has_once_worker: manifest.service().is_some_and(|spec| !spec.once_workers.is_empty()),
             has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
             tasks: manifest.service().map(ServiceSpec::task_summaries).unwrap_or_default(),
             origin: request.origin.clone(),
             build: request.build.clone(),
             jobs: manifest.service().map(ServiceSpec::job_summaries).unwrap_or_default(),
         };
-        let signed = match find_known_version(&header, &request.known, source)? {
+        let signed = match find_known_version(&header, &request.known_releases, source)? {
             Some(known) => known.clone(),
             None => {
-                // The header's level shows which versions of baton can read the manifest.
+                // The header's level (its encoding version) shows which versions of baton can read
+                // the manifest.
                 let bytes = codec::encode_with_min_level(Level::for_frame(&frame), &header);
                 SignedHeader { bytes, signatures: Vec::new() }
             }
@@ -294,13 +316,14 @@ impl Store {
             self.state().offered.insert(packed.id, Arc::new(tree));
             offer(&packed);
         }
-        let staged = stamps::write(dir, (source, listing), started)
-            .and_then(|()| self.stage(dir, packed.id, &packed.header, &packed.manifest, &has_mode));
-        if staged.is_err() {
+        let stage_result = stamps::write(dir, (source, listing), started).and_then(|()| {
+            self.stage(dir, packed.id, &packed.header, &packed.manifest, &has_final_mode)
+        });
+        if stage_result.is_err() {
             self.state().offered.remove(&packed.id);
             self.files.close(packed.id);
         }
-        staged.map(|()| packed)
+        stage_result.map(|()| packed)
     }
 
     fn packed_release(
@@ -328,26 +351,26 @@ impl Store {
     fn find_staged_version(
         &self,
         source: &Path,
-        new: &Header,
+        new_header: &Header,
     ) -> Result<Option<ReleaseId>, StoreError> {
         let list = self.list();
-        let same = |staged: &&super::StagedRelease| {
-            staged.service == new.service && staged.version == new.version
+        let has_same_version = |staged: &&super::StagedRelease| {
+            staged.service == new_header.service && staged.version == new_header.version
         };
-        let Some(staged) = list.iter().find(same) else { return Ok(None) };
-        let old = super::decode_header(staged.id, &self.header(staged.id)?)?;
-        if old.manifest == new.manifest {
+        let Some(staged) = list.iter().find(has_same_version) else { return Ok(None) };
+        let staged_header = super::decode_header(staged.id, &self.header(staged.id)?)?;
+        if staged_header.manifest_pieces == new_header.manifest_pieces {
             return Ok(Some(staged.id));
         }
-        Err(version_taken(source, new))
+        Err(version_taken(source, new_header))
     }
 
     /// Returns the chunk sizes, based on the service's last release on this host.
     fn chunk_params(&self, service: &ServiceName, bytes: u64) -> ChunkParams {
-        let last = self.newest_tree(service).map(|old| old.manifest.params());
-        last.map_or_else(
+        let previous_params = self.newest_tree(service).map(|old| old.manifest.params());
+        previous_params.map_or_else(
             || ChunkParams::for_size(bytes),
-            |last| ChunkParams::for_next_release(last, bytes),
+            |previous_params| ChunkParams::for_next_release(previous_params, bytes),
         )
     }
 }
@@ -355,22 +378,27 @@ impl Store {
 /// Returns the release of the same version that the mesh knows, and fails if its content differs. A
 /// release that is merely missing from this disk thus keeps its ID.
 pub(super) fn find_known_version<'a>(
-    new: &Header,
-    known: &'a [SignedHeader],
+    new_header: &Header,
+    known_releases: &'a [SignedHeader],
     source: &Path,
 ) -> Result<Option<&'a SignedHeader>, StoreError> {
-    for signed in known {
-        let Ok(old) = signed.header() else { continue };
-        if old.service == new.service && old.version == new.version {
-            let same = old.manifest == new.manifest;
-            return if same { Ok(Some(signed)) } else { Err(version_taken(source, new)) };
+    for signed in known_releases {
+        let Ok(known_header) = signed.header() else { continue };
+        if known_header.service == new_header.service && known_header.version == new_header.version
+        {
+            let has_same_content = known_header.manifest_pieces == new_header.manifest_pieces;
+            return if has_same_content {
+                Ok(Some(signed))
+            } else {
+                Err(version_taken(source, new_header))
+            };
         }
     }
     Ok(None)
 }
 
-fn version_taken(source: &Path, new: &Header) -> StoreError {
-    let (service, version) = (new.service.clone(), new.version.clone());
+fn version_taken(source: &Path, new_header: &Header) -> StoreError {
+    let (service, version) = (new_header.service.clone(), new_header.version.clone());
     StoreError::source(source, SourceError::VersionTaken { service, version })
 }
 
@@ -432,7 +460,8 @@ mod tests {
                     while {
                         assert_eq!(store.read_chunk(id, 0).unwrap(), text);
                         assert!(
-                            header.manifest[0].matches(&store.read_manifest_piece(id, 0).unwrap())
+                            header.manifest_pieces[0]
+                                .matches(&store.read_manifest_piece(id, 0).unwrap())
                         );
                         !store.is_staged(id)
                     } {}

@@ -1,5 +1,5 @@
 //! Receives a release from the mesh: first its header, then the pieces of its manifest, then its
-//! chunks.
+//! chunks. Once it is complete, verified and synced, the release is *staged*.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -58,7 +58,7 @@ pub(super) struct PartialRelease {
     /// Tree, once the manifest is complete.
     tree: OnceLock<Arc<PartialTree>>,
     /// Lock that is held while the tree is being prepared.
-    preparing: Mutex<()>,
+    prepare_lock: Mutex<()>,
 }
 
 /// The tree of a release that is being received.
@@ -67,7 +67,7 @@ pub(super) struct PartialTree {
     pub tree: Tree,
     pub present: Mutex<Bitmap>,
     /// For each entry, whether it is a hard link to a file of an earlier release.
-    pub linked: Vec<bool>,
+    pub is_linked: Vec<bool>,
     pub resumed_bytes: u64,
     pub reused_bytes: u64,
 }
@@ -79,8 +79,8 @@ impl PartialRelease {
 
     /// Returns a piece of the manifest and its offset in the frame.
     fn piece(&self, index: u32) -> Result<(ChunkRef, u64), StoreError> {
-        let unknown = StoreError::NoChunk { release: self.release, index };
-        manifest_piece(&self.header, index).ok_or(unknown)
+        let no_chunk_error = StoreError::NoChunk { release: self.release, index };
+        manifest_piece(&self.header, index).ok_or(no_chunk_error)
     }
 
     fn manifest_part_path(&self) -> PathBuf {
@@ -89,7 +89,7 @@ impl PartialRelease {
 }
 
 impl PartialTree {
-    pub fn missing(&self) -> u32 {
+    pub fn missing_count(&self) -> u32 {
         let present = lock_ignoring_poison(&self.present);
         present.len() - present.count()
     }
@@ -110,9 +110,10 @@ pub(super) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub(super) fn manifest_piece(header: &Header, index: u32) -> Option<(ChunkRef, u64)> {
-    let (before, after) = header.manifest.split_at_checked(index as usize)?;
-    let offset = before.iter().map(|piece| u64::from(piece.len)).sum();
-    Some((*after.first()?, offset))
+    let (earlier_pieces, remaining_pieces) =
+        header.manifest_pieces.split_at_checked(index as usize)?;
+    let offset = earlier_pieces.iter().map(|piece| u64::from(piece.len)).sum();
+    Some((*remaining_pieces.first()?, offset))
 }
 
 /// Checks that bytes received for a staged release match the chunk that the release already has.
@@ -151,8 +152,15 @@ impl Store {
         disk::sync_dir(&self.layout.staging())?;
         disk::write_atomically(&dir.join(HEADER), &codec::encode(signed))?;
         let pieces = self.collect_local_pieces(release, &header, &dir)?;
-        let (pieces, (filled, preparing)) = (Mutex::new(pieces), Default::default());
-        self.add_partial(PartialRelease { release, dir, header, pieces, tree: filled, preparing })
+        let (pieces, (partial_tree, prepare_lock)) = (Mutex::new(pieces), Default::default());
+        self.add_partial(PartialRelease {
+            release,
+            dir,
+            header,
+            pieces,
+            tree: partial_tree,
+            prepare_lock,
+        })
     }
 
     /// Registers a partial release, unless the release was packed here after [`Self::begin`]
@@ -217,15 +225,16 @@ impl Store {
                 (Arc::clone(&tree.manifest), Bitmap::full(tree.chunk_count()));
             return Ok(PreparedRelease { manifest, present, resumed_bytes: 0, reused_bytes: 0 });
         };
-        let _preparing = lock_ignoring_poison(&partial.preparing);
-        if let Ok(filled) = partial.tree() {
-            return Ok(filled.prepared());
+        let _preparing = lock_ignoring_poison(&partial.prepare_lock);
+        if let Ok(partial_tree) = partial.tree() {
+            return Ok(partial_tree.prepared());
         }
         let manifest = Arc::new(self.assemble_manifest(&partial)?);
         let tree = Tree::new(release, partial.dir.join(TREE), manifest);
-        let new = self.fill_from_local_data(tree, &partial.header.service);
-        let new = Arc::new(new.inspect_err(|error| self.discard_if_lost(&partial, error))?);
-        Ok(partial.tree.get_or_init(|| new).prepared())
+        let new_tree = self.fill_from_local_data(tree, &partial.header.service);
+        let new_tree =
+            Arc::new(new_tree.inspect_err(|error| self.discard_if_lost(&partial, error))?);
+        Ok(partial.tree.get_or_init(|| new_tree).prepared())
     }
 
     /// Writes a chunk to all of its locations, and returns whether the release is complete. For a
@@ -248,18 +257,18 @@ impl Store {
             let chunk = staged.manifest.unique_chunks().get(index as usize).copied();
             return verify_duplicate(release, index, chunk, bytes);
         };
-        let filled = partial.tree()?;
-        let (chunk, locations) = filled.tree.chunk(index)?;
+        let partial_tree = partial.tree()?;
+        let (chunk, locations) = partial_tree.tree.chunk(index)?;
         if !chunk.matches(bytes) {
             return Err(StoreError::ChunkHashMismatch { release, index });
         }
-        if !lock_ignoring_poison(&filled.present).contains(index) {
+        if !lock_ignoring_poison(&partial_tree.present).contains(index) {
             for &location in locations {
-                let written = filled.tree.write(&self.files, location, bytes);
+                let written = partial_tree.tree.write(&self.files, location, bytes);
                 written.inspect_err(|error| self.discard_if_lost(&partial, error))?;
             }
         }
-        let mut present = lock_ignoring_poison(&filled.present);
+        let mut present = lock_ignoring_poison(&partial_tree.present);
         present.insert(index);
         if present.count() >= present.len().div_ceil(2) {
             failpoint::reach(Failpoint::HalfFetched);
@@ -310,25 +319,26 @@ impl Store {
         header: &Header,
         dir: &std::path::Path,
     ) -> Result<Bitmap, StoreError> {
-        let count = u32::try_from(header.manifest.len()).unwrap_or(u32::MAX);
-        let whole = dir.join(MANIFEST);
-        if whole.exists() {
+        let count = u32::try_from(header.manifest_pieces.len()).unwrap_or(u32::MAX);
+        let manifest_path = dir.join(MANIFEST);
+        if manifest_path.exists() {
             if read_manifest(dir, release).is_ok() {
                 return Ok(Bitmap::full(count));
             }
-            disk::remove_file(&whole)?;
+            disk::remove_file(&manifest_path)?;
         }
         let path = dir.join(MANIFEST_PART);
         let part = disk::open_to_fill(&path)?;
         disk::set_len(&part, &path, header.manifest_len())?;
-        let older = self.reusable_pieces(release, header);
+        let reusable_pieces = self.reusable_pieces(release, header);
         let mut pieces = Bitmap::empty(count);
         for index in 0..count {
             let Some((piece, offset)) = manifest_piece(header, index) else { break };
-            let left = disk::read_at(&part, &path, offset, piece.len as usize)?;
-            if left.is_some_and(|bytes| piece.matches(&bytes)) {
+            let leftover_bytes = disk::read_at(&part, &path, offset, piece.len as usize)?;
+            if leftover_bytes.is_some_and(|bytes| piece.matches(&bytes)) {
                 pieces.insert(index);
-            } else if let Some(bytes) = older.get(&piece.hash).filter(|bytes| piece.matches(bytes))
+            } else if let Some(bytes) =
+                reusable_pieces.get(&piece.hash).filter(|bytes| piece.matches(bytes))
             {
                 disk::write_at(&part, &path, offset, bytes)?;
                 pieces.insert(index);
@@ -341,24 +351,27 @@ impl Store {
     /// otherwise from the newest release of its service.
     fn reusable_pieces(&self, release: ReleaseId, header: &Header) -> BTreeMap<ChunkHash, Vec<u8>> {
         let list = self.list();
-        let of_service = list.iter().filter(|staged| staged.service == header.service);
-        let newest = of_service.max_by_key(|staged| staged.id == release);
-        let frame = newest.and_then(|staged| {
+        let service_releases = list.iter().filter(|staged| staged.service == header.service);
+        // Among equal keys `max_by_key` picks the last one, which is the newest release.
+        let source_release = service_releases.max_by_key(|staged| staged.id == release);
+        let frame = source_release.and_then(|staged| {
             let dir = self.layout.release(&staged.service, staged.id);
-            let old = read_header(&dir, staged.id).ok()?.header().ok()?;
-            Some((old, fs::read(dir.join(MANIFEST)).ok()?))
+            let old_header = read_header(&dir, staged.id).ok()?.header().ok()?;
+            Some((old_header, fs::read(dir.join(MANIFEST)).ok()?))
         });
-        let Some((old, frame)) = frame else { return BTreeMap::new() };
-        let mut rest = frame.as_slice();
-        let mut shared = BTreeMap::new();
-        for piece in &old.manifest {
-            let Some((bytes, after)) = rest.split_at_checked(piece.len as usize) else { break };
-            rest = after;
-            if header.manifest.contains(piece) {
-                shared.insert(piece.hash, bytes.to_vec());
+        let Some((old_header, frame)) = frame else { return BTreeMap::new() };
+        let mut unread_bytes = frame.as_slice();
+        let mut shared_pieces = BTreeMap::new();
+        for piece in &old_header.manifest_pieces {
+            let Some((bytes, remainder)) = unread_bytes.split_at_checked(piece.len as usize) else {
+                break;
+            };
+            unread_bytes = remainder;
+            if header.manifest_pieces.contains(piece) {
+                shared_pieces.insert(piece.hash, bytes.to_vec());
             }
         }
-        shared
+        shared_pieces
     }
 
     /// Reads and verifies a piece of an incomplete manifest.
@@ -372,8 +385,9 @@ impl Store {
         if !pieces.contains(index) {
             return Err(StoreError::NoChunk { release: partial.release, index });
         }
-        let whole = partial.dir.join(MANIFEST);
-        let path = if whole.exists() { whole } else { partial.manifest_part_path() };
+        let manifest_path = partial.dir.join(MANIFEST);
+        let path =
+            if manifest_path.exists() { manifest_path } else { partial.manifest_part_path() };
         let file = File::open(&path).at("open", &path)?;
         let bytes = disk::read_at(&file, &path, offset, piece.len as usize)?;
         let verified = bytes.filter(|bytes| piece.matches(bytes));
@@ -401,23 +415,24 @@ mod tests {
             expires: None,
             origin: None,
             build: None,
-            except: Vec::new(),
-            known: Vec::new(),
+            excluded_paths: Vec::new(),
+            known_releases: Vec::new(),
         };
         let packed = store.pack(&request, &|_| {}).unwrap();
         let dir = store.layout.partial(packed.id);
         disk::ensure_private_dir(&dir).unwrap();
-        let (pieces, (filled, preparing)) = (Mutex::new(Bitmap::empty(1)), Default::default());
+        let (pieces, (partial_tree, preparing)) =
+            (Mutex::new(Bitmap::empty(1)), Default::default());
         let late = PartialRelease {
             release: packed.id,
             dir,
             header: packed.header,
             pieces,
-            tree: filled,
-            preparing,
+            tree: partial_tree,
+            prepare_lock: preparing,
         };
         assert_eq!(store.add_partial(late).unwrap(), BeginOutcome::Staged);
         assert_eq!(store.read_chunk(packed.id, 0).unwrap(), b"some bytes");
-        assert!(store.partials().unwrap().is_empty());
+        assert!(store.partial_releases().unwrap().is_empty());
     }
 }

@@ -41,36 +41,38 @@ pub(super) struct PortionSender<'a> {
     store: &'a Store,
     sink: PortionSink<'a>,
     service: &'a ServiceName,
+    /// The service's newest release on this host. Its chunks are not sent.
     base: Option<ReleaseId>,
     /// The chunks of `base`, and all chunks seen since.
-    known: Mutex<BTreeSet<ChunkHash>>,
+    known_chunks: Mutex<BTreeSet<ChunkHash>>,
     sent_bytes: AtomicU64,
     /// Number of the first file. It differs from the numbers of earlier attempts, whose files
     /// receivers may still have.
-    first_file: u64,
+    first_file_number: u64,
 }
 
 impl<'a> PortionSender<'a> {
     pub fn new(store: &'a Store, sink: PortionSink<'a>, service: &'a ServiceName) -> Self {
         let base = store.newest_tree(service);
-        let known = Mutex::new(
+        let known_chunks = Mutex::new(
             base.iter().flat_map(|it| it.manifest.unique_chunks()).map(|it| it.hash).collect_set(),
         );
-        let (base, first_file) =
+        // The low 20 bits are left for the index of the manifest entry.
+        let (base, first_file_number) =
             (base.map(|it| it.release), crate::clock::wall_ms().cast_unsigned() << 20);
-        Self { store, sink, service, base, known, sent_bytes: 0.into(), first_file }
+        Self { store, sink, service, base, known_chunks, sent_bytes: 0.into(), first_file_number }
     }
 
-    /// Sends the new chunks among `cuts` as portions. `cuts` are consecutive chunks of the manifest
-    /// entry `entry`, whose copy is at `path`.
-    pub fn offer(&self, entry: usize, path: &Path, cuts: &[(u64, ChunkRef)]) {
-        let runs = portion::new_chunk_runs(&mut lock_ignoring_poison(&self.known), cuts);
+    /// Sends those of the given chunks that are new as portions. They must be consecutive chunks of
+    /// the manifest entry `entry`, whose copy is at `path`.
+    pub fn offer(&self, entry: usize, path: &Path, chunks: &[(u64, ChunkRef)]) {
+        let runs = portion::new_chunk_runs(&mut lock_ignoring_poison(&self.known_chunks), chunks);
         for run in runs {
             let portion = Portion {
                 seed: self.sink.seed,
                 service: self.service.clone(),
                 base: self.base,
-                file: self.first_file + entry as u64,
+                file: self.first_file_number + entry as u64,
                 offset: run.first().map_or(0, |(offset, _)| *offset),
                 chunks: run.iter().map(|(_, chunk)| *chunk).collect(),
             };

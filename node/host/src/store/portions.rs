@@ -1,5 +1,6 @@
-//! Storage for [portions](baton_release::portion), on the seed and on the receivers. A portion is a
-//! run of chunks that is sent before its release's manifest exists.
+//! Storage for [portions](baton_release::portion), on the seed (the node that packs the release)
+//! and on the receivers. A portion is a run of chunks that is sent before its release's manifest
+//! exists.
 //!
 //! A receiver writes each chunk at its offset in a temporary file. When the manifest arrives, that
 //! file moves into the release with one rename. Which chunks the file has is tracked only in
@@ -79,11 +80,17 @@ impl PortionIndex {
         let Some(portion_file) = self.files.get_mut(&key) else { return Ok(false) };
         let start = portion.offset;
         let end = start + portion.chunks.iter().map(|it| u64::from(it.len)).sum::<u64>();
-        if portion_file.ranges.range(..end).next_back().is_some_and(|(_, until)| *until > start) {
+        if portion_file
+            .ranges
+            .range(..end)
+            .next_back()
+            .is_some_and(|(_, range_end)| *range_end > start)
+        {
             return Ok(false);
         }
         portion_file.ranges.insert(start, end);
-        let chunks = dedup::offsets(&portion.chunks).map(|(at, chunk)| (start + at, chunk));
+        let chunks = dedup::offsets(&portion.chunks)
+            .map(|(chunk_offset, chunk)| (start + chunk_offset, chunk));
         self.portions.insert(id, (key, chunks.collect()));
         Ok(true)
     }
@@ -110,13 +117,18 @@ impl Store {
     /// Reserves space for a portion, whose chunks [`Self::write_chunk`] then accepts under `id`.
     /// Returns `false` if the store has no room for it.
     pub fn reserve_portion(&self, id: ReleaseId, portion: &Portion) -> Result<bool, StoreError> {
-        let (free, mut all) = (self.free_bytes()?, lock_ignoring_poison(&self.portions.index));
-        let reserved_bytes: u64 =
-            all.files.values().flat_map(|it| &it.ranges).map(|(start, end)| end - start).sum();
-        if !portion.fits(reserved_bytes, free) {
+        let (free_bytes, mut portion_index) =
+            (self.free_bytes()?, lock_ignoring_poison(&self.portions.index));
+        let reserved_bytes: u64 = portion_index
+            .files
+            .values()
+            .flat_map(|it| &it.ranges)
+            .map(|(start, end)| end - start)
+            .sum();
+        if !portion.fits(reserved_bytes, free_bytes) {
             return Ok(false);
         }
-        all.add(id, portion, || {
+        portion_index.add(id, portion, || {
             // Every version of baton deletes a directory of this name when it starts.
             let dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
             let path = dir.join("portions");
@@ -140,14 +152,15 @@ impl Store {
     /// Deletes the portions of one service, or of all services.
     pub fn discard_portions(&self, service: Option<&ServiceName>) {
         let is_discarded = |id: &FileId| service.is_none_or(|it| *it == id.0);
-        let mut all = lock_ignoring_poison(&self.portions.index);
-        all.portions.retain(|_, (id, _)| !is_discarded(id));
-        let (gone, kept) =
-            std::mem::take(&mut all.files).into_iter().partition(|(id, _)| is_discarded(id));
-        all.files = kept;
-        drop(all);
+        let mut portion_index = lock_ignoring_poison(&self.portions.index);
+        portion_index.portions.retain(|_, (id, _)| !is_discarded(id));
+        let (discarded_files, kept_files) = std::mem::take(&mut portion_index.files)
+            .into_iter()
+            .partition(|(id, _)| is_discarded(id));
+        portion_index.files = kept_files;
+        drop(portion_index);
         self.portions.writeback.close();
-        for dir in gone.into_values().filter_map(|it| it.dir) {
+        for dir in discarded_files.into_values().filter_map(|it| it.dir) {
             if let Err(error) = disk::remove_tree(&dir) {
                 tracing::warn!(%error, "deleting chunks that came before their release");
             }
@@ -156,9 +169,10 @@ impl Store {
 
     /// Returns the location of a chunk, if `id` identifies a portion.
     pub(super) fn find_portion_chunk(&self, id: ReleaseId, index: u32) -> Option<PortionChunk> {
-        let all = lock_ignoring_poison(&self.portions.index);
-        let (id, chunks) = all.portions.get(&id)?;
-        let (portion_file, &(offset, chunk)) = all.files.get(id).zip(chunks.get(index as usize))?;
+        let portion_index = lock_ignoring_poison(&self.portions.index);
+        let (id, chunks) = portion_index.portions.get(&id)?;
+        let (portion_file, &(offset, chunk)) =
+            portion_index.files.get(id).zip(chunks.get(index as usize))?;
         let is_present = portion_file.dir.is_none() || portion_file.written.contains_key(&offset);
         Some(PortionChunk {
             id: id.clone(),
@@ -191,28 +205,30 @@ impl Store {
     }
 
     /// Picks the received file that contains the most of these chunks, and moves it to `path` if it
-    /// has more than `present`. Returns the offsets of the chunks that it contains.
+    /// has more than `present_count`. Returns the offsets of the chunks that it contains.
     pub(super) fn take_portions(
         &self,
         service: &ServiceName,
         chunks: &[ChunkRef],
-        present: usize,
+        present_count: usize,
         path: &Path,
     ) -> Result<Option<Vec<u64>>, StoreError> {
-        let mut all = lock_ignoring_poison(&self.portions.index);
-        let good = |portion_file: &PortionFile| {
-            let written =
-                dedup::offsets(chunks).filter(|(at, it)| portion_file.written.get(at) == Some(it));
-            Vec::from_iter(written.map(|(at, _)| at))
+        let mut portion_index = lock_ignoring_poison(&self.portions.index);
+        let matching_offsets = |portion_file: &PortionFile| {
+            let written = dedup::offsets(chunks)
+                .filter(|(chunk_offset, it)| portion_file.written.get(chunk_offset) == Some(it));
+            Vec::from_iter(written.map(|(chunk_offset, _)| chunk_offset))
         };
-        let candidates = all.files.iter().filter(|(id, it)| id.0 == *service && it.dir.is_some());
-        let best =
-            candidates.map(|(id, it)| (id.clone(), good(it))).max_by_key(|(_, good)| good.len());
-        let Some((id, good)) = best.filter(|(_, good)| good.len() > present) else {
+        let candidates =
+            portion_index.files.iter().filter(|(id, it)| id.0 == *service && it.dir.is_some());
+        let best = candidates
+            .map(|(id, it)| (id.clone(), matching_offsets(it)))
+            .max_by_key(|(_, offsets)| offsets.len());
+        let Some((id, good)) = best.filter(|(_, offsets)| offsets.len() > present_count) else {
             return Ok(None);
         };
-        all.portions.retain(|_, (file_id, _)| *file_id != id);
-        let Some(portion_file) = all.files.remove(&id) else { return Ok(None) };
+        portion_index.portions.retain(|_, (file_id, _)| *file_id != id);
+        let Some(portion_file) = portion_index.files.remove(&id) else { return Ok(None) };
         self.portions.writeback.close();
         disk::rename(&portion_file.path, path)?;
         disk::set_len(&portion_file.file, path, chunks.iter().map(|it| u64::from(it.len)).sum())?;

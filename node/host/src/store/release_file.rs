@@ -50,21 +50,21 @@ pub struct ReleaseFile {
 impl ReleaseFile {
     /// Opens a release file, and reads its header.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let no_release = || StoreError::source(path, SourceError::NoReleaseFile);
+        let invalid_file_error = || StoreError::source(path, SourceError::NoReleaseFile);
         let mut reader = BufReader::new(File::open(path).at("open", path)?);
         let mut magic = [0; MAGIC.len()];
-        reader.read_exact(&mut magic).map_err(|_| no_release())?;
+        reader.read_exact(&mut magic).map_err(|_| invalid_file_error())?;
         if magic != *MAGIC {
-            return Err(no_release());
+            return Err(invalid_file_error());
         }
         let signed = read_length_prefixed(&mut reader, path, COMMAND_BYTES_MAX)?;
-        let signed: SignedHeader = codec::decode(&signed).map_err(|_| no_release())?;
+        let signed: SignedHeader = codec::decode(&signed).map_err(|_| invalid_file_error())?;
         let header = decode_header(signed.id(), &signed)?;
         Ok(Self { path: path.to_owned(), reader, header, signed })
     }
 
     /// Reads the list of the chunks that follow.
-    fn read_included(&mut self) -> Result<Bitmap, StoreError> {
+    fn read_chunk_list(&mut self) -> Result<Bitmap, StoreError> {
         let list = read_length_prefixed(&mut self.reader, &self.path, DECODE_BYTES_MAX)?;
         codec::decode(&list).map_err(|_| StoreError::source(&self.path, SourceError::NoReleaseFile))
     }
@@ -167,7 +167,7 @@ impl Store {
     pub fn missing_chunks(&self, mut file: ReleaseFile) -> Result<Bitmap, StoreError> {
         let release = file.signed.id();
         let mut frame = Vec::new();
-        for piece in file.header.manifest.clone() {
+        for piece in file.header.manifest_pieces.clone() {
             frame.extend(file.read(piece.len)?);
         }
         let manifest = Manifest::decode_for_header(&file.header, &frame);
@@ -176,18 +176,19 @@ impl Store {
         let mut missing = Bitmap::full(u32::try_from(indexes.len()).unwrap_or(u32::MAX));
         // Consider only releases of the same service: the sender may not be allowed to learn what
         // other services contain.
-        let older = self.list().into_iter().filter(|staged| staged.service == file.header.service);
-        for old in older.filter_map(|staged| self.manifest(staged.id).ok()) {
-            dedup::shared_chunks(&indexes, &old)
+        let service_releases =
+            self.list().into_iter().filter(|staged| staged.service == file.header.service);
+        for old_manifest in service_releases.filter_map(|staged| self.manifest(staged.id).ok()) {
+            dedup::shared_chunks(&indexes, &old_manifest)
                 .iter()
                 .for_each(|(index, _)| _ = missing.remove(*index));
         }
         Ok(missing)
     }
 
-    /// Stages the release in a file, whose signature the caller has checked. If a `known` release
-    /// has the same version and content, that release is staged instead. Returns the staged header,
-    /// and whether the release was already staged.
+    /// Stages the release in a file, whose signature the caller has checked. If a `known_releases`
+    /// release has the same version and content, that release is staged instead. Returns the staged
+    /// header, and whether the release was already staged.
     ///
     /// `has_unit` means that a systemd unit may start the service, so the release needs no command.
     ///
@@ -197,11 +198,11 @@ impl Store {
     pub fn import(
         &self,
         mut file: ReleaseFile,
-        known: &[SignedHeader],
+        known_releases: &[SignedHeader],
         has_unit: bool,
     ) -> Result<(SignedHeader, bool), StoreError> {
-        let same = find_known_version(&file.header, known, &file.path)?;
-        let signed = same.unwrap_or(&file.signed).clone();
+        let known_header = find_known_version(&file.header, known_releases, &file.path)?;
+        let signed = known_header.unwrap_or(&file.signed).clone();
         let release = signed.id();
         // Otherwise a concurrent `retain` could remove the release halfway through.
         self.state().unacknowledged.insert(release);
@@ -212,6 +213,7 @@ impl Store {
         Ok((signed, was_staged?))
     }
 
+    /// Receives the release from the file. Returns whether it was already staged.
     fn fill_from(
         &self,
         file: &mut ReleaseFile,
@@ -223,7 +225,7 @@ impl Store {
         else {
             return Ok(true);
         };
-        for (index, piece) in (0..).zip(file.header.manifest.clone()) {
+        for (index, piece) in (0..).zip(file.header.manifest_pieces.clone()) {
             let bytes = file.read(piece.len)?;
             if !pieces.contains(index) {
                 self.write_manifest_piece(release, index, &bytes)?;
@@ -231,10 +233,10 @@ impl Store {
         }
         let prepared = self.retry_after_purge(|| self.prepare(release))?;
         check_service(&file.path, prepared.manifest.service(), has_unit)?;
-        let included = file.read_included()?;
+        let included_chunks = file.read_chunk_list()?;
         for (index, chunk) in (0..).zip(prepared.manifest.unique_chunks()) {
             let is_present = prepared.present.contains(index);
-            if included.contains(index) {
+            if included_chunks.contains(index) {
                 let bytes = file.read(chunk.len)?;
                 if !is_present {
                     self.write_chunk(release, index, &bytes)?;

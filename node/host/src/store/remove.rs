@@ -31,12 +31,12 @@ impl Store {
     /// Like [`Self::retain`], but the files of complete releases stay in the trash until
     /// [`Self::purge`].
     pub fn retire(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
-        let pinned = self.pinned()?;
-        let mut removed = self.removable(keep, &pinned);
+        let pinned = self.pinned_releases()?;
+        let mut removed = self.removable_releases(keep, &pinned);
         for &release in &removed {
             self.retire_one(release)?;
         }
-        for release in self.partials()?.into_iter().filter(|id| !keep.contains(id)) {
+        for release in self.partial_releases()?.into_iter().filter(|id| !keep.contains(id)) {
             if self.state().unacknowledged.contains(&release) {
                 continue; // it is being read from a file
             }
@@ -55,7 +55,7 @@ impl Store {
         drop(state);
         self.files.close(release);
         let trash = self.move_to_trash(&dir)?;
-        self.state().retired.push(trash);
+        self.state().retired_dirs.push(trash);
         Ok(())
     }
 
@@ -75,8 +75,8 @@ impl Store {
     /// # Errors
     /// A directory cannot be removed. The next start tries again.
     pub fn purge(&self) -> Result<(), StoreError> {
-        let _purging = lock_ignoring_poison(&self.purging);
-        std::iter::from_fn(|| self.state().retired.pop()).try_for_each(|dir| self.delete(&dir))
+        let _purging = lock_ignoring_poison(&self.purge_lock);
+        std::iter::from_fn(|| self.state().retired_dirs.pop()).try_for_each(|dir| self.delete(&dir))
     }
 
     fn delete(&self, dir: &Path) -> Result<(), StoreError> {
@@ -103,16 +103,16 @@ impl Store {
     }
 
     /// Returns the staged releases that can be removed.
-    fn removable(
+    fn removable_releases(
         &self,
         keep: &BTreeSet<ReleaseId>,
         pinned: &BTreeSet<ReleaseId>,
     ) -> Vec<ReleaseId> {
         let mut state = self.state();
         state.unacknowledged.retain(|id| !keep.contains(id));
-        let kept = [keep, pinned, &state.unacknowledged];
+        let protected_sets = [keep, pinned, &state.unacknowledged];
         let staged = state.staged.keys().copied();
-        staged.filter(|id| !kept.iter().any(|set| set.contains(id))).collect()
+        staged.filter(|id| !protected_sets.iter().any(|set| set.contains(id))).collect()
     }
 
     /// Forgets a release that is not complete, and removes its files.
@@ -123,10 +123,10 @@ impl Store {
     }
 
     /// Returns the releases that are not complete, including those of earlier runs.
-    pub(super) fn partials(&self) -> Result<Vec<ReleaseId>, StoreError> {
+    pub(super) fn partial_releases(&self) -> Result<Vec<ReleaseId>, StoreError> {
         let paths = sorted_entries(&self.layout.staging())?;
-        let id = |path: &Path| path.file_name()?.to_str()?.parse().ok();
-        Ok(paths.iter().filter_map(|path| id(path)).collect())
+        let parse_id = |path: &Path| path.file_name()?.to_str()?.parse().ok();
+        Ok(paths.iter().filter_map(|path| parse_id(path)).collect())
     }
 
     /// Moves a directory to the trash, durably, and then removes it.
@@ -158,10 +158,10 @@ impl Store {
     }
 
     /// Returns the releases that a `current` symlink points to.
-    fn pinned(&self) -> Result<BTreeSet<ReleaseId>, StoreError> {
-        let links = sorted_entries(&self.layout.currents())?;
-        let target = |link: &Path| Layout::release_of_link(&fs::read_link(link).ok()?);
-        Ok(links.iter().filter_map(|link| target(link)).collect_set())
+    fn pinned_releases(&self) -> Result<BTreeSet<ReleaseId>, StoreError> {
+        let links = sorted_entries(&self.layout.current_links())?;
+        let linked_release = |link: &Path| Layout::release_of_link(&fs::read_link(link).ok()?);
+        Ok(links.iter().filter_map(|link| linked_release(link)).collect_set())
     }
 }
 

@@ -58,34 +58,45 @@ impl Store {
         let previous = previous.as_ref().and_then(|previous_tree| {
             Some((&*previous_tree.manifest, DirHandle::open(&previous_tree.dir).ok()?))
         });
-        let (entries, open) =
+        let (entries, tree_dir) =
             (tree.manifest.entries(), DirHandle::open(&tree.dir).at("open", &tree.dir)?);
         let existing = parallel::map_items(entries, |entry| {
             let leftover = if is_resumed { resume_file(&tree, entry)? } else { None };
             let existing = leftover.map_or_else(
-                || start_file(self, (&open, &tree.dir), entry, previous.as_ref()),
+                || start_file(self, (&tree_dir, &tree.dir), entry, previous.as_ref()),
                 Ok,
             )?;
             self.with_portions(existing, (&tree, service), entry)
         })?;
         self.check_space(existing.iter().map(|file| file.needed_bytes).sum())?;
-        let mut good = BTreeSet::new();
+        let mut valid_locations = BTreeSet::new();
         for (entry, file) in existing.iter().enumerate() {
-            good.extend(file.valid_offsets.iter().map(|&offset| ChunkLocation { entry, offset }));
+            valid_locations.extend(
+                file.valid_offsets
+                    .iter()
+                    .map(|&offset| ChunkLocation { entry_index: entry, offset }),
+            );
         }
         let mut present = Bitmap::empty(tree.chunk_count());
         let mut resumed_bytes = 0;
-        for (index, location) in self.copy_within(&tree, &good)? {
+        for (index, location) in self.copy_within(&tree, &valid_locations)? {
             present.insert(index);
-            if existing.get(location.entry).is_some_and(|file| file.is_resumed) {
+            if existing.get(location.entry_index).is_some_and(|file| file.is_resumed) {
                 resumed_bytes += u64::from(tree.chunk(index)?.0.len);
             }
         }
         self.copy_from_others(&tree, service, &mut present)?;
-        let lens = present.iter().filter_map(|index| tree.chunk(index).ok()).map(|it| it.0.len);
-        let reused_bytes = lens.map(u64::from).sum::<u64>() - resumed_bytes;
+        let chunk_lengths =
+            present.iter().filter_map(|index| tree.chunk(index).ok()).map(|it| it.0.len);
+        let reused_bytes = chunk_lengths.map(u64::from).sum::<u64>() - resumed_bytes;
         let linked = existing.iter().map(|file| file.is_linked).collect();
-        Ok(PartialTree { tree, linked, present: Mutex::new(present), resumed_bytes, reused_bytes })
+        Ok(PartialTree {
+            tree,
+            is_linked: linked,
+            present: Mutex::new(present),
+            resumed_bytes,
+            reused_bytes,
+        })
     }
 
     /// Replaces the file with a received portion file, if that has more of its chunks.
@@ -99,40 +110,42 @@ impl Store {
             return Ok(existing);
         };
         let path = path_in_tree(&tree.dir, &entry.path);
-        let Some(good) =
+        let Some(offsets) =
             self.take_portions(service, chunks, existing.valid_offsets.len(), &path)?
         else {
             return Ok(existing);
         };
         // An earlier attempt may still have the replaced file open.
         self.files.close(tree.release);
-        let needed = size.saturating_sub(path.metadata().at("look at", &path)?.blocks() * 512);
+        // `blocks` counts units of 512 bytes.
+        let needed_bytes =
+            size.saturating_sub(path.metadata().at("look at", &path)?.blocks() * 512);
         Ok(ExistingContent {
-            valid_offsets: good,
+            valid_offsets: offsets,
             is_resumed: true,
-            needed_bytes: needed,
+            needed_bytes,
             ..ExistingContent::default()
         })
     }
 
-    /// Copies each chunk from a location in `good` to its other locations. Returns the index and
-    /// the source location of each such chunk.
+    /// Copies each chunk from a location in `valid_locations` to its other locations. Returns the
+    /// index and the source location of each such chunk.
     fn copy_within(
         &self,
         tree: &Tree,
-        good: &BTreeSet<ChunkLocation>,
+        valid_locations: &BTreeSet<ChunkLocation>,
     ) -> Result<Vec<(u32, ChunkLocation)>, StoreError> {
         let copied = parallel::map_indices(tree.chunk_count() as usize, |index| {
             let (chunk, locations) = tree.chunk(index as u32)?;
-            let Some(&source) = locations.iter().find(|it| good.contains(it)) else {
+            let Some(&source) = locations.iter().find(|it| valid_locations.contains(it)) else {
                 return Ok(None);
             };
-            for &location in locations.iter().filter(|it| !good.contains(it)) {
-                let changed = || StoreError::Corrupted {
-                    path: tree.path(source.entry),
+            for &location in locations.iter().filter(|it| !valid_locations.contains(it)) {
+                let corrupted_error = || StoreError::Corrupted {
+                    path: tree.path(source.entry_index),
                     offset: source.offset,
                 };
-                let bytes = tree.read(&self.files, source, chunk)?.ok_or_else(changed)?;
+                let bytes = tree.read(&self.files, source, chunk)?.ok_or_else(corrupted_error)?;
                 tree.write(&self.files, location, &bytes)?;
             }
             Ok::<_, StoreError>(Some((index as u32, source)))
@@ -148,8 +161,8 @@ impl Store {
         service: &ServiceName,
         present: &mut Bitmap,
     ) -> Result<(), StoreError> {
-        let mut others = self.list();
-        if others.is_empty() {
+        let mut other_releases = self.list();
+        if other_releases.is_empty() {
             return Ok(());
         }
         let chunks = (0..).zip(tree.manifest.unique_chunks());
@@ -158,28 +171,31 @@ impl Store {
         let missing_bytes: u64 = missing.iter().map(|(_, it)| u64::from(it.len)).sum();
         // A repair reads even large manifests, because it may have no other source.
         let is_repair = self.is_staged(tree.release);
-        others.sort_by_key(|other| other.service == *service);
-        for other in others.iter().rev() {
+        // The loop goes backwards, so it tries the newest releases of the same service first.
+        other_releases.sort_by_key(|other| other.service == *service);
+        for other in other_releases.iter().rev() {
             if present.is_full() {
                 break;
             }
             let Ok(dir) = self.release_dir(other.id) else { continue };
-            let length = dir.join(MANIFEST).metadata().map_or(0, |it| it.len());
-            let loaded = self.state().cached_tree(other.id);
+            let manifest_bytes = dir.join(MANIFEST).metadata().map_or(0, |it| it.len());
+            let cached_tree = self.state().cached_tree(other.id);
             // Do not cache this manifest, because it would evict one that a service needs.
-            let other = match loaded {
+            let other_tree = match cached_tree {
                 Some(tree) => tree,
-                None if length > missing_bytes.max(LARGE_MANIFEST_BYTES) && !is_repair => continue,
+                None if manifest_bytes > missing_bytes.max(LARGE_MANIFEST_BYTES) && !is_repair => {
+                    continue;
+                }
                 None => {
                     let Ok(manifest) = read_manifest(&dir, other.id) else { continue };
                     Arc::new(Tree::new(other.id, dir.join(TREE), Arc::new(manifest)))
                 }
             };
-            let mut shared = dedup::shared_chunks(&indexes, &other.manifest);
-            shared.retain(|(index, _)| !present.contains(*index));
-            let copied = parallel::map_items(&shared, |&(index, source)| {
+            let mut shared_chunks = dedup::shared_chunks(&indexes, &other_tree.manifest);
+            shared_chunks.retain(|(index, _)| !present.contains(*index));
+            let copied = parallel::map_items(&shared_chunks, |&(index, source)| {
                 let (chunk, locations) = tree.chunk(index)?;
-                let Ok(Some(bytes)) = other.read(&self.files, source, chunk) else {
+                let Ok(Some(bytes)) = other_tree.read(&self.files, source, chunk) else {
                     return Ok(None);
                 };
                 locations
@@ -215,13 +231,13 @@ impl Store {
 /// Creates the directories of a tree, parents first.
 pub(super) fn make_dirs(tree: &Path, entries: &[ManifestEntry]) -> Result<(), StoreError> {
     disk::ensure_private_dir(tree)?;
-    let open = DirHandle::open(&tree.join(".")).at("open", tree)?;
-    let mut levels = BTreeMap::<_, Vec<_>>::new();
+    let tree_dir = DirHandle::open(&tree.join(".")).at("open", tree)?;
+    let mut dirs_by_depth = BTreeMap::<_, Vec<_>>::new();
     for entry in entries.iter().filter(|entry| matches!(entry.kind, EntryKind::Dir { .. })) {
-        levels.entry(entry.path.components().count()).or_default().push(&entry.path);
+        dirs_by_depth.entry(entry.path.components().count()).or_default().push(&entry.path);
     }
-    levels.values().try_for_each(|level| {
-        parallel::map_items(level, |path| disk::ensure_dir_in((&open, tree), path)).map(drop)
+    dirs_by_depth.values().try_for_each(|dirs| {
+        parallel::map_items(dirs, |path| disk::ensure_dir_in((&tree_dir, tree), path)).map(drop)
     })
 }
 
@@ -238,12 +254,12 @@ fn resume_file(tree: &Tree, entry: &ManifestEntry) -> Result<Option<ExistingCont
     }
     let file = disk::open_to_fill(&path)?;
     disk::set_len(&file, &path, *size)?;
-    let needed = size.saturating_sub(leftover.blocks() * 512);
-    let good = valid_offsets(&file, &path, chunks)?;
+    let needed_bytes = size.saturating_sub(leftover.blocks() * 512);
+    let offsets = valid_offsets(&file, &path, chunks)?;
     Ok(Some(ExistingContent {
-        valid_offsets: good,
+        valid_offsets: offsets,
         is_resumed: true,
-        needed_bytes: needed,
+        needed_bytes,
         ..ExistingContent::default()
     }))
 }
@@ -262,24 +278,28 @@ fn start_file(
     let EntryKind::File { size, chunks, .. } = &entry.kind else {
         return Ok(ExistingContent::default());
     };
-    let empty = ExistingContent { needed_bytes: *size, ..ExistingContent::default() };
-    let old = previous.and_then(|(manifest, old)| Some((old, manifest.get(entry.path.as_str())?)));
-    let Some((previous, old)) = old.filter(|(_, old)| !old.kind.chunks().is_empty()) else {
-        return Ok(empty);
+    let no_content = ExistingContent { needed_bytes: *size, ..ExistingContent::default() };
+    let previous_file = previous.and_then(|(manifest, previous_dir)| {
+        Some((previous_dir, manifest.get(entry.path.as_str())?))
+    });
+    let Some((previous, old)) = previous_file.filter(|(_, old)| !old.kind.chunks().is_empty())
+    else {
+        return Ok(no_content);
     };
     if old == entry && store.link_if_intact(previous, (tree, dir), entry)? {
-        let good = dedup::offsets(chunks).map(|(offset, _)| offset).collect();
+        let offsets = dedup::offsets(chunks).map(|(offset, _)| offset).collect();
         return Ok(ExistingContent {
-            valid_offsets: good,
+            valid_offsets: offsets,
             is_linked: true,
             ..ExistingContent::default()
         });
     }
     let path = path_in_tree(dir, &entry.path);
     let file = disk::open_to_fill(&path)?;
-    if !previous.open_file(&entry.path).is_ok_and(|old| disk::reflink(&old, &file, &path)) {
-        return Ok(empty);
+    if !previous.open_file(&entry.path).is_ok_and(|old_file| disk::reflink(&old_file, &file, &path))
+    {
+        return Ok(no_content);
     }
     disk::set_len(&file, &path, *size)?;
-    Ok(ExistingContent { valid_offsets: valid_offsets(&file, &path, chunks)?, ..empty })
+    Ok(ExistingContent { valid_offsets: valid_offsets(&file, &path, chunks)?, ..no_content })
 }

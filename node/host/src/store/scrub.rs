@@ -38,7 +38,7 @@ impl Store {
     /// Reads each file of the staged releases once, and calls `pace` with the size of each read. A
     /// file that differs also fails all later checks.
     pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> ScrubResult {
-        let (mut by_inode, mut result) = (HashMap::new(), ScrubResult::default());
+        let (mut conditions_by_inode, mut result) = (HashMap::new(), ScrubResult::default());
         for release in self.list().into_iter().map(|staged| staged.id) {
             let Ok(dir) = self.release_dir(release) else { continue };
             let (Ok(manifest), Ok(tree)) =
@@ -50,18 +50,18 @@ impl Store {
                 result.modified.push(modified);
                 continue;
             };
-            let (mut worst, mut modified) =
+            let (mut worst_condition, mut modified) =
                 (FileCondition::Intact, ModifiedFiles::in_tree(dir.join(TREE)));
             let files = manifest.entries().iter().filter(|entry| !entry.kind.chunks().is_empty());
             for entry in files.take_while(|_| self.is_staged(release)) {
-                let condition = self.scrub_file(&tree, entry, &mut by_inode, pace);
+                let condition = self.scrub_file(&tree, entry, &mut conditions_by_inode, pace);
                 if condition != FileCondition::Intact {
                     let chunks = entry.kind.chunks().to_vec();
                     modified.add(entry.path.as_ref(), ExpectedContent::Chunks(chunks));
                 }
-                worst = worst.max(condition);
+                worst_condition = worst_condition.max(condition);
             }
-            match worst {
+            match worst_condition {
                 FileCondition::Intact => {}
                 FileCondition::Corrupt => result.corrupt.push(release),
                 FileCondition::Edited => result.modified.push(modified),
@@ -74,7 +74,7 @@ impl Store {
         &self,
         tree: &DirHandle,
         entry: &ManifestEntry,
-        by_inode: &mut HashMap<u64, FileCondition>,
+        conditions_by_inode: &mut HashMap<u64, FileCondition>,
         pace: &mut dyn FnMut(u64),
     ) -> FileCondition {
         let opened = tree.open_file(&entry.path).and_then(|file| Ok((file.metadata()?, file)));
@@ -83,7 +83,7 @@ impl Store {
         else {
             return FileCondition::Edited;
         };
-        *by_inode.entry(metadata.ino()).or_insert_with(|| {
+        *conditions_by_inode.entry(metadata.ino()).or_insert_with(|| {
             let mut is_intact = false;
             let pace = |bytes: &[u8]| pace(bytes.len() as u64);
             let read =

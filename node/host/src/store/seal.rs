@@ -24,7 +24,7 @@ const SYNCFS_FILES_MIN: u64 = 512;
 
 /// Mode of a release's top directory, which everyone may list. The entries below it have the modes
 /// from the release.
-const TOP_MODE: u32 = 0o755;
+const ROOT_DIR_MODE: u32 = 0o755;
 
 impl Store {
     /// Durably stages a release that has all of its chunks. A damaged release is repaired, and an
@@ -38,16 +38,23 @@ impl Store {
             return Ok(());
         }
         let partial = self.partial(release)?;
-        let filled = partial.tree()?;
-        let missing = filled.missing();
+        let partial_tree = partial.tree()?;
+        let missing = partial_tree.missing_count();
         if missing > 0 {
             return Err(StoreError::NotStaged { release, missing });
         }
-        filled.tree.writeback.close();
-        let entries = filled.linked.iter().enumerate();
-        let has_mode =
-            Vec::from_iter(entries.map(|(at, is_linked)| *is_linked || filled.tree.has_mode(at)));
-        self.stage(&partial.dir, release, &partial.header, &filled.tree.manifest, &has_mode)
+        partial_tree.tree.writeback.close();
+        let entries = partial_tree.is_linked.iter().enumerate();
+        let has_final_mode = Vec::from_iter(
+            entries.map(|(index, is_linked)| *is_linked || partial_tree.tree.has_final_mode(index)),
+        );
+        self.stage(
+            &partial.dir,
+            release,
+            &partial.header,
+            &partial_tree.tree.manifest,
+            &has_final_mode,
+        )
     }
 
     /// Finishes the tree in `dir` and moves it to the staged releases.
@@ -57,30 +64,30 @@ impl Store {
         release: ReleaseId,
         header: &Header,
         manifest: &Arc<Manifest>,
-        has_mode: &[bool],
+        has_final_mode: &[bool],
     ) -> Result<(), StoreError> {
-        finalize_tree(&dir.join(TREE), manifest, has_mode)?;
-        disk::set_mode(dir, TOP_MODE)?;
+        finalize_tree(&dir.join(TREE), manifest, has_final_mode)?;
+        disk::set_mode(dir, ROOT_DIR_MODE)?;
         disk::sync_dir(dir)?;
-        let to = self.layout.release(&header.service, release);
-        if let Some(service) = to.parent() {
+        let release_dir = self.layout.release(&header.service, release);
+        if let Some(service) = release_dir.parent() {
             disk::ensure_dir(service)?;
             disk::sync_dir(&self.layout.releases())?;
         }
         self.files.close(release);
         failpoint::reach(Failpoint::Synced);
-        let is_repair = to.exists();
+        let is_repair = release_dir.exists();
         let _moving =
-            (!is_repair).then(|| self.moving.write().unwrap_or_else(PoisonError::into_inner));
+            (!is_repair).then(|| self.move_lock.write().unwrap_or_else(PoisonError::into_inner));
         match is_repair {
             // A repair moves files out of the copy, so the next attempt must scan the copy again.
             true => self
-                .repair(dir, &to, manifest)
+                .repair(dir, &release_dir, manifest)
                 .inspect_err(|_| _ = self.state().partial.remove(&release))?,
-            false => disk::rename(dir, &to)?,
+            false => disk::rename(dir, &release_dir)?,
         }
         failpoint::reach(Failpoint::Renamed);
-        for parent in [to.parent(), dir.parent()].into_iter().flatten() {
+        for parent in [release_dir.parent(), dir.parent()].into_iter().flatten() {
             disk::sync_dir(parent)?;
         }
         let mut state = self.state();
@@ -90,8 +97,10 @@ impl Store {
         state.staged.insert(release, StagedRelease::from_header(release, header.clone()));
         // The node's loop requests the manifest next, and rereading a large one would delay its
         // reports.
-        state
-            .cache_tree(release, Arc::new(Tree::new(release, to.join(TREE), Arc::clone(manifest))));
+        state.cache_tree(
+            release,
+            Arc::new(Tree::new(release, release_dir.join(TREE), Arc::clone(manifest))),
+        );
         drop(state);
         // Other threads may have opened a file again while the directory moved.
         self.files.close(release);
@@ -99,21 +108,21 @@ impl Store {
     }
 }
 
-/// Creates the symlinks of a fully written tree, sets its modes, and syncs it. `has_mode` marks the
-/// files that already have their final mode. Setting it again would change the ctime of a file that
-/// is shared with an earlier release.
+/// Creates the symlinks of a fully written tree, sets its modes, and syncs it. `has_final_mode`
+/// marks the files that already have their final mode. Setting it again would change the ctime of a
+/// file that is shared with an earlier release.
 pub(super) fn finalize_tree(
     tree: &Path,
     manifest: &Manifest,
-    has_mode: &[bool],
+    has_final_mode: &[bool],
 ) -> Result<(), StoreError> {
     // The tree is on one file system, so one sync covers it all.
-    let sync_all = manifest.file_count() >= SYNCFS_FILES_MIN;
+    let uses_syncfs = manifest.file_count() >= SYNCFS_FILES_MIN;
     let mut files = Vec::new();
-    let mut dirs = vec![(tree.to_owned(), TOP_MODE)];
-    for (at, entry) in manifest.entries().iter().enumerate() {
-        let has_mode = has_mode.get(at) == Some(&true);
-        if sync_all && has_mode {
+    let mut dirs = vec![(tree.to_owned(), ROOT_DIR_MODE)];
+    for (index, entry) in manifest.entries().iter().enumerate() {
+        let has_final_mode = has_final_mode.get(index) == Some(&true);
+        if uses_syncfs && has_final_mode {
             continue;
         }
         let path = path_in_tree(tree, &entry.path);
@@ -124,16 +133,16 @@ pub(super) fn finalize_tree(
                 if *size == 0 {
                     disk::open_to_fill(&path)?; // no chunk has created it
                 }
-                files.push((path, (!has_mode).then_some(mode & RELEASE_MODE_BITS)));
+                files.push((path, (!has_final_mode).then_some(mode & RELEASE_MODE_BITS)));
             }
         }
     }
-    parallel::map_items(&files, |(path, mode)| finalize_entry(path, *mode, !sync_all))?;
+    parallel::map_items(&files, |(path, mode)| finalize_entry(path, *mode, !uses_syncfs))?;
     // Handle the content before its directory, whose final mode may forbid access.
     for (path, mode) in dirs.iter().rev() {
-        finalize_entry(path, Some(*mode), !sync_all)?;
+        finalize_entry(path, Some(*mode), !uses_syncfs)?;
     }
-    if sync_all {
+    if uses_syncfs {
         disk::sync_file_system(tree)?;
     }
     Ok(())

@@ -15,7 +15,8 @@ use baton_files::error::IoContext;
 use baton_files::error::StoreError;
 
 impl Store {
-    /// Reads and verifies a chunk of a release that is staged, offered, or partly received.
+    /// Reads and verifies a chunk of a release that is staged (complete on this disk), offered
+    /// (packed here, but not synced yet), or partly received.
     ///
     /// # Errors
     /// The chunk is not present, or its bytes have changed on disk.
@@ -23,17 +24,17 @@ impl Store {
         if let Some(location) = self.find_portion_chunk(release, index) {
             return location.read();
         }
-        let _in_place = self.moving.read().unwrap_or_else(PoisonError::into_inner);
+        let _move_guard = self.move_lock.read().unwrap_or_else(PoisonError::into_inner);
         let Ok(partial) = self.partial(release) else {
             let offered = self.state().offered.get(&release).cloned();
             let tree = offered.map_or_else(|| self.staged_tree(release), Ok)?;
             return read_intact_chunk(&tree, &self.files, index);
         };
-        let filled = partial.tree()?;
-        if !lock_ignoring_poison(&filled.present).contains(index) {
+        let partial_tree = partial.tree()?;
+        if !lock_ignoring_poison(&partial_tree.present).contains(index) {
             return Err(StoreError::NoChunk { release, index });
         }
-        read_intact_chunk(&filled.tree, &self.files, index)
+        read_intact_chunk(&partial_tree.tree, &self.files, index)
     }
 
     /// Reads and verifies a piece of a release's manifest.
@@ -45,15 +46,15 @@ impl Store {
         release: ReleaseId,
         index: u32,
     ) -> Result<Vec<u8>, StoreError> {
-        let _in_place = self.moving.read().unwrap_or_else(PoisonError::into_inner);
+        let _move_guard = self.move_lock.read().unwrap_or_else(PoisonError::into_inner);
         if let Ok(partial) = self.partial(release) {
             return self.read_partial_piece(&partial, index);
         }
         let offered = self.state().offered.get(&release).map(|tree| tree.dir.with_file_name(""));
         let dir = offered.map_or_else(|| self.release_dir(release), Ok)?;
         let header = decode_header(release, &read_header(&dir, release)?)?;
-        let unknown = StoreError::NoChunk { release, index };
-        let (piece, offset) = manifest_piece(&header, index).ok_or(unknown)?;
+        let no_chunk_error = StoreError::NoChunk { release, index };
+        let (piece, offset) = manifest_piece(&header, index).ok_or(no_chunk_error)?;
         let path = dir.join(MANIFEST);
         let file = File::open(&path).at("open", &path)?;
         let bytes = disk::read_at(&file, &path, offset, piece.len as usize)?;
@@ -74,7 +75,7 @@ pub(super) fn read_intact_chunk(
             return Ok(bytes);
         }
     }
-    let unknown = StoreError::NoChunk { release: tree.release, index };
-    let location = locations.first().ok_or(unknown)?;
-    Err(StoreError::Corrupted { path: tree.path(location.entry), offset: location.offset })
+    let no_chunk_error = StoreError::NoChunk { release: tree.release, index };
+    let location = locations.first().ok_or(no_chunk_error)?;
+    Err(StoreError::Corrupted { path: tree.path(location.entry_index), offset: location.offset })
 }

@@ -27,22 +27,24 @@ use baton_files::error::path_in_tree;
 use baton_files::stamp::{FileStamp, SETTLE_DURATION};
 use baton_files::walk::SourceListing;
 
-/// Stores the stamps of the files in `source` in the release's directory. `began` is when the scan
-/// started. A stamp is omitted if it is too recent, or if its file system has no reliable ctime.
+/// Stores the stamps of the files in `source` in the release's directory. `scan_started_at` is when
+/// the scan started. A stamp is omitted if it is too recent, or if its file system has no reliable
+/// ctime.
 pub(super) fn write(
     dir: &Path,
-    (source, found): (&Path, &SourceListing),
-    began: SystemTime,
+    (source, listing): (&Path, &SourceListing),
+    scan_started_at: SystemTime,
 ) -> Result<(), StoreError> {
-    let began = began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let limit = began.saturating_sub(SETTLE_DURATION);
-    let limit = (limit.as_secs().cast_signed(), i64::from(limit.subsec_nanos()));
-    let mut devices = BTreeMap::new();
-    let stamps = found.entries.iter().zip(&found.stamps).map(|(entry, stamp)| {
+    let scan_started_at =
+        scan_started_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let ctime_limit = scan_started_at.saturating_sub(SETTLE_DURATION);
+    let ctime_limit = (ctime_limit.as_secs().cast_signed(), i64::from(ctime_limit.subsec_nanos()));
+    let mut is_device_reliable = BTreeMap::new();
+    let stamps = listing.entries.iter().zip(&listing.stamps).map(|(entry, stamp)| {
         let is_reliable = || has_reliable_ctime(&path_in_tree(source, &entry.path));
         let is_trusted = matches!(entry.kind, EntryKind::File { .. })
-            && stamp.changed < limit
-            && *devices.entry(stamp.device).or_insert_with(is_reliable);
+            && stamp.changed < ctime_limit
+            && *is_device_reliable.entry(stamp.device).or_insert_with(is_reliable);
         is_trusted.then_some(stamp)
     });
     disk::write_atomically(&dir.join(STAMPS), &codec::encode(&Vec::from_iter(stamps)))
@@ -74,30 +76,32 @@ impl Store {
 }
 
 impl Predecessor {
-    /// Returns the predecessor's entry, with its chunks, if the file `found` in `source` is
+    /// Returns the predecessor's entry, with its chunks, if the file `source_entry` in `source` is
     /// identical to it.
     pub fn matching_entry(
         &self,
         source: &DirHandle,
-        found: &ManifestEntry,
+        source_entry: &ManifestEntry,
         stamp: FileStamp,
     ) -> Option<&ManifestEntry> {
         let entries = self.tree.manifest.entries();
-        let at = entries.binary_search_by(|entry| entry.path.cmp(&found.path)).ok()?;
-        let entry = entries.get(at)?;
+        let index = entries.binary_search_by(|entry| entry.path.cmp(&source_entry.path)).ok()?;
+        let entry = entries.get(index)?;
         let EntryKind::File { mode, size: size @ 1.., ref chunks } = entry.kind else {
             return None;
         };
         // Reinstalled dependencies have new stamps but the same content, and must not take extra
         // space.
-        let has_content = || {
-            source.open_file(&found.path).is_ok_and(|file| {
+        let has_same_content = || {
+            source.open_file(&source_entry.path).is_ok_and(|file| {
                 read_digest(&file, chunks, |_| {}).is_ok()
-                    && file.metadata().is_ok_and(|now| FileStamp::from_metadata(&now) == stamp)
+                    && file
+                        .metadata()
+                        .is_ok_and(|metadata| FileStamp::from_metadata(&metadata) == stamp)
             })
         };
-        let is_equal = found.kind == EntryKind::File { mode, size, chunks: Vec::new() }
-            && (self.stamps.get(at) == Some(&Some(stamp)) || has_content());
+        let is_equal = source_entry.kind == EntryKind::File { mode, size, chunks: Vec::new() }
+            && (self.stamps.get(index) == Some(&Some(stamp)) || has_same_content());
         is_equal.then_some(entry)
     }
 }

@@ -82,8 +82,8 @@ pub(super) fn request(source: &Path, version: &str, sequence: u64) -> PackReques
         expires: None,
         origin: None,
         build: None,
-        except: Vec::new(),
-        known: Vec::new(),
+        excluded_paths: Vec::new(),
+        known_releases: Vec::new(),
     }
 }
 
@@ -148,7 +148,7 @@ fn transferred_tree_matches_its_source() {
     let to = Store::open(b.path()).unwrap();
     assert_eq!(to.list(), from.list());
     assert_eq!(to.read_chunk(packed.id, 3).unwrap(), from.read_chunk(packed.id, 3).unwrap());
-    assert!(to.partials().unwrap().is_empty());
+    assert!(to.partial_releases().unwrap().is_empty());
     assert_eq!(to.manifest(packed.id).unwrap(), packed.manifest);
 }
 
@@ -236,7 +236,7 @@ fn resume_after_a_crash_keeps_exactly_the_intact_chunks() {
     overwrite(&tree.join("f"), 100, b"garbage");
     write(&tree, "g", &noise(10, 7), 0o600);
     let to = Store::open(b.path()).unwrap();
-    assert_eq!(to.partials().unwrap(), [packed.id]);
+    assert_eq!(to.partial_releases().unwrap(), [packed.id]);
     let prepared = fetch_manifest(&from, &to, &packed.signed);
     let expected: Vec<u32> = [some[0]].into_iter().chain(rest.iter().copied()).collect();
     assert_eq!(missing(&prepared), expected);
@@ -375,8 +375,10 @@ fn version_known_to_the_mesh_keeps_its_content_and_id() {
     // In another store, or in the same one later, the release itself is not here any more.
     let store = Store::open(b.path()).unwrap();
     write(source.path(), "f", b"other", 0o644);
-    let request =
-        |version| PackRequest { known: known.clone(), ..request(source.path(), version, 2) };
+    let request = |version| PackRequest {
+        known_releases: known.clone(),
+        ..request(source.path(), version, 2)
+    };
     let refused = store.pack(&request("1"), &|_| {}).unwrap_err();
     assert!(refused.to_string().contains("other contents"), "{refused}");
     assert!(store.list().is_empty());
@@ -591,5 +593,5 @@ fn every_kind_of_damage_is_found_and_repaired_in_place() {
     overwrite(&tree.join("../manifest"), 10, b"rot");
     assert_eq!(to.check(packed.id).unwrap().len(), 1);
     transfer(&from, &to, &packed.signed);
-    assert!(to.check(packed.id).unwrap().is_empty() && to.partials().unwrap().is_empty());
+    assert!(to.check(packed.id).unwrap().is_empty() && to.partial_releases().unwrap().is_empty());
 }

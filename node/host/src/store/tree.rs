@@ -41,23 +41,22 @@ pub(super) struct Tree {
 
 impl Tree {
     pub fn new(release: ReleaseId, dir: PathBuf, manifest: Arc<Manifest>) -> Self {
-        let (locations, writeback, open) = Default::default();
-        let written = manifest.entries().iter().map(|_| AtomicU8::new(0)).collect();
-        Self { release, dir, manifest, locations, writeback, handle: open, write_flags: written }
+        let (locations, writeback, handle) = Default::default();
+        let write_flags = manifest.entries().iter().map(|_| AtomicU8::new(0)).collect();
+        Self { release, dir, manifest, locations, writeback, handle, write_flags }
     }
 
     fn handle(&self) -> io::Result<&DirHandle> {
         match self.handle.get() {
-            Some(open) => Ok(open),
+            Some(handle) => Ok(handle),
             // The trailing dot lets the directory itself be a symlink.
-            None => {
-                DirHandle::open(&self.dir.join(".")).map(|open| self.handle.get_or_init(|| open))
-            }
+            None => DirHandle::open(&self.dir.join("."))
+                .map(|handle| self.handle.get_or_init(|| handle)),
         }
     }
 
     /// Returns whether the file of an entry got its final mode when it was written.
-    pub fn has_mode(&self, entry: usize) -> bool {
+    pub fn has_final_mode(&self, entry: usize) -> bool {
         self.write_flags
             .get(entry)
             .is_some_and(|flags| flags.load(Ordering::Relaxed) == WRITTEN_WHOLE)
@@ -65,11 +64,11 @@ impl Tree {
 
     /// Returns the chunk with this index, and all of its locations.
     pub fn chunk(&self, index: u32) -> Result<(ChunkRef, &[ChunkLocation]), StoreError> {
-        let at = index as usize;
+        let position = index as usize;
         let locations = self.locations.get_or_init(|| self.manifest.chunk_locations());
-        let chunk = self.manifest.unique_chunks().get(at).zip(locations.get(at));
-        let unknown = StoreError::NoChunk { release: self.release, index };
-        chunk.map(|(chunk, locations)| (*chunk, locations.as_slice())).ok_or(unknown)
+        let chunk = self.manifest.unique_chunks().get(position).zip(locations.get(position));
+        let no_chunk_error = StoreError::NoChunk { release: self.release, index };
+        chunk.map(|(chunk, locations)| (*chunk, locations.as_slice())).ok_or(no_chunk_error)
     }
 
     /// Returns the number of distinct chunks.
@@ -90,12 +89,15 @@ impl Tree {
         location: ChunkLocation,
         chunk: ChunkRef,
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        let (path, len) = (self.path(location.entry), chunk.len as usize);
-        let Some(entry) = self.manifest.entries().get(location.entry) else { return Ok(None) };
+        let (path, len) = (self.path(location.entry_index), chunk.len as usize);
+        let Some(entry) = self.manifest.entries().get(location.entry_index) else {
+            return Ok(None);
+        };
         let open = || self.handle().and_then(|dir| dir.open_file(&entry.path)).at("open", &path);
-        let file = match self.size(location.entry) == len as u64 {
+        // A file with a single chunk is read only once, so it is not cached.
+        let file = match self.size(location.entry_index) == len as u64 {
             true => Arc::new(open()?),
-            false => files.get((self.release, OpenMode::Read, location.entry), open)?,
+            false => files.get((self.release, OpenMode::Read, location.entry_index), open)?,
         };
         let bytes = disk::read_at(&file, &path, location.offset, len)?;
         Ok(bytes.filter(|bytes| chunk.matches(bytes)))
@@ -108,12 +110,12 @@ impl Tree {
         location: ChunkLocation,
         bytes: &[u8],
     ) -> Result<(), StoreError> {
-        let mark = |flag| {
+        let set_flag = |flag| {
             self.write_flags
-                .get(location.entry)
+                .get(location.entry_index)
                 .map(|flags| flags.fetch_or(flag, Ordering::Relaxed))
         };
-        if let Some(entry) = self.manifest.entries().get(location.entry)
+        if let Some(entry) = self.manifest.entries().get(location.entry_index)
             && let EntryKind::File { mode, size, .. } = entry.kind
             && size == bytes.len() as u64
             && disk::can_write_whole(mode, bytes)
@@ -121,19 +123,19 @@ impl Tree {
             let write = |dir| disk::write_whole(dir, &entry.path, mode & RELEASE_MODE_BITS, bytes);
             match self.handle().and_then(write) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error).at("write", &self.path(location.entry)),
+                Err(error) => return Err(error).at("write", &self.path(location.entry_index)),
                 Ok(()) => {
-                    mark(WRITTEN_WHOLE);
+                    set_flag(WRITTEN_WHOLE);
                     return Ok(());
                 }
             }
         }
-        mark(OPENED_TO_FILL);
-        let (path, size) = (self.path(location.entry), self.size(location.entry));
+        set_flag(OPENED_TO_FILL);
+        let (path, size) = (self.path(location.entry_index), self.size(location.entry_index));
         // Punching a hole would not extend the file to its length.
         let file = match size == bytes.len() as u64 && !disk::is_zero(bytes) {
             true => Arc::new(disk::open_to_fill(&path)?),
-            false => files.get((self.release, OpenMode::Write, location.entry), || {
+            false => files.get((self.release, OpenMode::Write, location.entry_index), || {
                 let file = disk::open_to_fill(&path)?;
                 disk::set_len(&file, &path, size).map(|()| file)
             })?,
@@ -141,8 +143,8 @@ impl Tree {
         disk::write_at(&file, &path, location.offset, bytes)?;
         if bytes.len() >= disk::WRITEBACK_BYTES_MIN {
             let range = location.offset..location.offset + bytes.len() as u64;
-            let lost = |cause| StoreError::LostWrite { path: self.dir.clone(), cause };
-            self.writeback.throttle(file, range).map_err(lost)?;
+            let lost_write_error = |cause| StoreError::LostWrite { path: self.dir.clone(), cause };
+            self.writeback.throttle(file, range).map_err(lost_write_error)?;
         }
         Ok(())
     }

@@ -25,12 +25,11 @@ impl Store {
         entry: &ManifestEntry,
         scope: CheckScope,
     ) -> bool {
-        tree.stat(&entry.path).is_ok_and(|found| match &entry.kind {
-            EntryKind::Dir { .. } => FileType::from_raw_mode(found.st_mode).is_dir(),
-            EntryKind::Symlink { target } => {
-                fs::read_link(tree.join(&entry.path)).is_ok_and(|read| read == Path::new(target))
-            }
-            EntryKind::File { .. } => self.is_intact_file(tree, entry, &found, scope),
+        tree.stat(&entry.path).is_ok_and(|stat| match &entry.kind {
+            EntryKind::Dir { .. } => FileType::from_raw_mode(stat.st_mode).is_dir(),
+            EntryKind::Symlink { target } => fs::read_link(tree.join(&entry.path))
+                .is_ok_and(|actual_target| actual_target == Path::new(target)),
+            EntryKind::File { .. } => self.is_intact_file(tree, entry, &stat, scope),
         })
     }
 
@@ -38,31 +37,31 @@ impl Store {
         &self,
         tree: &DirHandle,
         entry: &ManifestEntry,
-        found: &Stat,
+        stat: &Stat,
         scope: CheckScope,
     ) -> bool {
         let EntryKind::File { mode, size, chunks } = &entry.kind else { return false };
         // The types of these numbers differ between systems.
-        let has_mode = |mode: u32| u64::from(found.st_mode & 0o7777) == u64::from(mode);
+        let has_mode = |mode: u32| u64::from(stat.st_mode & 0o7777) == u64::from(mode);
         let mode = mode & RELEASE_MODE_BITS;
         let has_acl = || {
             has_mode(acl::mode_with_acl(mode)) && !acl::readers(&tree.join(&entry.path)).is_empty()
         };
         let is_cached = || {
-            scope == CheckScope::Unverified && self.hashes.get(found.into()) == Some(digest(chunks))
+            scope == CheckScope::Unverified && self.hashes.get(stat.into()) == Some(digest(chunks))
         };
         let read = || read_digest(&tree.open_file(&entry.path)?, chunks, |_| {});
-        FileType::from_raw_mode(found.st_mode).is_file()
-            && i128::from(found.st_size) == i128::from(*size)
+        FileType::from_raw_mode(stat.st_mode).is_file()
+            && i128::from(stat.st_size) == i128::from(*size)
             && (has_mode(mode) || has_acl())
-            && (is_cached() || self.hashes.read(found.into(), read).is_ok())
+            && (is_cached() || self.hashes.read(stat.into(), read).is_ok())
     }
 
     /// Hard-links a file of an earlier release into the new tree at `directory`, if it matches
     /// `entry`. Returns whether it did.
     pub(super) fn link_if_intact(
         &self,
-        earlier: &DirHandle,
+        earlier_tree: &DirHandle,
         (tree, directory): (&DirHandle, &Path),
         entry: &ManifestEntry,
     ) -> Result<bool, StoreError> {
@@ -72,11 +71,11 @@ impl Store {
             return Ok(false);
         }
         let mut is_linked = false;
-        let found = self.hashes.link(earlier, entry.path.as_ref(), || {
-            disk::link_entry(earlier, tree, &entry.path).map(|()| is_linked = true)
+        let stat = self.hashes.link(earlier_tree, entry.path.as_ref(), || {
+            disk::link_entry(earlier_tree, tree, &entry.path).map(|()| is_linked = true)
         });
-        let is_intact = found
-            .is_ok_and(|found| self.is_intact_file(tree, entry, &found, CheckScope::Unverified));
+        let is_intact =
+            stat.is_ok_and(|stat| self.is_intact_file(tree, entry, &stat, CheckScope::Unverified));
         // Remove the link, because a write to it would change the earlier release.
         if is_linked && !is_intact {
             disk::remove_file(&directory.join(&entry.path))?;
@@ -87,8 +86,8 @@ impl Store {
 
 /// Returns a single hash that identifies the content of a file with these chunks.
 pub fn digest(chunks: &[ChunkRef]) -> blake3::Hash {
-    if let [only] = chunks {
-        return only.hash.0.into();
+    if let [only_chunk] = chunks {
+        return only_chunk.hash.0.into();
     }
     let mut hasher = blake3::Hasher::new();
     chunks.iter().for_each(|chunk| _ = hasher.update(&chunk.hash.0));
@@ -96,17 +95,17 @@ pub fn digest(chunks: &[ChunkRef]) -> blake3::Hash {
 }
 
 /// Verifies that a file consists of `chunks`, and returns their digest. Passes each chunk to
-/// `take`.
+/// `on_chunk`.
 pub fn read_digest(
     file: &File,
     chunks: &[ChunkRef],
-    mut take: impl FnMut(&[u8]),
+    mut on_chunk: impl FnMut(&[u8]),
 ) -> io::Result<blake3::Hash> {
     let mut bytes = Vec::new();
     for (offset, chunk) in dedup::offsets(chunks) {
         bytes.resize(chunk.len as usize, 0);
         file.read_exact_at(&mut bytes, offset)?;
-        take(&bytes);
+        on_chunk(&bytes);
         if !chunk.matches(&bytes) {
             return Err(io::ErrorKind::InvalidData.into());
         }
@@ -120,12 +119,12 @@ pub(super) fn valid_offsets(
     path: &Path,
     chunks: &[ChunkRef],
 ) -> Result<Vec<u64>, StoreError> {
-    let mut good = Vec::new();
+    let mut offsets = Vec::new();
     for (offset, chunk) in dedup::offsets(chunks) {
         let bytes = disk::read_at(file, path, offset, chunk.len as usize)?;
-        good.extend(bytes.filter(|bytes| chunk.matches(bytes)).map(|_| offset));
+        offsets.extend(bytes.filter(|bytes| chunk.matches(bytes)).map(|_| offset));
     }
-    Ok(good)
+    Ok(offsets)
 }
 
 #[cfg(test)]
@@ -179,8 +178,8 @@ mod tests {
         /// hash.
         fn corrupt(&self) {
             self.edit("rot");
-            let found = self.page(self.first).metadata().unwrap();
-            self.store.hashes.read((&found).into(), || Ok(blake3::hash(b"one"))).unwrap();
+            let stat = self.page(self.first).metadata().unwrap();
+            self.store.hashes.read((&stat).into(), || Ok(blake3::hash(b"one"))).unwrap();
         }
 
         /// Packs the same content as a second release, and creates its mountable tree.
@@ -252,11 +251,11 @@ mod tests {
         assert_eq!(result.corrupt, []);
         assert!(fixture.is_damaged(fixture.first));
         fixture.mount(fixture.first);
-        assert_eq!(result.modified[0].first_remaining(), Some(page.clone()));
+        assert_eq!(result.modified[0].first_still_modified(), Some(page.clone()));
         fixture.edit("six");
-        assert_eq!(result.modified[0].first_remaining(), Some(page.clone()));
+        assert_eq!(result.modified[0].first_still_modified(), Some(page.clone()));
         fs::write(&page, "one").unwrap();
-        assert_eq!(result.modified[0].first_remaining(), None);
+        assert_eq!(result.modified[0].first_still_modified(), None);
     }
 
     #[test]

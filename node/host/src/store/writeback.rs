@@ -30,7 +30,7 @@ pub(super) struct Writeback(Mutex<Steps>);
 #[derive(Debug, Default)]
 struct Steps {
     /// Last write of each complete step, the oldest first.
-    ends: VecDeque<Write>,
+    last_writes: VecDeque<Write>,
     /// Bytes written in the current step.
     bytes: u64,
 }
@@ -38,14 +38,14 @@ struct Steps {
 impl Writeback {
     /// Records a write, and waits if the disk is too far behind.
     pub fn throttle(&self, file: Arc<File>, range: Range<u64>) -> io::Result<()> {
-        let due = lock_ignoring_poison(&self.0).add((file, range));
-        due.map_or(Ok(()), |(file, range)| disk::await_writeback(&file, range))
+        let write_to_await = lock_ignoring_poison(&self.0).add((file, range));
+        write_to_await.map_or(Ok(()), |(file, range)| disk::await_writeback(&file, range))
     }
 
     /// Closes the files of all recorded writes. An executable cannot be started while it is open
     /// for writing.
     pub fn close(&self) {
-        lock_ignoring_poison(&self.0).ends.clear();
+        lock_ignoring_poison(&self.0).last_writes.clear();
     }
 }
 
@@ -57,8 +57,8 @@ impl Steps {
             return None;
         }
         self.bytes = 0;
-        self.ends.push_back(write);
-        if self.ends.len() > STEPS_MAX { self.ends.pop_front() } else { None }
+        self.last_writes.push_back(write);
+        if self.last_writes.len() > STEPS_MAX { self.last_writes.pop_front() } else { None }
     }
 }
 

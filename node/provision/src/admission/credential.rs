@@ -21,13 +21,15 @@ pub async fn issue(
     mut rights: Rights,
     expires: Option<UnixTime>,
 ) -> Result<Signer, CommandError> {
-    let root = token::mesh_key(context)?;
+    let root_key = token::mesh_key(context)?;
     let key = SecretKey::from_seed(keys::random_seed().map_err(CommandError::error)?);
     let permissions = std::mem::take(&mut rights.permissions);
-    let signer = Signer::issue(&root, key, name, rights, expires);
+    let signer = Signer::issue(&root_key, key, name, rights, expires);
     let credential = match permissions.is_empty() {
         true => signer.signed_credential().clone(),
-        false => SignedCredential::issue(&root, &signer.credential().with_permissions(permissions)),
+        false => {
+            SignedCredential::issue(&root_key, &signer.credential().with_permissions(permissions))
+        }
     };
     // Without this entry, the key could not be listed or revoked before its first use.
     announce(context, credential).await?;
@@ -46,31 +48,32 @@ pub async fn grant_deploy(
             Scope::Only(list.iter().filter_map(|it| it.parse().ok()).collect_set())
         })
     }
-    let known =
+    let stored_credential =
         context.client.credentials().await?.into_iter().find(|it| it.key == key.to_string());
-    let known = known.filter(|it| !it.is_revoked).ok_or_else(|| {
+    let stored_credential = stored_credential.filter(|it| !it.is_revoked).ok_or_else(|| {
         CommandError::refused("the key of that server is revoked. Give it another: baton key new, and there baton key use")
     })?;
-    let (deployments, groups) = (scope(Some(known.deployments)), scope(known.groups));
+    let (deployments, groups) =
+        (scope(Some(stored_credential.deployments)), scope(stored_credential.groups));
     if deployments.contains(group) || groups.contains(group) {
         return Ok(false);
     }
-    let (root, deployments) =
+    let (root_key, deployments) =
         (token::mesh_key(context)?, deployments.union(Scope::Only([group.clone()].into())));
     let credential = Credential {
-        mesh: MeshId(root.public()),
+        mesh: MeshId(root_key.public()),
         key,
-        name: known.name.parse().map_err(CommandError::error)?,
-        serial: known.serial.saturating_add(1),
-        expires: known.expires.map(UnixTime),
+        name: stored_credential.name.parse().map_err(CommandError::error)?,
+        serial: stored_credential.serial.saturating_add(1),
+        expires: stored_credential.expires.map(UnixTime),
         rights: Rights {
-            services: scope(known.services),
+            services: scope(stored_credential.services),
             deployments,
             groups,
-            permissions: known.permissions.into_iter().collect_set(),
+            permissions: stored_credential.permissions.into_iter().collect_set(),
         },
     };
-    announce(context, SignedCredential::issue(&root, &credential)).await.map(|()| true)
+    announce(context, SignedCredential::issue(&root_key, &credential)).await.map(|()| true)
 }
 
 /// Announces a new credential, or its revocation, to the mesh.

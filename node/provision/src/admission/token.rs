@@ -84,7 +84,7 @@ pub fn mesh_key(context: &ClientContext) -> Result<SecretKey, CommandError> {
 /// Makes a token, and announces it to the mesh.
 pub async fn issue(
     context: &ClientContext,
-    new: JoinTokenOptions,
+    options: JoinTokenOptions,
 ) -> Result<JoinToken, CommandError> {
     let dir = &context.data_dir;
     let root = mesh_key(context)?;
@@ -92,14 +92,14 @@ pub async fn issue(
     let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?;
     let mesh =
         mesh.ok_or_else(|| CommandError::refused("this node is in no mesh: baton init NAME"))?;
-    let mut contacts = voters(context).await?;
-    if !new.addresses.is_empty() {
-        contacts.addresses = new.addresses.iter().map(ToString::to_string).collect();
+    let mut contacts = voter_contacts(context).await?;
+    if !options.addresses.is_empty() {
+        contacts.addresses = options.addresses.iter().map(ToString::to_string).collect();
     }
-    let expires = UnixTime(unix_time().saturating_add(new.ttl).as_secs());
-    let role = if new.witness { MemberRole::Witness } else { MemberRole::Member };
+    let expires = UnixTime(unix_time().saturating_add(options.ttl).as_secs());
+    let role = if options.witness { MemberRole::Witness } else { MemberRole::Member };
     let secret = keys::random_seed().map_err(CommandError::error)?;
-    let terms = TokenTerms { expires, uses: new.uses, role, rights: new.rights() };
+    let terms = TokenTerms { expires, uses_max: options.uses, role, rights: options.rights() };
     let token = JoinToken::issue(&root, mesh.name, secret, terms, contacts);
     // Without this entry, the token could not be listed or withdrawn before its first use.
     let request = TokenRequest { grant: token.signed_grant(), person: user_name() };
@@ -109,17 +109,17 @@ pub async fn issue(
 
 /// Returns the voters that the running node knows, this node first. Joining machines trust only
 /// these.
-async fn voters(context: &ClientContext) -> Result<MeshContacts, CommandError> {
+async fn voter_contacts(context: &ClientContext) -> Result<MeshContacts, CommandError> {
     let client = &context.client;
     let query = async {
         let status = client.status().await?;
         let nodes = client.nodes().await?;
         Ok::<_, CommandError>((status, nodes))
     };
-    let (status, mut nodes) = query.await.map_err(|failed| {
+    let (status, mut nodes) = query.await.map_err(|error| {
         CommandError::refused(format!(
             "a token names the mesh's voters, and only the running node knows them. Start it first ({})",
-            failed.message
+            error.message
         ))
     })?;
     nodes.retain(|node| node.votes);

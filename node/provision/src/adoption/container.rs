@@ -43,22 +43,22 @@ pub(super) struct RunningContainer {
 
 impl RunningContainer {
     /// Queries the engine for everything that the request does not specify.
-    pub(super) async fn inspect(request: &AdoptOptions, name: &str) -> Result<Self, CommandError> {
-        let (engine, container) = image::inspect(request.engine, "container", name).await?;
+    pub(super) async fn inspect(options: &AdoptOptions, name: &str) -> Result<Self, CommandError> {
+        let (engine, container) = image::inspect(options.engine, "container", name).await?;
         let image = image::inspect(Some(engine), "image", &field_text(&container, "/Image")).await;
         // Docker's containerd store drops the image of a running container when another one gets
         // its tag.
-        let (_, image) = image.map_err(|failed| CommandError {
+        let (_, image) = image.map_err(|error| CommandError {
             message: format!(
                 "{}\nThe image of {name} becomes release 0. If {engine} no longer has it, create the container again from a present image",
-                failed.message
+                error.message
             ),
-            ..failed
+            ..error
         })?;
         let inspected = InspectedContainer { engine, container, image };
         check_adoptable(&inspected, name)?;
-        let port = request.port.map_or_else(|| only_port(&ports(&inspected)), Ok)?;
-        let (config, ready) = (inspected.config(port), find_probe(request, port, &[]).await?);
+        let port = options.port.map_or_else(|| only_port(&ports(&inspected)), Ok)?;
+        let (config, ready) = (inspected.config(port), find_probe(options, port, &[]).await?);
         if config.has_proxy() && matches!(ready, ReadinessProbe::Tcp(_)) {
             return Err(CommandError::refused(format!(
                 "no usual path answers at http://127.0.0.1:{port}: name one with --ready"
@@ -66,17 +66,17 @@ impl RunningContainer {
         }
         let changes =
             engine.query(&["container", "diff", name]).await.map_err(CommandError::error)?;
-        let added = changes.lines().filter_map(|line| line.strip_prefix("A "));
+        let added_paths = changes.lines().filter_map(|line| line.strip_prefix("A "));
         let is_scratch = |path: &str| {
             path == "/etc" || SCRATCH_DIRECTORIES.iter().any(|it| Path::new(path).starts_with(it))
         };
-        let written = added
+        let unpersisted_files = added_paths
             .filter(|path| !is_scratch(path) && !inspected.is_mounted(path))
             .map(str::to_owned)
             .collect();
         let name = config.name.clone().unwrap_or_default();
-        let env_file = request.config.with_file_name(format!("container-{name}.env"));
-        Ok(Self { config, port, env_file, name, ready, inspected, unpersisted_files: written })
+        let env_file = options.config.with_file_name(format!("container-{name}.env"));
+        Ok(Self { config, port, env_file, name, ready, inspected, unpersisted_files })
     }
 
     pub(super) fn describe(&self) -> String {
@@ -92,19 +92,19 @@ impl RunningContainer {
             ),
             format!("its variables stay on this server, in {}", self.env_file.display()),
         ];
-        let left_out = self.inspected.dropped_settings();
-        if !left_out.is_empty() {
+        let dropped_settings = self.inspected.dropped_settings();
+        if !dropped_settings.is_empty() {
             lines.push(format!(
                 "warning: later containers will not have: {}. See: {} inspect {name}. If the service needs one, add its option to \
                  `arguments` in node.toml",
-                left_out.join(", "),
+                dropped_settings.join(", "),
                 config.engine
             ));
         }
-        if let Some(named) = self.unpersisted_files.chunks(LISTED_FILES_MAX).next() {
+        if let Some(example_files) = self.unpersisted_files.chunks(LISTED_FILES_MAX).next() {
             lines.push(format!(
                 "warning: the first deployment deletes files that are in no volume, such as {}. See: {} diff {name}",
-                named.join(", "),
+                example_files.join(", "),
                 config.engine
             ));
         }
@@ -121,7 +121,7 @@ impl RunningContainer {
 
     /// Returns a `baton.toml` for the container.
     pub(super) fn definition(&self) -> String {
-        let literal = |word: String| toml::Value::from(word.replace("${", "$${"));
+        let escape_placeholders = |word: String| toml::Value::from(word.replace("${", "$${"));
         let line = |key: &str, value: Option<toml::Value>| {
             value.map(|it| format!("{key} = {it}\n")).unwrap_or_default()
         };
@@ -132,21 +132,24 @@ impl RunningContainer {
         let timeout = field_values(&self.inspected.container, "/Config/StopTimeout")
             .pop()
             .filter(|it| !it.starts_with('-'));
-        let inside = self
+        let port_binding = self
             .inspected
-            .published()
+            .published_ports()
             .into_iter()
-            .find(|[_, outside, _]| *outside == self.port.to_string());
+            .find(|[_, host_port, _]| *host_port == self.port.to_string());
         format!(
             "{}\n[container]\n{}{}\n[run]\n{}{}{}",
             base_definition(&self.name, &self.ready, self.port),
-            line("port", inside.and_then(|[.., port]| port.parse::<i64>().ok()).map(Into::into)),
+            line(
+                "port",
+                port_binding.and_then(|[.., port]| port.parse::<i64>().ok()).map(Into::into)
+            ),
             line("entrypoint", entrypoint.map(Into::into)),
             line(
                 "command",
                 (!command.is_empty()).then(|| command
                     .into_iter()
-                    .map(literal)
+                    .map(escape_placeholders)
                     .collect::<Vec<_>>()
                     .into())
             ),
@@ -156,7 +159,7 @@ impl RunningContainer {
     }
 
     /// Creates a temporary directory with the files of the first release.
-    pub(super) async fn files(&self) -> Result<CheckoutDir, CommandError> {
+    pub(super) async fn export_release_files(&self) -> Result<CheckoutDir, CommandError> {
         let files = temporary_directory()?;
         FileAccess::Public
             .write(files.path().join(SERVICE_FILE), self.definition())
@@ -179,19 +182,20 @@ impl RunningContainer {
             ("/config/Cmd", "/Config/Cmd"),
             ("/config/Entrypoint", "/Config/Entrypoint"),
         ];
-        if fields.iter().any(|(theirs, ours)| {
-            field_values(&config, theirs) != field_values(&self.inspected.image, ours)
+        if fields.iter().any(|(release_pointer, image_pointer)| {
+            field_values(&config, release_pointer)
+                != field_values(&self.inspected.image, image_pointer)
         }) {
             return Some("  it runs another image".to_owned());
         }
-        let command = |text: &str| {
+        let parse_command = |text: &str| {
             service::parse(text)
                 .ok()?
                 .spec
                 .and_then(|spec| Some((spec.container?.entrypoint, spec.run.command)))
         };
-        let theirs = read_service_file(tree).ok().flatten().unwrap_or_default();
-        (command(&theirs) != command(&self.definition()))
+        let release_definition = read_service_file(tree).ok().flatten().unwrap_or_default();
+        (parse_command(&release_definition) != parse_command(&self.definition()))
             .then(|| "  it runs another command".to_owned())
     }
 
@@ -246,11 +250,11 @@ fn check_adoptable(inspected: &InspectedContainer, name: &str) -> Result<(), Com
 /// Returns the TCP ports of the server at which the container accepts connections.
 fn ports(inspected: &InspectedContainer) -> BTreeSet<u16> {
     if field_text(&inspected.container, "/HostConfig/NetworkMode") == "host" {
-        let groups = std::fs::read_to_string(format!(
+        let cgroups = std::fs::read_to_string(format!(
             "/proc/{}/cgroup",
             field_text(&inspected.container, "/State/Pid")
         ));
-        return groups
+        return cgroups
             .unwrap_or_default()
             .lines()
             .filter_map(|line| {
@@ -259,6 +263,10 @@ fn ports(inspected: &InspectedContainer) -> BTreeSet<u16> {
             .flat_map(cgroup_ports)
             .collect_set();
     }
-    let published = inspected.published().into_iter().filter(|[.., inside]| !inside.contains('/'));
-    published.filter_map(|[_, outside, _]| outside.parse().ok()).collect_set()
+    // Only ports other than TCP have a suffix, such as `/udp`.
+    let tcp_bindings = inspected
+        .published_ports()
+        .into_iter()
+        .filter(|[.., container_port]| !container_port.contains('/'));
+    tcp_bindings.filter_map(|[_, host_port, _]| host_port.parse().ok()).collect_set()
 }

@@ -76,8 +76,8 @@ const IGNORED_FIELDS: [&str; 24] = [
     "Annotations",
 ];
 
-/// Options that the next container will not have, each with the field that shows it. A unit has no
-/// terminal and no input.
+/// Options that are lost when baton recreates the container, each with the field that shows it. A
+/// unit has no terminal and no input.
 const DROPPED_FIELDS: [(&str, &str); 4] = [
     ("/Config/Tty", "--tty"),
     ("/Config/OpenStdin", "--interactive"),
@@ -85,7 +85,8 @@ const DROPPED_FIELDS: [(&str, &str); 4] = [
     ("/Config/MacAddress", "--mac-address"),
 ];
 
-/// Options that the next container will not have, and that only podman's `CreateCommand` shows.
+/// Options that are lost when baton recreates the container, and that only podman's `CreateCommand`
+/// shows.
 const DROPPED_OPTIONS: [&str; 9] = [
     "--annotation",
     "--cgroupns",
@@ -99,10 +100,10 @@ const DROPPED_OPTIONS: [&str; 9] = [
 ];
 
 /// Length of the period for `--cpu-quota`, in microseconds, unless `--cpu-period` names one.
-const CPU_PERIOD: f64 = 100_000.0;
+const DEFAULT_CPU_PERIOD_MICROS: f64 = 100_000.0;
 
 /// Fields with settings that prevent an adoption, each with its name in messages.
-const UNSUPPORTED: [(&str, &str); 7] = [
+const UNSUPPORTED_FIELDS: [(&str, &str); 7] = [
     ("/Config/Labels/baton.release", "a unit that baton has written"),
     ("/HostConfig/Links", "--link"),
     ("/HostConfig/DeviceRequests", "--gpus"),
@@ -177,7 +178,7 @@ impl InspectedContainer {
         let is_anonymous = |mount: &Value| field_text(mount, "/Name").len() == 64;
         let loses_volume =
             self.get("/HostConfig/AutoRemove").is_some() && self.items("/Mounts").any(is_anonymous);
-        let others = [
+        let other_blockers = [
             (
                 self.items("/HostConfig/Mounts")
                     .any(|mount| !field_text(mount, "/VolumeOptions/Subpath").is_empty()),
@@ -190,8 +191,8 @@ impl InspectedContainer {
                 "the network of another container",
             ),
         ];
-        let fields = UNSUPPORTED.map(|(pointer, name)| (self.get(pointer).is_some(), name));
-        fields.into_iter().chain(others).find_map(|(is_used, name)| is_used.then_some(name))
+        let fields = UNSUPPORTED_FIELDS.map(|(pointer, name)| (self.get(pointer).is_some(), name));
+        fields.into_iter().chain(other_blockers).find_map(|(is_used, name)| is_used.then_some(name))
     }
 
     /// Returns the lines `NAME=value` that the container was started with.
@@ -227,18 +228,19 @@ impl InspectedContainer {
     }
 
     /// Returns the published ports as `[host address, host port, container port]`.
-    pub(super) fn published(&self) -> Vec<[String; 3]> {
-        let all = self.entries("/HostConfig/PortBindings").flat_map(|(inside, bindings)| {
-            let inside = inside.trim_end_matches("/tcp");
-            bindings.as_array().into_iter().flatten().map(move |binding| {
-                [
-                    field_text(binding, "/HostIp"),
-                    field_text(binding, "/HostPort"),
-                    inside.to_owned(),
-                ]
-            })
-        });
-        all.collect()
+    pub(super) fn published_ports(&self) -> Vec<[String; 3]> {
+        let ports =
+            self.entries("/HostConfig/PortBindings").flat_map(|(container_port, bindings)| {
+                let container_port = container_port.trim_end_matches("/tcp");
+                bindings.as_array().into_iter().flatten().map(move |binding| {
+                    [
+                        field_text(binding, "/HostIp"),
+                        field_text(binding, "/HostPort"),
+                        container_port.to_owned(),
+                    ]
+                })
+            });
+        ports.collect()
     }
 
     /// Returns the server's settings for a container like this one, whose service has this port.
@@ -247,23 +249,24 @@ impl InspectedContainer {
         let (settings, id) = (settings.unwrap_or(&Value::Null), field_text(&self.container, "/Id"));
         let network = network.cloned().or_else(|| self.get("/HostConfig/NetworkMode"));
         // Docker 29.0 and 29.1 print an empty address for a container without a fixed one.
-        let is_fixed =
+        let has_fixed_ip =
             self.was_given("--ip") || !field_text(settings, "/IPAMConfig/IPv4Address").is_empty();
         // Engines refuse --cpu-quota beside --cpus, which a release may set. Both mean the same.
-        let quota = self
-            .number("CpuQuota")
-            .map(|micros| micros / self.number("CpuPeriod").unwrap_or(CPU_PERIOD));
-        let cpus = self.number("NanoCpus").map(|nanos| nanos / 1e9).or(quota);
+        let quota = self.numeric_limit("CpuQuota").map(|micros| {
+            micros / self.numeric_limit("CpuPeriod").unwrap_or(DEFAULT_CPU_PERIOD_MICROS)
+        });
+        let cpus = self.numeric_limit("NanoCpus").map(|nanos| nanos / 1e9).or(quota);
+        // Engines add the container's short id (12 digits) as an alias. It is not carried over.
         ContainerConfig {
             engine: self.engine,
             name: self.get("/Name").map(|name| name.trim_start_matches('/').to_owned()),
             network: network.filter(|name| !["bridge", "podman"].contains(&name.as_str())),
-            ip: is_fixed.then(|| field_text(settings, "/IPAddress")),
+            ip: has_fixed_ip.then(|| field_text(settings, "/IPAddress")),
             aliases: field_values(settings, "/Aliases")
                 .into_iter()
                 .filter(|alias| Some(alias.as_str()) != id.get(..12))
                 .collect(),
-            ports: self.published().into_iter().map(|it| port_mapping(it, port)).collect(),
+            ports: self.published_ports().into_iter().map(|it| port_mapping(it, port)).collect(),
             volumes: self.items("/Mounts").filter_map(volume_mapping).collect(),
             user: self.overrides("/Config/User").pop(),
             memory: self.get("/HostConfig/Memory"),
@@ -273,23 +276,23 @@ impl InspectedContainer {
     }
 
     /// Returns a numeric field of `HostConfig`, if it is positive and so sets a limit.
-    fn number(&self, field: &str) -> Option<f64> {
+    fn numeric_limit(&self, field: &str) -> Option<f64> {
         self.get(&format!("/HostConfig/{field}"))?.parse().ok().filter(|it: &f64| *it > 0.0)
     }
 
-    /// Returns the settings that the next container will not have. A field that baton does not know
-    /// is listed under the engine's name for it.
+    /// Returns the settings that are lost when baton recreates the container. A field that baton
+    /// does not know is listed under the engine's name for it.
     pub(super) fn dropped_settings(&self) -> Vec<String> {
         let has = |value: &Value, pointer: &str| !field_values(value, pointer).is_empty();
         let fields =
             DROPPED_FIELDS.iter().filter(|(pointer, _)| !self.overrides(pointer).is_empty());
-        let given = DROPPED_OPTIONS.into_iter().filter(|it| self.was_given(it));
-        let mut names = fields.map(|(_, name)| *name).chain(given).collect_set();
+        let given_options = DROPPED_OPTIONS.into_iter().filter(|it| self.was_given(it));
+        let mut names = fields.map(|(_, name)| *name).chain(given_options).collect_set();
         let networks = || self.entries("/NetworkSettings/Networks").map(|(_, it)| it);
         let is_published = |port: &str| {
             self.entries("/HostConfig/PortBindings").any(|(it, _)| port.starts_with(it))
         };
-        let others = [
+        let other_settings = [
             (networks().any(|it| has(it, "/IPAMConfig/IPv6Address")), "--ip6"),
             (networks().any(|it| has(it, "/IPAMConfig/LinkLocalIPs")), "--link-local-ip"),
             (networks().any(|it| has(it, "/DriverOpts")), "the driver options of --network"),
@@ -308,21 +311,23 @@ impl InspectedContainer {
                 "the options of --mount",
             ),
         ];
-        names.extend(others.into_iter().filter_map(|(is_used, name)| is_used.then_some(name)));
+        names.extend(
+            other_settings.into_iter().filter_map(|(is_used, name)| is_used.then_some(name)),
+        );
         let is_known = |field: &str| {
             IGNORED_FIELDS.contains(&field) || OPTIONS.iter().any(|(it, ..)| *it == field)
         };
-        let unknown =
+        let unknown_fields =
             self.entries("/HostConfig").filter(|(field, value)| !is_known(field) && has(value, ""));
-        let unknown = unknown.map(|(field, _)| format!("HostConfig.{field}"));
-        names.into_iter().map(str::to_owned).chain(unknown).collect()
+        let unknown_fields = unknown_fields.map(|(field, _)| format!("HostConfig.{field}"));
+        names.into_iter().map(str::to_owned).chain(unknown_fields).collect()
     }
 
     /// Whether podman has recorded an option in the command that created the container.
     fn was_given(&self, option: &str) -> bool {
         field_values(&self.container, "/Config/CreateCommand")
             .iter()
-            .any(|word| word.split('=').next() == Some(option))
+            .any(|arg| arg.split('=').next() == Some(option))
     }
 
     fn arguments(&self) -> Vec<String> {
@@ -338,17 +343,21 @@ impl InspectedContainer {
         for (field, option, defaults) in OPTIONS {
             add(option, field_values(&self.container, &format!("/HostConfig/{field}")), defaults);
         }
-        let (id, server) = (field_text(&self.container, "/Id"), rustix::system::uname());
+        let (id, uname) = (field_text(&self.container, "/Id"), rustix::system::uname());
         add(
             "hostname",
             self.overrides("/Config/Hostname"),
-            &[id.get(..12).unwrap_or_default(), &server.nodename().to_string_lossy()],
+            &[id.get(..12).unwrap_or_default(), &uname.nodename().to_string_lossy()],
         );
         // By default, engines allow as much swap as memory.
-        let usual =
-            self.number("Memory").map(|bytes| (bytes * 2.0).to_string()).unwrap_or_default();
-        if !usual.is_empty() {
-            add("memory-swap", field_values(&self.container, "/HostConfig/MemorySwap"), &[&usual]);
+        let default_swap =
+            self.numeric_limit("Memory").map(|bytes| (bytes * 2.0).to_string()).unwrap_or_default();
+        if !default_swap.is_empty() {
+            add(
+                "memory-swap",
+                field_values(&self.container, "/HostConfig/MemorySwap"),
+                &[&default_swap],
+            );
         }
         // For Docker, 0 turns swapping off. For podman, it means that nothing is set.
         let swappiness = self.container.pointer("/HostConfig/MemorySwappiness");
@@ -383,11 +392,12 @@ impl InspectedContainer {
     }
 
     fn tmpfs_mounts(&self) -> Vec<String> {
-        let short = field_values(&self.container, "/HostConfig/Tmpfs")
+        let from_tmpfs_option = field_values(&self.container, "/HostConfig/Tmpfs")
             .into_iter()
             .map(|entry| entry.trim_end_matches('=').replacen('=', ":", 1));
-        let long = self.items("/HostConfig/Mounts").filter(|it| field_text(it, "/Type") == "tmpfs");
-        short.chain(long.map(|it| field_text(it, "/Target"))).collect()
+        let from_mount_option =
+            self.items("/HostConfig/Mounts").filter(|it| field_text(it, "/Type") == "tmpfs");
+        from_tmpfs_option.chain(from_mount_option.map(|it| field_text(it, "/Target"))).collect()
     }
 
     /// Returns the signal that stops the container, unless it is the usual one or that of the
@@ -408,13 +418,13 @@ impl InspectedContainer {
     }
 }
 
-fn port_mapping([address, outside, inside]: [String; 3], port: u16) -> String {
-    let outside = if outside == port.to_string() { PORT_VARIABLE } else { &outside };
+fn port_mapping([address, host_port, container_port]: [String; 3], service_port: u16) -> String {
+    let host_port = if host_port == service_port.to_string() { PORT_VARIABLE } else { &host_port };
     match address.as_str() {
-        "" if outside.is_empty() => inside,
-        "" => format!("{outside}:{inside}"),
-        _ if address.contains(':') => format!("[{address}]:{outside}:{inside}"),
-        _ => format!("{address}:{outside}:{inside}"),
+        "" if host_port.is_empty() => container_port,
+        "" => format!("{host_port}:{container_port}"),
+        _ if address.contains(':') => format!("[{address}]:{host_port}:{container_port}"),
+        _ => format!("{address}:{host_port}:{container_port}"),
     }
 }
 

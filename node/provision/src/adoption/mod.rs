@@ -1,5 +1,6 @@
 //! Adoption: baton takes over a service that already runs under systemd or in a container, without
-//! a restart. [`unadopt`] reverses it.
+//! a restart. [`unadopt`] reverses it. If a restart is needed after all, it waits for a permit (the
+//! mesh's permission to take this server out of service).
 //!
 //! - `service` inspects a systemd unit and its processes. `persist_paths` finds the files that
 //!   belong to the server and not to a release.
@@ -102,7 +103,7 @@ const REPLACE_MARKER: &str = "to-replace";
 struct Adoption<'a> {
     context: &'a ClientContext,
     group: &'a GroupName,
-    subject: AdoptionTarget,
+    target: AdoptionTarget,
     settings: GroupConfig,
     config_file: &'a Path,
     /// Text of the config file before the adoption.
@@ -113,74 +114,79 @@ struct Adoption<'a> {
 }
 
 /// Adopts the service on this server, unless that is done already.
-pub async fn run(context: &ClientContext, request: &AdoptOptions) -> CommandResult {
-    if is_adopted(request)? {
-        context.console.print(&format!("{} was adopted here already", request.name()));
-        let config = load_config(&request.config)?;
-        let state_dir = config.run_dir.join(request.group.as_str());
+pub async fn run(context: &ClientContext, options: &AdoptOptions) -> CommandResult {
+    if is_adopted(options)? {
+        context.console.print(&format!("{} was adopted here already", options.name()));
+        let config = load_config(&options.config)?;
+        let state_dir = config.run_dir.join(options.group.as_str());
         if state_dir.join(REPLACE_MARKER).exists()
-            && !current_link(&config.data_dir, &request.group).exists()
+            && !current_link(&config.data_dir, &options.group).exists()
         {
-            return replace_files(context, &request.group, &state_dir).await;
+            return replace_files(context, &options.group, &state_dir).await;
         }
         return Ok(Exit::Done);
     }
-    adopt(context, request).await
+    adopt(context, options).await
 }
 
 /// Returns whether this service was adopted completely before. Rejects a group whose service baton
 /// runs already.
-fn is_adopted(request: &AdoptOptions) -> Result<bool, CommandError> {
-    let (group, config) = (&request.group, load_config(&request.config)?);
+fn is_adopted(options: &AdoptOptions) -> Result<bool, CommandError> {
+    let (group, config) = (&options.group, load_config(&options.config)?);
     let Some(GroupConfig { unit, container, workers, together, .. }) = config.groups.get(group)
     else {
         return Ok(false);
     };
     let name = container.as_ref().and_then(|it| it.name.as_ref()).unwrap_or(&unit.name);
-    let is_done = name == request.name()
+    let is_fully_adopted = name == options.name()
         && AdoptionRecord::load(&config.run_dir.join(group.as_str())).is_some();
     let has_release = current_link(&config.data_dir, group).exists();
-    if !is_done && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
+    if !is_fully_adopted && !unit.is_adopted() && has_release && unit_file::path(unit).exists() {
         let text = format!("{group} is the group of {}, which runs here already", unit.name);
         return Err(CommandError::refused(text));
     }
-    if let Some(other) = request.together.iter().find(|it| is_done && !together.contains(it)) {
+    if let Some(missing_unit) =
+        options.together.iter().find(|it| is_fully_adopted && !together.contains(it))
+    {
         return Err(CommandError::refused(format!(
-            "{name} was adopted without {other}. In {}, write together = {:?}, and run: baton config reload",
-            request.config.display(),
-            request.together
+            "{name} was adopted without {missing_unit}. In {}, write together = {:?}, and run: baton config reload",
+            options.config.display(),
+            options.together
         )));
     }
-    match request.units.iter().skip(1).find(|worker| is_done && !workers.contains(worker)) {
+    match options.units.iter().skip(1).find(|worker| is_fully_adopted && !workers.contains(worker))
+    {
         Some(worker) => Err(CommandError::refused(format!(
             "{name} was adopted without {worker}. In {}, write units = {:?}, and run: baton config reload",
-            request.config.display(),
-            request.units
+            options.config.display(),
+            options.units
         ))),
-        None => Ok(is_done),
+        None => Ok(is_fully_adopted),
     }
 }
 
-async fn adopt(context: &ClientContext, request: &AdoptOptions) -> CommandResult {
-    let AdoptOptions { group, config: config_file, .. } = request;
-    let subject = AdoptionTarget::inspect(request).await?;
+async fn adopt(context: &ClientContext, options: &AdoptOptions) -> CommandResult {
+    let AdoptOptions { group, config: config_file, .. } = options;
+    let target = AdoptionTarget::inspect(options).await?;
     let status = context.client.status().await?;
-    let known = status.group(group);
-    let version = known.and_then(|group| group.version.clone());
-    let before = baton_host::config::read(config_file).map_err(|error| {
+    let group_status = status.group(group);
+    let version = group_status.and_then(|group| group.version.clone());
+    let original_config = baton_host::config::read(config_file).map_err(|error| {
         CommandError::refused(format!("{}: {error}; name it with --config", config_file.display()))
     })?;
-    let after = subject.updated_config(&before, group);
-    let after = after
+    let updated_config = target.updated_config(&original_config, group);
+    let updated_config = updated_config
         .map_err(|error| CommandError::refused(format!("{}: {error}", config_file.display())))?;
-    let definition = subject.missing_definition().filter(|_| version.is_none());
-    context.console.print(&subject.describe());
-    if request.dry_run {
-        context.console.print(&format!("\nwould write {}:\n\n{after}", config_file.display()));
+    let definition = target.missing_definition().filter(|_| version.is_none());
+    context.console.print(&target.describe());
+    if options.dry_run {
+        context
+            .console
+            .print(&format!("\nwould write {}:\n\n{updated_config}", config_file.display()));
         if let Some((path, text)) = &definition {
             context.console.print(&format!("would write {}:\n\n{text}", path.display()));
         }
-        context.console.print(&subject.preview());
+        context.console.print(&target.preview());
         return Ok(Exit::Done);
     }
     if version.is_none() && local_signer(context)?.is_none() {
@@ -194,41 +200,41 @@ async fn adopt(context: &ClientContext, request: &AdoptOptions) -> CommandResult
     if let Some((path, text)) = definition {
         write(&path, &text)?;
     }
-    write(config_file, &after)?;
+    write(config_file, &updated_config)?;
     let config = match load_config(config_file) {
         Ok(config) => config,
-        Err(failed) => {
-            write(config_file, &before)?;
-            return Err(failed);
+        Err(error) => {
+            write(config_file, &original_config)?;
+            return Err(error);
         }
     };
     let adoption = Adoption {
         context,
         group,
-        subject,
+        target,
         settings: config
             .groups
             .get(group)
             .cloned()
             .ok_or_else(|| CommandError::error("the group was not written"))?,
         config_file,
-        original_config: before,
+        original_config,
         state_dir: config.run_dir.join(group.as_str()),
         data_dir: config.data_dir,
     };
-    let adopted = adoption.complete(version, request.replace).await;
+    let result = adoption.complete(version, options.replace).await;
     // After a timeout or Ctrl-C, a restart may still be under way. The server must stay in the
     // group until it is over.
-    if adopted.as_ref().is_err_and(|failed| failed.exit != Exit::TimedOut) {
+    if result.as_ref().is_err_and(|error| error.exit != Exit::TimedOut) {
         adoption.undo().await?;
     }
-    adopted
+    result
 }
 
 impl Adoption<'_> {
     /// Lets the daemon take over. `version` is that of the group's release, if it has one.
     async fn complete(&self, version: Option<String>, replace: bool) -> CommandResult {
-        if let AdoptionTarget::Container(container) = &self.subject {
+        if let AdoptionTarget::Container(container) = &self.target {
             container.start_watcher(&self.settings.unit, &self.data_dir).await?;
         }
         restart_daemon(self.context).await?;
@@ -248,16 +254,16 @@ impl Adoption<'_> {
         let is_taken = releases.iter().any(|release| release.version == FIRST_VERSION);
         let version =
             (!is_taken).then(|| FIRST_VERSION.parse()).transpose().map_err(CommandError::error)?;
-        let (directory, image) = (&self.settings.unit.directory, self.image().await?);
+        let (directory, image) = (&self.settings.unit.directory, self.export_image_files().await?);
         let source = image.as_ref().map_or(directory.as_path(), CheckoutDir::path).to_owned();
-        let request =
+        let seed_request =
             SeedRequest { source, service: None, version, origin: None, build: None, job: None };
-        let seeded = client.seed(&request).await?;
+        let seeded = client.seed(&seed_request).await?;
         if let Some(reason) = seeded.obstacle {
             return Err(CommandError { message: reason, exit: Exit::NoQuorum });
         }
         let release = parse_release_id(&seeded.release)?;
-        self.record(release)?;
+        self.record_adoption(release)?;
         let content = match image {
             Some(_) => format!("the image of the container ({})", format_bytes(seeded.size_bytes)),
             None => format!("{} ({} files)", directory.display(), seeded.files),
@@ -276,34 +282,34 @@ impl Adoption<'_> {
         wait(self.context, self.group, started.rollout, MEMBERSHIP_TIMEOUT).await
     }
 
-    async fn image(&self) -> Result<Option<CheckoutDir>, CommandError> {
-        let AdoptionTarget::Container(container) = &self.subject else { return Ok(None) };
+    async fn export_image_files(&self) -> Result<Option<CheckoutDir>, CommandError> {
+        let AdoptionTarget::Container(container) = &self.target else { return Ok(None) };
         self.context.console.print("reading the image");
-        container.files().await.map(Some)
+        container.export_release_files().await.map(Some)
     }
 
     /// Adds this server to a group that has a release.
     async fn join_existing_group(&self, version: &str, replace: bool) -> CommandResult {
         let (release, tree) = self.wait_for_release(version).await?;
-        let difference = self.subject.difference(&tree, version)?;
+        let difference = self.target.difference(&tree, version)?;
         if let Some(difference) = difference.as_ref().filter(|_| !replace) {
             return Err(CommandError::refused(format!(
                 "{difference}\nThe service was not touched. To replace it by a restart under a permit, add --replace"
             )));
         }
         if difference.is_some() {
-            let marked = FileAccess::Private
+            let marker_result = FileAccess::Private
                 .ensure_directory(&self.state_dir)
                 .and_then(|()| FileAccess::Private.write(self.state_dir.join(REPLACE_MARKER), ""));
-            marked.map_err(CommandError::error)?;
-            self.record(release)?;
+            marker_result.map_err(CommandError::error)?;
+            self.record_adoption(release)?;
             self.context
                 .console
                 .print(&format!("restarting with release {version} under a permit"));
             return replace_files(self.context, self.group, &self.state_dir).await;
         }
         let _ = std::fs::remove_file(self.state_dir.join(REPLACE_MARKER)); // of an adoption that was undone
-        self.record(release)?;
+        self.record_adoption(release)?;
         wait_until_counted(self.context, self.group).await?;
         self.context
             .console
@@ -336,15 +342,15 @@ impl Adoption<'_> {
             let group = status.group(self.group);
             let service = group.and_then(|group| group.service.clone());
             let releases = self.context.client.releases().await?;
-            let staged = releases.iter().find(|release| {
+            let local_release = releases.iter().find(|release| {
                 release.staged_here
                     && release.version == version
                     && Some(&release.service) == service.as_ref()
             });
-            if let Some(staged) = staged {
+            if let Some(local_release) = local_release {
                 return Ok((
-                    parse_release_id(&staged.id)?,
-                    release_tree_path(&self.data_dir, staged),
+                    parse_release_id(&local_release.id)?,
+                    release_tree_path(&self.data_dir, local_release),
                 ));
             }
             if Instant::now() >= deadline {
@@ -356,7 +362,7 @@ impl Adoption<'_> {
 
     /// Records which release the service's existing files correspond to, so that the daemon knows
     /// what runs.
-    fn record(&self, release: ReleaseId) -> Result<(), CommandError> {
+    fn record_adoption(&self, release: ReleaseId) -> Result<(), CommandError> {
         AdoptionRecord { release, is_unadopting: false }
             .store(&self.state_dir)
             .map_err(CommandError::error)
@@ -370,7 +376,7 @@ impl Adoption<'_> {
     }
 }
 
-/// Waits until the service counts as a member of the group.
+/// Waits until the service counts as a healthy member of the group.
 async fn wait_until_counted(
     context: &ClientContext,
     group: &GroupName,
@@ -379,12 +385,12 @@ async fn wait_until_counted(
     let local_name = daemon::await_admission(context).await?;
     loop {
         let rollout = context.client.rollout(&group, &RolloutQuery::default()).await?;
-        let here = rollout.nodes.iter().find(|node| node.name == local_name);
-        if here.is_some_and(|node| node.standing == MemberState::Counted) {
+        let local_node = rollout.nodes.iter().find(|node| node.name == local_name);
+        if local_node.is_some_and(|node| node.standing == MemberState::Counted) {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            let condition = here.and_then(|node| node.condition.clone()).unwrap_or_default();
+            let condition = local_node.and_then(|node| node.condition.clone()).unwrap_or_default();
             let text = format!("the service is not a member of {group} yet: {condition}");
             return Err(CommandError::error(text));
         }
@@ -422,8 +428,8 @@ pub async fn leave(
 ) -> Result<(), CommandError> {
     write(config_file, config)?;
     restart_daemon(context).await?;
-    let request = AdminRequest { person: user_name() };
-    context.client.leave_group(&group, &request).await.map(drop)
+    let options = AdminRequest { person: user_name() };
+    context.client.leave_group(&group, &options).await.map(drop)
 }
 
 /// Restarts the daemon, so that it reads its config file. The services keep running.

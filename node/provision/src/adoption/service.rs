@@ -49,27 +49,31 @@ pub(super) struct InspectedService {
 
 impl InspectedService {
     /// Queries systemd and the kernel for everything that the request does not specify.
-    pub(super) async fn inspect(request: &AdoptOptions) -> Result<Self, CommandError> {
+    pub(super) async fn inspect(options: &AdoptOptions) -> Result<Self, CommandError> {
         let (name, workers) =
-            (request.name(), request.units.iter().skip(1).cloned().collect::<Vec<_>>());
+            (options.name(), options.units.iter().skip(1).cloned().collect::<Vec<_>>());
         let mut systemd = Systemd::default();
-        let process = main_pid(&mut systemd, name).await?;
-        for other in workers.iter().chain(&request.together) {
-            main_pid(&mut systemd, other).await?;
+        let pid = main_pid(&mut systemd, name).await?;
+        for other_unit in workers.iter().chain(&options.together) {
+            main_pid(&mut systemd, other_unit).await?;
         }
         let settings = systemd.settings(name).await.map_err(CommandError::error)?;
-        let directory = directory(request, &settings)?;
-        let mut persist = match request.persist.as_slice() {
-            [] => persist_paths::propose(&directory, process, settings.started),
-            named => named.to_vec(),
+        let directory = service_directory(options, &settings)?;
+        let mut persist = match options.persist.as_slice() {
+            [] => persist_paths::propose(&directory, pid, settings.started_at),
+            given_paths => given_paths.to_vec(),
         };
         // systemd reads these files at their path on the server, before the unit sees its release.
         // A release may not contain them.
-        for unit in request.units.iter().chain(&request.together) {
+        for unit in options.units.iter().chain(&options.together) {
             for file in systemd.environment_files(unit).await.map_err(CommandError::error)? {
-                let Ok(below) = file.strip_prefix(&directory) else { continue };
-                if file.exists() && !persist.iter().any(|kept| below.starts_with(kept)) {
-                    persist.push(below.display().to_string());
+                let Ok(relative_path) = file.strip_prefix(&directory) else { continue };
+                if file.exists()
+                    && !persist
+                        .iter()
+                        .any(|persisted_path| relative_path.starts_with(persisted_path))
+                {
+                    persist.push(relative_path.display().to_string());
                 }
             }
         }
@@ -79,17 +83,20 @@ impl InspectedService {
             let text = format!("--persist {}: is not in {directory}", missing.display());
             return Err(CommandError::refused(text));
         }
-        let port = choose_port(request, &cgroup_ports(&settings.cgroup))?;
-        let others = [workers.as_slice(), &request.together].concat();
-        let listeners = listener::on_port(port, &ServiceProcesses::Units { main: process, others })
-            .map_err(CommandError::refused)?;
+        let port = choose_port(options, &cgroup_ports(&settings.cgroup))?;
+        let other_units = [workers.as_slice(), &options.together].concat();
+        let listeners = listener::listeners_on_port(
+            port,
+            &ServiceProcesses::Units { main_pid: pid, other_units },
+        )
+        .map_err(CommandError::refused)?;
         let port_owner =
             foreign_listener(&listeners, None).map(|(_, it)| it.port_owner_value().to_owned());
         let archives = persist_paths::web_archives(&unit.directory);
-        let ready = find_probe(request, port, &archives).await?;
+        let ready = find_probe(options, port, &archives).await?;
         let user = if settings.user.is_empty() { "root".to_owned() } else { settings.user };
         let (together, private_because) =
-            (request.together.clone(), private_reason(request, &unit)?);
+            (options.together.clone(), private_reason(options, &unit)?);
         Ok(Self {
             unit,
             workers,
@@ -99,7 +106,7 @@ impl InspectedService {
             port_owner,
             user,
             ready,
-            host: request.host.clone(),
+            host: options.host.clone(),
             archives,
         })
     }
@@ -107,7 +114,7 @@ impl InspectedService {
     pub(super) fn describe(&self) -> String {
         let ready = describe_probe(&self.ready);
         let persist: Vec<_> = self.unit.persist.iter().map(|it| it.display().to_string()).collect();
-        let kept = match persist.as_slice() {
+        let persist_text = match persist.as_slice() {
             [] => "nothing in it belongs to the server".to_owned(),
             paths => format!("paths that stay on the server: {}", paths.join(", ")),
         };
@@ -124,7 +131,7 @@ impl InspectedService {
         };
         let owner = self.port_owner.as_ref().map(|it| format!(" of {it}")).unwrap_or_default();
         format!(
-            "{}: {}, user {}, port {}{owner}, {ready}; {kept}{together}{visibility}{warning}",
+            "{}: {}, user {}, port {}{owner}, {ready}; {persist_text}{together}{visibility}{warning}",
             self.unit.name,
             self.unit.directory.display(),
             self.user,
@@ -137,9 +144,13 @@ impl InspectedService {
         let name = self.unit.name.split(['.', '@']).next().unwrap_or_default();
         let mut text = base_definition(name, &self.ready, self.port);
         if !self.archives.is_empty() {
-            let unpacked =
+            let unpacked_directories =
                 toml::Value::from(Vec::from_iter(self.archives.iter().map(|it| format!("/{it}/"))));
-            text = text.replacen("\n\n[ready]", &format!("\nexclude = {unpacked}\n\n[ready]"), 1);
+            text = text.replacen(
+                "\n\n[ready]",
+                &format!("\nexclude = {unpacked_directories}\n\n[ready]"),
+                1,
+            );
         }
         let host = self.host.as_deref().filter(|_| matches!(self.ready, ReadinessProbe::Http(_)));
         text + &host.map(|name| format!("host = {}\n", toml::Value::from(name))).unwrap_or_default()
@@ -149,40 +160,44 @@ impl InspectedService {
 /// Returns why other processes cannot see releases in the directory, if they cannot. Rejects units
 /// and files that belong to another group.
 fn private_reason(
-    request: &AdoptOptions,
+    options: &AdoptOptions,
     unit: &UnitConfig,
 ) -> Result<Option<String>, CommandError> {
-    let config = super::load_config(&request.config)?;
+    let config = super::load_config(&options.config)?;
     let mut reason = None;
-    for (name, other) in &config.groups {
-        if *name == request.group {
+    for (name, other_group) in &config.groups {
+        if *name == options.group {
             continue;
         }
         // A unit has only one drop-in file from baton, so two groups would overwrite each other's.
-        let (theirs, mut ours) =
-            (other.unit_names(), request.units.iter().chain(&request.together));
-        if let Some(taken) = ours.find(|it| theirs.contains(it)) {
+        let (other_units, mut requested_units) =
+            (other_group.unit_names(), options.units.iter().chain(&options.together));
+        if let Some(taken_unit) = requested_units.find(|it| other_units.contains(it)) {
             return Err(CommandError::refused(format!(
-                "{taken} belongs to the group {name} already. To end that: baton unadopt -g {name}"
+                "{taken_unit} belongs to the group {name} already. To end that: baton unadopt -g {name}"
             )));
         }
-        let shows = GroupDirectory::new(&other.unit.directory, &other.unit.persist).has_views();
-        if shows && other.unit.covers(unit) {
+        let other_shows_releases =
+            GroupDirectory::new(&other_group.unit.directory, &other_group.unit.persist).has_views();
+        if other_shows_releases && other_group.unit.covers(unit) {
             return Err(CommandError::refused(format!(
                 "{} is among the files of the group {name}. If {} runs from the same files, add it to units or together in [groups.{name}]",
                 unit.directory.display(),
                 unit.name
             )));
         }
-        if unit.covers(&other.unit) || other.unit.covers(unit) {
+        if unit.covers(&other_group.unit) || other_group.unit.covers(unit) {
             reason = Some(format!("the group {name} uses the same files"));
         }
     }
-    let is_mounted = mounts::points()
-        .is_ok_and(|all| unit.directory.canonicalize().is_ok_and(|it| all.contains(&it)));
-    let is_apart =
+    let is_mounted = mounts::points().is_ok_and(|mount_points| {
+        unit.directory.canonicalize().is_ok_and(|it| mount_points.contains(&it))
+    });
+    let is_on_other_mount =
         is_mounted || !GroupDirectory::new(&unit.directory, &unit.persist).can_have_views();
-    Ok(reason.or(is_apart.then(|| "the directory is on another mount than its parent".to_owned())))
+    Ok(reason
+        .or(is_on_other_mount
+            .then(|| "the directory is on another mount than its parent".to_owned())))
 }
 
 /// If the unit looks like a web server or PHP-FPM, returns advice on what to do instead of adopting
@@ -199,12 +214,12 @@ fn shared_unit_advice(unit: &str) -> Option<String> {
 /// Returns the port on which the service receives requests. `listening_ports` are the ports on
 /// which its own processes listen.
 fn choose_port(
-    request: &AdoptOptions,
+    options: &AdoptOptions,
     listening_ports: &BTreeSet<u16>,
 ) -> Result<u16, CommandError> {
     let (name, is_probe_named) =
-        (request.name(), request.ready.is_some() || request.host.is_some());
-    let port = match request.port {
+        (options.name(), options.ready.is_some() || options.host.is_some());
+    let port = match options.port {
         Some(port) if listening_ports.contains(&port) || is_probe_named => Ok(port),
         Some(port) => Err(CommandError::refused(format!(
             "{name} does not listen at port {port}, so a page there may be of another site, and stay well when a release is \
@@ -212,9 +227,9 @@ fn choose_port(
         ))),
         None => only_port(listening_ports),
     };
-    port.map_err(|failed| match shared_unit_advice(name) {
-        Some(advice) => CommandError::refused(format!("{}\nBesides, {advice}", failed.message)),
-        None => failed,
+    port.map_err(|error| match shared_unit_advice(name) {
+        Some(advice) => CommandError::refused(format!("{}\nBesides, {advice}", error.message)),
+        None => error,
     })
 }
 
@@ -247,17 +262,20 @@ pub(super) fn base_definition(name: &str, ready: &ReadinessProbe, port: u16) -> 
     )
 }
 
-fn directory(request: &AdoptOptions, settings: &UnitSettings) -> Result<String, CommandError> {
+fn service_directory(
+    options: &AdoptOptions,
+    settings: &UnitSettings,
+) -> Result<String, CommandError> {
     if !settings.root.is_empty() {
-        let text = format!("{} has a RootDirectory, which is not supported", request.name());
+        let text = format!("{} has a RootDirectory, which is not supported", options.name());
         return Err(CommandError::refused(text));
     }
-    let named = request.directory.clone().or_else(|| {
+    let chosen_directory = options.directory.clone().or_else(|| {
         let directory = settings.directory.trim_start_matches('!');
         (!directory.is_empty() && directory != "~").then(|| directory.to_owned())
     });
-    named.ok_or_else(|| {
-        let text = format!("{} has no WorkingDirectory: name it with --directory", request.name());
+    chosen_directory.ok_or_else(|| {
+        let text = format!("{} has no WorkingDirectory: name it with --directory", options.name());
         CommandError::refused(text)
     })
 }
@@ -283,8 +301,8 @@ pub(super) fn only_port(ports: &BTreeSet<u16>) -> Result<u16, CommandError> {
     }
 }
 
-fn process_ports(process: &str) -> BTreeSet<u16> {
-    let files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+fn process_ports(pid: &str) -> BTreeSet<u16> {
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     let links = files.filter_map(|file| fs::read_link(file.path()).ok());
     let sockets: BTreeSet<String> = links
         .filter_map(|link| {
@@ -292,17 +310,19 @@ fn process_ports(process: &str) -> BTreeSet<u16> {
             Some(link.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned())
         })
         .collect_set();
-    let table =
-        |name| fs::read_to_string(format!("/proc/{process}/net/{name}")).unwrap_or_default();
-    [table("tcp"), table("tcp6")].iter().flat_map(|table| listening(table, &sockets)).collect_set()
+    let table = |name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
+    [table("tcp"), table("tcp6")]
+        .iter()
+        .flat_map(|table| listening_ports_in(table, &sockets))
+        .collect_set()
 }
 
 /// Returns the ports of listening `sockets` in a table such as `/proc/net/tcp` (proc(5)).
-fn listening(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
+fn listening_ports_in(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
     let port = |line: &str| {
         let fields: Vec<_> = line.split_whitespace().collect();
-        let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
-        let (_, port) = local.rsplit_once(':')?;
+        let (local_address, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+        let (_, port) = local_address.rsplit_once(':')?;
         (*state == TCP_LISTEN && sockets.contains(*inode))
             .then(|| u16::from_str_radix(port, 16).ok())?
     };
@@ -311,32 +331,35 @@ fn listening(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
 
 /// Returns a probe that the service passes now. `archives` are the names of its WAR files.
 pub(super) async fn find_probe(
-    request: &AdoptOptions,
+    options: &AdoptOptions,
     port: u16,
     archives: &[String],
 ) -> Result<ReadinessProbe, CommandError> {
     // Tomcat's default page says nothing about an application.
     let application = archives.first().filter(|_| !archives.iter().any(|it| it == "ROOT"));
     let path =
-        request.ready.clone().or(application.map(|name| format!("/{}/", name.replace('#', "/"))));
+        options.ready.clone().or(application.map(|name| format!("/{}/", name.replace('#', "/"))));
     let path = path.as_deref();
     let paths = path.map_or_else(|| READY_PATHS.to_vec(), |path| vec![path]);
-    let at = |path| ReadinessProbe::Http(format!("http://127.0.0.1:{port}{path}"));
+    let probe_at = |path| ReadinessProbe::Http(format!("http://127.0.0.1:{port}{path}"));
     // No secrets need masking, because only root on this server sees the responses.
     let secrets = SecretRedactor::default();
     let run_probe = async |candidate: &ReadinessProbe| {
         let mut ready = Readiness::with_probe(candidate.clone());
-        ready.question.headers.extend(request.host.clone().map(|host| ("host".to_owned(), host)));
+        ready
+            .http_options
+            .headers
+            .extend(options.host.clone().map(|host| ("host".to_owned(), host)));
         probe(&ready, Path::new("/"), None, &secrets).await.map_err(|failure| failure.to_string())
     };
     // A service that responds at every path has no dedicated readiness path, and its next version
     // may reject a guessed one.
-    if path.is_none() && run_probe(&at(UNKNOWN_PATH)).await.is_ok() {
-        return Ok(at("/"));
+    if path.is_none() && run_probe(&probe_at(UNKNOWN_PATH)).await.is_ok() {
+        return Ok(probe_at("/"));
     }
     let mut last_error = String::new();
     for path in paths {
-        let ready = at(path);
+        let ready = probe_at(path);
         match run_probe(&ready).await {
             Ok(()) => return Ok(ready),
             Err(error) => last_error = error,
@@ -361,6 +384,6 @@ mod tests {
              1: 0100007F:1F91 00000000:0000 0A 00000000:00000000 00:00000000 00000000  0 0 52 1 0 100 0\n\
              2: 0100007F:1F90 0100007F:9C40 01 00000000:00000000 00:00000000 00000000  0 0 53 1 0 100 0\n";
         let own = ["51", "53"].map(str::to_owned).into();
-        assert_eq!(listening(table, &own), [8080]);
+        assert_eq!(listening_ports_in(table, &own), [8080]);
     }
 }

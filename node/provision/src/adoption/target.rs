@@ -23,12 +23,12 @@ pub(super) enum AdoptionTarget {
 }
 
 impl AdoptionTarget {
-    pub(super) async fn inspect(request: &AdoptOptions) -> Result<Self, CommandError> {
-        Ok(match &request.container {
+    pub(super) async fn inspect(options: &AdoptOptions) -> Result<Self, CommandError> {
+        Ok(match &options.container {
             Some(name) => {
-                Self::Container(Box::new(RunningContainer::inspect(request, name).await?))
+                Self::Container(Box::new(RunningContainer::inspect(options, name).await?))
             }
-            None => Self::Unit(Box::new(InspectedService::inspect(request).await?)),
+            None => Self::Unit(Box::new(InspectedService::inspect(options).await?)),
         })
     }
 
@@ -39,13 +39,17 @@ impl AdoptionTarget {
         }
     }
 
-    /// Returns the config file `before` with this service added.
-    pub(super) fn updated_config(&self, before: &str, group: &GroupName) -> Result<String, String> {
-        let after = match self {
+    /// Returns the text of the config file with this service added.
+    pub(super) fn updated_config(
+        &self,
+        config_text: &str,
+        group: &GroupName,
+    ) -> Result<String, String> {
+        let updated_text = match self {
             Self::Unit(service) => {
-                edit::with_unit(before, group, &service.unit, &service.workers, service.port)
+                edit::with_unit(config_text, group, &service.unit, &service.workers, service.port)
                     .and_then(|text| {
-                        edit::with_companions(
+                        edit::with_adoption_options(
                             &text,
                             group,
                             &service.together,
@@ -55,14 +59,14 @@ impl AdoptionTarget {
                     })
             }
             Self::Container(container) => edit::with_container(
-                before,
+                config_text,
                 group,
                 &container.config,
                 &container.env_file,
                 container.port,
             ),
         };
-        after.map_err(|error| error.to_string())
+        updated_text.map_err(|error| error.to_string())
     }
 
     /// Returns the path and text of a `baton.toml` for the service, if its directory has none.
@@ -101,20 +105,21 @@ impl AdoptionTarget {
                     "release {version} is no image: adopt the container into another group"
                 )))
             }
-            Self::Container(container) => Ok(container
-                .difference(tree)
-                .map(|how| format!("the container is not release {version}:\n{how}"))),
+            Self::Container(container) => Ok(container.difference(tree).map(|difference| {
+                format!("the container is not release {version}:\n{difference}")
+            })),
             Self::Unit(service) => {
                 let directory = &service.unit.directory;
-                let unpacked = service.archives.iter().map(PathBuf::from);
-                let except: Vec<_> =
-                    persist::paths(&service.unit).into_iter().chain(unpacked).collect();
-                let all = files::compare(directory, tree, &except).map_err(CommandError::error)?;
-                Ok((!all.is_empty()).then(|| {
+                let unpacked_archives = service.archives.iter().map(PathBuf::from);
+                let excluded_paths: Vec<_> =
+                    persist::paths(&service.unit).into_iter().chain(unpacked_archives).collect();
+                let differences = files::compare(directory, tree, &excluded_paths)
+                    .map_err(CommandError::error)?;
+                Ok((!differences.is_empty()).then(|| {
                     format!(
                         "the files in {} are not those of release {version}:\n{}",
                         directory.display(),
-                        format_differences(&all)
+                        format_differences(&differences)
                     )
                 }))
             }

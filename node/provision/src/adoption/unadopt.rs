@@ -29,22 +29,22 @@ use baton_source::definition;
 /// How long the views are kept after the link to them is gone.
 const VIEW_REMOVAL_DELAY: Duration = Duration::from_secs(2);
 
-/// Ends the adoption on this server. With `last`, the service restarts even if the group has no
-/// other server left.
+/// Ends the adoption on this server. With `allow_last_server`, the service restarts even if the
+/// group has no other server left.
 pub async fn run(
     context: &ClientContext,
     group: &GroupName,
-    last: bool,
+    allow_last_server: bool,
     config_file: &Path,
 ) -> CommandResult {
     let config = load_config(config_file)?;
     let state_dir = config.run_dir.join(group.as_str());
-    let current = current_link(&config.data_dir, group);
+    let current_path = current_link(&config.data_dir, group);
     let shows_files = |settings: &&GroupConfig| {
         let is_link =
             GroupDirectory::new(&settings.unit.directory, &settings.unit.persist).is_link();
         !settings.unit.is_adopted()
-            && current.exists()
+            && current_path.exists()
             && (is_link || UnadoptMarker::exists(&state_dir))
     };
     if config.groups.get(group).is_some_and(|settings| settings.converted.is_some()) {
@@ -58,8 +58,14 @@ pub async fn run(
         )));
     }
     if let Some(settings) = config.groups.get(group).filter(shows_files) {
-        return give_directory_back(context, (group, settings), config_file, &current, &state_dir)
-            .await;
+        return give_directory_back(
+            context,
+            (group, settings),
+            config_file,
+            &current_path,
+            &state_dir,
+        )
+        .await;
     }
     let settings =
         config.groups.get(group).filter(|settings| match ServiceKind::under_systemd(settings) {
@@ -73,17 +79,17 @@ pub async fn run(
         );
         CommandError::refused(text)
     })?;
-    if settings.second.is_some() {
+    if settings.second_slot.is_some() {
         return Err(CommandError::refused(format!(
             "{group} has two slots here. When `baton rollout show -g {group}` shows only slot 1 for this server, remove \
              second_port from {}, run `baton config reload`, and repeat this command. `baton restart` changes the slot",
             config_file.display()
         )));
     }
-    let mut leaving = None;
+    let mut held_marker = None;
     // Before the first deployment, the service runs from its own files.
-    if ServiceKind::under_systemd(settings) == ServiceKind::Adopted && current.exists() {
-        check_last(context, group, last).await?;
+    if ServiceKind::under_systemd(settings) == ServiceKind::Adopted && current_path.exists() {
+        check_not_last_server(context, group, allow_last_server).await?;
         if let Some(warning) = changes::describe(
             &config,
             group,
@@ -99,22 +105,23 @@ pub async fn run(
         let directory = GroupDirectory::new(&unit.directory, &unit.persist);
         let has_views = directory.has_views()
             && (!is_shared || (settings.show_release && directory.is_taken_over()));
-        let mark = UnadoptMarker::acquire(&state_dir).map_err(CommandError::error)?;
-        let exit = give_back(context, group, unit, has_views, &current, &state_dir).await?;
+        let marker = UnadoptMarker::acquire(&state_dir).map_err(CommandError::error)?;
+        let exit =
+            give_service_back(context, group, unit, has_views, &current_path, &state_dir).await?;
         if exit != Exit::Done {
-            return mark.remove().map(|()| exit).map_err(CommandError::error);
+            return marker.remove().map(|()| exit).map_err(CommandError::error);
         }
-        leaving = Some(mark);
+        held_marker = Some(marker);
     }
     leave_group(context, group, config_file).await?;
-    leaving.map_or(Ok(()), UnadoptMarker::remove).map_err(CommandError::error)?;
-    clean_up(settings, &current, &state_dir).await?;
-    if last {
+    held_marker.map_or(Ok(()), UnadoptMarker::remove).map_err(CommandError::error)?;
+    clean_up(settings, &current_path, &state_dir).await?;
+    if allow_last_server {
         allow_downtime(context, group, false).await?;
     }
     context.console.print(&match settings.container {
         None => format!("{} runs without baton, from {}", unit.name, unit.directory.display()),
-        Some(_) if current.exists() => {
+        Some(_) if current_path.exists() => {
             format!("the container runs without baton, in {}", unit_file::path(unit).display())
         }
         Some(_) => "the container runs without baton, as before".to_owned(),
@@ -138,7 +145,7 @@ async fn give_directory_back(
     context: &ClientContext,
     (group, settings): (&GroupName, &GroupConfig),
     config_file: &Path,
-    current: &Path,
+    current_path: &Path,
     state_dir: &Path,
 ) -> CommandResult {
     let status = context.client.status().await?;
@@ -151,16 +158,18 @@ async fn give_directory_back(
     }
     let (unit, notes) = (&settings.unit, DeployNotes::default());
     let directory = GroupDirectory::new(&unit.directory, &unit.persist).with_notes(&notes);
-    let failed = interrupted(unit, group);
-    let leaving = UnadoptMarker::acquire(state_dir).map_err(&failed)?;
-    directory.make_plain().map_err(&failed)?;
+    let to_command_error = interruption_error(unit, group);
+    let marker = UnadoptMarker::acquire(state_dir).map_err(&to_command_error)?;
+    directory.make_plain().map_err(&to_command_error)?;
     for name in &settings.reload {
-        reload(name).await.map_err(|error| failed(std::io::Error::other(error)))?;
+        reload(name).await.map_err(|error| to_command_error(std::io::Error::other(error)))?;
     }
     let workers =
         definition::current_spec(&context.data_dir, group).map(|it| it.workers).unwrap_or_default();
     if !workers.is_empty() {
-        removal::remove_units(group).await.map_err(|error| failed(std::io::Error::other(error)))?;
+        removal::remove_units(group)
+            .await
+            .map_err(|error| to_command_error(std::io::Error::other(error)))?;
         let names = Vec::from_iter(workers.keys().map(|it| it.as_str())).join(", ");
         context.console.print(&format!(
             "warning: these workers have stopped, and need units of your own now: {names}"
@@ -168,23 +177,30 @@ async fn give_directory_back(
     }
     // Requests that started in a view are still reading it.
     tokio::time::sleep(VIEW_REMOVAL_DELAY).await;
-    directory.delete_views(&current.canonicalize().map_err(&failed)?).map_err(&failed)?;
+    directory
+        .delete_views(&current_path.canonicalize().map_err(&to_command_error)?)
+        .map_err(&to_command_error)?;
     notes.take().iter().for_each(|note| context.console.print(note));
     leave_group(context, group, config_file).await?;
-    std::fs::remove_file(current).and_then(|()| leaving.remove()).map_err(CommandError::error)?;
+    std::fs::remove_file(current_path)
+        .and_then(|()| marker.remove())
+        .map_err(CommandError::error)?;
     let path = unit.directory.display();
     context.console.print(&format!(
         "{path} is a plain directory, with the present release and the paths of `persist`"
     ));
-    for home in directory.data_paths().iter().filter(|it| **it != unit.directory) {
+    for data_path in directory.data_paths().iter().filter(|it| **it != unit.directory) {
         context
             .console
-            .print(&format!("the files that made way for releases are in {}", home.display()));
+            .print(&format!("the files that made way for releases are in {}", data_path.display()));
     }
     Ok(Exit::Done)
 }
 
-fn interrupted(unit: &UnitConfig, group: &GroupName) -> impl Fn(std::io::Error) -> CommandError {
+fn interruption_error(
+    unit: &UnitConfig,
+    group: &GroupName,
+) -> impl Fn(std::io::Error) -> CommandError {
     move |error| {
         let directory = unit.directory.display();
         CommandError::error(format!(
@@ -193,19 +209,20 @@ fn interrupted(unit: &UnitConfig, group: &GroupName) -> impl Fn(std::io::Error) 
     }
 }
 
-/// Checks that another server of the group serves while this one restarts, unless `last` allows
-/// downtime. baton does not know the servers that were unadopted earlier.
-async fn check_last(
+/// Checks that another server of the group serves while this one restarts, unless
+/// `allow_last_server` allows downtime. baton does not know the servers that were unadopted
+/// earlier.
+async fn check_not_last_server(
     context: &ClientContext,
     group: &GroupName,
-    last: bool,
+    allow_last_server: bool,
 ) -> Result<(), CommandError> {
-    if last {
+    if allow_last_server {
         return allow_downtime(context, group, true).await;
     }
     let status = context.client.status().await?;
-    let known = status.group(group);
-    if known.is_some_and(|group| group.counted > 1) {
+    let group_status = status.group(group);
+    if group_status.is_some_and(|group| group.counted > 1) {
         return Ok(());
     }
     Err(CommandError::refused(format!(
@@ -226,77 +243,91 @@ async fn allow_downtime(
 
 /// Copies the files of the current release into the service's original directory, and restarts the
 /// service there.
-async fn give_back(
+async fn give_service_back(
     context: &ClientContext,
     group: &GroupName,
     unit: &UnitConfig,
     has_views: bool,
-    current: &Path,
+    current_path: &Path,
     state_dir: &Path,
 ) -> CommandResult {
-    let tree = std::fs::read_link(current).map_err(CommandError::error)?;
+    let tree = std::fs::read_link(current_path).map_err(CommandError::error)?;
     let release = release_of_tree(&tree);
     let release = release
         .ok_or_else(|| CommandError::error(format!("{} is not a release", tree.display())))?;
-    let replaced = unused_backup_path(&unit.directory);
-    let failed = interrupted(unit, group);
+    let backup_directory = unused_backup_path(&unit.directory);
+    let to_command_error = interruption_error(unit, group);
     if has_views {
-        let notes = dissolve_views(unit, current, &replaced).map_err(&failed)?;
+        let notes =
+            dissolve_views(unit, current_path, &backup_directory).map_err(&to_command_error)?;
         notes.iter().for_each(|note| context.console.print(note));
     }
-    files::sync_to_release(&unit.directory, current, &persist::paths(unit), &replaced)
-        .map_err(&failed)?;
+    files::sync_to_release(&unit.directory, current_path, &persist::paths(unit), &backup_directory)
+        .map_err(&to_command_error)?;
     context
         .console
         .print(&format!("{} has the files of the present release", unit.directory.display()));
-    if replaced.exists() {
-        context
-            .console
-            .print(&format!("the files that were there before are in {}", replaced.display()));
+    if backup_directory.exists() {
+        context.console.print(&format!(
+            "the files that were there before are in {}",
+            backup_directory.display()
+        ));
     }
-    let own = AdoptionRecord { release, is_unadopting: true };
-    own.store(state_dir).map_err(CommandError::error)?;
-    let restarted = restart_here(context, group).await;
+    let record = AdoptionRecord { release, is_unadopting: true };
+    record.store(state_dir).map_err(CommandError::error)?;
+    let restart_result = restart_here(context, group).await;
     // After Ctrl-C, the restart continues, and a repeated command waits for it.
-    if !matches!(restarted, Ok(Exit::Done) | Err(CommandError { exit: Exit::TimedOut, .. })) {
-        AdoptionRecord { is_unadopting: false, ..own }
+    if !matches!(restart_result, Ok(Exit::Done) | Err(CommandError { exit: Exit::TimedOut, .. })) {
+        AdoptionRecord { is_unadopting: false, ..record }
             .store(state_dir)
             .map_err(CommandError::error)?;
         context.console.print("baton keeps the service, because the restart has not succeeded");
     }
-    restarted
+    restart_result
 }
 
 /// Replaces the links to the views with the files of the release in `tree`. Files that are
-/// overwritten move to `replaced`.
-fn dissolve_views(unit: &UnitConfig, tree: &Path, replaced: &Path) -> std::io::Result<Vec<String>> {
+/// overwritten move to `backup_directory`.
+fn dissolve_views(
+    unit: &UnitConfig,
+    tree: &Path,
+    backup_directory: &Path,
+) -> std::io::Result<Vec<String>> {
     // No view has a `baton.toml`, so the one in the directory has never moved.
-    let (except, notes) =
+    let (excluded_paths, notes) =
         ([persist::paths(unit), vec![SERVICE_FILE.into()]].concat(), DeployNotes::default());
-    GroupDirectory::new(&unit.directory, &unit.persist)
-        .with_notes(&notes)
-        .unadopt(&tree.canonicalize()?, |plain, owner| {
-            files::sync_to_release_as(plain, tree, &except, replaced, owner).map(drop)
-        })?;
+    GroupDirectory::new(&unit.directory, &unit.persist).with_notes(&notes).unadopt(
+        &tree.canonicalize()?,
+        |plain_directory, owner| {
+            files::sync_to_release_as(
+                plain_directory,
+                tree,
+                &excluded_paths,
+                backup_directory,
+                owner,
+            )
+            .map(drop)
+        },
+    )?;
     Ok(notes.take())
 }
 
 /// Removes what baton has written for the service.
 pub async fn clean_up(
     settings: &GroupConfig,
-    current: &Path,
+    current_path: &Path,
     state_dir: &Path,
 ) -> Result<(), CommandError> {
     let (unit, mut systemd) = (&settings.unit, Systemd::default());
     if ServiceKind::under_systemd(settings) == ServiceKind::Adopted {
-        drop_in::remove_others(current, &[]).map_err(CommandError::error)?;
+        drop_in::remove_others(current_path, &[]).map_err(CommandError::error)?;
         let mut units = settings.worker_units().chain([unit.clone()]);
         units
             .try_for_each(|unit| drop_in::write_or_remove(&unit, None).map(drop))
             .map_err(CommandError::error)?;
-        let _ = std::fs::remove_file(current);
-        let _ = std::fs::remove_file(format!("{}{WORKERS_LINK}", current.display()));
-    } else if !current.exists() {
+        let _ = std::fs::remove_file(current_path);
+        let _ = std::fs::remove_file(format!("{}{WORKERS_LINK}", current_path.display()));
+    } else if !current_path.exists() {
         // Without its file, the unit that watches the container cannot stop it.
         unit_file::remove(unit).map_err(CommandError::error)?;
         systemd.reload().await.map_err(CommandError::error)?;

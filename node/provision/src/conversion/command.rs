@@ -3,19 +3,21 @@
 use std::path::Path;
 
 /// Replaces the port with `${port}` wherever it stands as a number of its own.
-pub(super) fn with_placeholder(text: &str, port: &str) -> String {
-    let (text, mut new, mut copied) = (text.replace("${", "$${"), String::new(), 0);
-    for (at, _) in text.match_indices(port).filter(|_| !port.is_empty()) {
-        let (before, after) =
-            (text.get(..at).unwrap_or_default(), text.get(at + port.len()..).unwrap_or_default());
-        let begins =
+pub(super) fn with_port_placeholder(text: &str, port: &str) -> String {
+    let (text, mut result, mut copied_len) = (text.replace("${", "$${"), String::new(), 0);
+    for (index, _) in text.match_indices(port).filter(|_| !port.is_empty()) {
+        let (before, after) = (
+            text.get(..index).unwrap_or_default(),
+            text.get(index + port.len()..).unwrap_or_default(),
+        );
+        let starts_at_boundary =
             before.is_empty() || before.ends_with([':', '=', ' ', '\'']) || before.ends_with("-p");
-        if begins && (after.is_empty() || after.starts_with([' ', '\'', '/', '?'])) {
-            new.extend([before.get(copied..).unwrap_or_default(), "${port}"]);
-            copied = at + port.len();
+        if starts_at_boundary && (after.is_empty() || after.starts_with([' ', '\'', '/', '?'])) {
+            result.extend([before.get(copied_len..).unwrap_or_default(), "${port}"]);
+            copied_len = index + port.len();
         }
     }
-    new + text.get(copied..).unwrap_or_default()
+    result + text.get(copied_len..).unwrap_or_default()
 }
 
 /// Returns the arguments for a value of `ExecStart`. baton expands no variables, so a command with
@@ -23,41 +25,41 @@ pub(super) fn with_placeholder(text: &str, port: &str) -> String {
 pub(super) fn from_exec_start(line: &str, port: &str) -> Result<Vec<String>, String> {
     let line = line.trim_start_matches('-');
     let is_literal = line.starts_with(':');
-    let is_special = line.starts_with(['@', '+', '!', '|'])
+    let has_unsupported_syntax = line.starts_with(['@', '+', '!', '|'])
         || line.contains('\\')
         || line.replace("%%", "").contains('%')
         || line.contains(" #");
     let args = shlex::split(&line.trim_start_matches(':').replace("%%", "%"))
-        .filter(|args| !is_special && !args.is_empty());
+        .filter(|args| !has_unsupported_syntax && !args.is_empty());
     let mut args = args.ok_or("its ExecStart has a prefix, a backslash, a # or a specifier that baton cannot translate. Put the command into a script")?;
     // With its bare name, the executable can later come from `[runtime]`.
     if let Some(program) = args.first_mut()
         && let Some(name) = program.strip_prefix("/usr/bin/")
         && ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin"]
             .iter()
-            .all(|earlier| !Path::new(earlier).join(name).exists())
+            .all(|earlier_directory| !Path::new(earlier_directory).join(name).exists())
     {
         *program = name.to_owned();
     }
-    if !is_literal && args.iter().any(|word| word.contains('$')) {
-        let script = Vec::from_iter(args.iter().map(|word| quote_for_shell(word))).join(" ");
+    if !is_literal && args.iter().any(|arg| arg.contains('$')) {
+        let script = Vec::from_iter(args.iter().map(|arg| quote_for_shell(arg))).join(" ");
         args = vec!["sh".to_owned(), "-fc".to_owned(), format!("exec {script}")];
     }
-    Ok(args.iter().map(|word| with_placeholder(word, port)).collect())
+    Ok(args.iter().map(|arg| with_port_placeholder(arg, port)).collect())
 }
 
 /// Quotes an argument so that a shell expands it like systemd, which splits `$NAME` if that is a
 /// whole word, expands `${NAME}` anywhere, and reads `$$` as `$`.
-fn quote_for_shell(word: &str) -> String {
+fn quote_for_shell(arg: &str) -> String {
     let is_name = |name: &str| {
         !name.is_empty()
             && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_')
     };
-    if word.strip_prefix('$').is_some_and(is_name) {
-        return word.to_owned();
+    if arg.strip_prefix('$').is_some_and(is_name) {
+        return arg.to_owned();
     }
     let quoted = |text: &str| shlex::try_quote(text).unwrap_or_default().into_owned();
-    let (mut script, mut literal, mut rest) = (String::new(), String::new(), word);
+    let (mut script, mut literal, mut rest) = (String::new(), String::new(), arg);
     while let Some((before, after)) = rest.split_once('$') {
         literal += before;
         match after
@@ -65,9 +67,9 @@ fn quote_for_shell(word: &str) -> String {
             .and_then(|inner| inner.split_once('}'))
             .filter(|(name, _)| is_name(name))
         {
-            Some((name, further)) => {
+            Some((name, after_variable)) => {
                 script.extend((!literal.is_empty()).then(|| quoted(&std::mem::take(&mut literal))));
-                (script, rest) = (format!("{script}\"${name}\""), further);
+                (script, rest) = (format!("{script}\"${name}\""), after_variable);
             }
             None => (literal, rest) = (literal + "$", after.strip_prefix('$').unwrap_or(after)),
         }

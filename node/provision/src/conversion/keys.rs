@@ -3,7 +3,7 @@
 use baton_service::conversion::{Conversion, FormerUnit};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, value};
 
-use super::command::with_placeholder;
+use super::command::with_port_placeholder;
 
 /// The default stop signal, which `baton.toml` need not name.
 const SIGTERM: i32 = 15;
@@ -39,16 +39,20 @@ pub fn add_to_file(text: &str, keys: &str, port: &str) -> Option<String> {
         [("ready", "http"), ("ready", "tcp"), ("ready", "grpc"), ("drain", "listen")]
     {
         let table = file.get_mut(section).and_then(Item::as_table_like_mut);
-        if let Some(old) = table.and_then(|table| table.get_mut(key)?.as_value_mut())
-            && let Some(address) = old.as_str().filter(|address| !address.contains("${"))
+        if let Some(probe_value) = table.and_then(|table| table.get_mut(key)?.as_value_mut())
+            && let Some(address) = probe_value.as_str().filter(|address| !address.contains("${"))
         {
-            let comments = old.decor().clone();
-            *old = with_placeholder(address, port).into();
-            *old.decor_mut() = comments;
+            let comments = probe_value.decor().clone();
+            *probe_value = with_port_placeholder(address, port).into();
+            *probe_value.decor_mut() = comments;
         }
     }
-    let new = format!("{}\n\n{keys}", file.to_string().trim_end());
-    Some(if text.contains("\r\n") { new.replace("\r\n", "\n").replace('\n', "\r\n") } else { new })
+    let new_text = format!("{}\n\n{keys}", file.to_string().trim_end());
+    Some(if text.contains("\r\n") {
+        new_text.replace("\r\n", "\n").replace('\n', "\r\n")
+    } else {
+        new_text
+    })
 }
 
 /// Returns whether these keys may contain a password, which must not go into a repository.

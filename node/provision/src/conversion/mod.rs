@@ -42,7 +42,8 @@ pub enum ConversionTarget {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversionProposal {
     /// The changes. There are none if the server has the target units already.
-    pub shown: PlanSummary,
+    #[serde(rename = "shown")]
+    pub summary: PlanSummary,
     /// Keys for `baton.toml`.
     pub keys: String,
     /// Port of the service.
@@ -77,21 +78,28 @@ impl ServiceConverter {
             None => read_units(group, &config, &settings).await?,
         };
         // An interrupted conversion has disabled the units already.
-        if let Ok(earlier) = Conversion::load(&record_path(group)) {
+        if let Ok(earlier_record) = Conversion::load(&record_path(group)) {
             for unit in [&mut record.service].into_iter().chain(record.workers.values_mut()) {
-                unit.was_enabled |=
-                    earlier.units().any(|known| known.unit == unit.unit && known.was_enabled);
+                unit.was_enabled |= earlier_record
+                    .units()
+                    .any(|earlier_unit| earlier_unit.unit == unit.unit && earlier_unit.was_enabled);
             }
         }
         let mut converter = Self { group: group.clone(), config, settings, record, notes };
-        if target == ConversionTarget::Adopted && converter.settings.second.is_some() {
+        // A second slot is a second instance of the service on this server, which the admin's unit
+        // cannot run.
+        if target == ConversionTarget::Adopted && converter.settings.second_slot.is_some() {
             return Err(format!(
                 "your unit runs only once on a server. First: baton group set {group} --strategy rolling --second-port none"
             ));
         }
-        for former in converter.record.units().filter(|_| target == ConversionTarget::Adopted) {
-            if unit::property(&former.unit, "LoadState")? != "loaded" {
-                return Err(format!("systemd no longer has {}. Put its file back", former.unit));
+        for former_unit in converter.record.units().filter(|_| target == ConversionTarget::Adopted)
+        {
+            if unit::property(&former_unit.unit, "LoadState")? != "loaded" {
+                return Err(format!(
+                    "systemd no longer has {}. Put its file back",
+                    former_unit.unit
+                ));
             }
         }
         converter.check_release(target)?;
@@ -103,7 +111,9 @@ impl ServiceConverter {
     /// that baton writes.
     fn check_release(&mut self, target: ConversionTarget) -> Result<(), String> {
         let Some(spec) = current_spec(&self.config.data_dir, &self.group) else { return Ok(()) };
-        if let Some(name) = spec.once.first().filter(|_| target == ConversionTarget::Adopted) {
+        if let Some(name) =
+            spec.once_workers.first().filter(|_| target == ConversionTarget::Adopted)
+        {
             return Err(format!(
                 "your own units cannot run the worker {name} once for the group. First deploy a release without once"
             ));
@@ -111,12 +121,12 @@ impl ServiceConverter {
         if self.settings.converted.is_some() || spec.needs_custom_unit() {
             return Ok(());
         }
-        if let Some((name, former)) =
+        if let Some((name, former_unit)) =
             self.record.workers.iter().find(|(name, _)| !spec.workers.contains_key(name))
         {
             return Err(format!(
                 "the release in service has [run], and no worker \"{name}\" in place of {}. First deploy one with that worker, or without [run]",
-                former.unit
+                former_unit.unit
             ));
         }
         self.notes.push(format!(
@@ -128,13 +138,16 @@ impl ServiceConverter {
 
     pub fn proposal(&self, target: ConversionTarget) -> ConversionProposal {
         let Self { group, record, .. } = self;
-        let units = Vec::from_iter(record.units().map(|former| former.unit.as_str())).join(", ");
+        let units =
+            Vec::from_iter(record.units().map(|former_unit| former_unit.unit.as_str())).join(", ");
         // The value of a variable may be a secret.
-        let shown = |line: &String| match line.split_once('=') {
+        let display_line = |line: &String| match line.split_once('=') {
             Some((key @ ("Environment" | "SetCredential"), _)) => format!("\n  {key}=…"),
             _ => format!("\n  {line}"),
         };
-        let mut lines = Vec::from_iter(record.units().flat_map(|former| &former.lines).map(shown));
+        let mut lines = Vec::from_iter(
+            record.units().flat_map(|former_unit| &former_unit.lines).map(display_line),
+        );
         lines.dedup();
         let (changes, notes) = match (target, self.settings.converted.is_some()) {
             (ConversionTarget::Written, false) => (
@@ -164,7 +177,7 @@ impl ServiceConverter {
             _ => Default::default(),
         };
         ConversionProposal {
-            shown: PlanSummary { changes, notes, ..PlanSummary::default() },
+            summary: PlanSummary { changes, notes, ..PlanSummary::default() },
             keys: keys::render(record),
             port: port_of(&self.settings).to_owned(),
         }
@@ -181,7 +194,8 @@ impl ServiceConverter {
             ConversionTarget::Adopted => table.extend([
                 (
                     "units".to_owned(),
-                    Vec::from_iter(record.units().map(|former| former.unit.as_str())).into(),
+                    Vec::from_iter(record.units().map(|former_unit| former_unit.unit.as_str()))
+                        .into(),
                 ),
                 ("show_release".to_owned(), record.show_release.into()),
             ]),
@@ -191,7 +205,7 @@ impl ServiceConverter {
                 .map_err(|error| error.to_string())?
                 .unwrap_or(text);
         }
-        edit::with_keys(&text, group, &format!("[groups.\"{group}\"]\n{table}"))
+        edit::with_missing_keys(&text, group, &format!("[groups.\"{group}\"]\n{table}"))
             .map_err(|error| error.to_string())
     }
 
@@ -206,14 +220,14 @@ impl ServiceConverter {
             }
             ConversionTarget::Adopted => remove_units(group).await?,
         }
-        for former in record.units() {
-            let unit = settings.unit.with_name(&former.unit);
-            let retired = drop_in::path(&unit).with_file_name(RETIRED_DROP_IN);
+        for former_unit in record.units() {
+            let unit = settings.unit.with_name(&former_unit.unit);
+            let retired_drop_in = drop_in::path(&unit).with_file_name(RETIRED_DROP_IN);
             if target == ConversionTarget::Written {
                 systemctl(&["disable", "--now", "--", &unit.name])?;
                 write(
                     FileAccess::Public,
-                    &retired,
+                    &retired_drop_in,
                     &format!(
                         "# Written by baton. `baton group convert {group} --back` removes it.\n[Unit]\nAssertPathExists=!{}\n",
                         file.display()
@@ -230,8 +244,8 @@ impl ServiceConverter {
                 );
                 drop_in::write_or_remove(&unit, Some(&text))
                     .map_err(|error| format!("{}: {error}", unit.name))?;
-                delete(&retired)?;
-                if former.was_enabled {
+                delete(&retired_drop_in)?;
+                if former_unit.was_enabled {
                     systemctl(&["enable", "--", &unit.name])?;
                 }
             }
@@ -265,7 +279,7 @@ async fn read_units(
     config: &Config,
     settings: &GroupConfig,
 ) -> Result<(Conversion, Vec<String>), String> {
-    if settings.second.is_some() || !settings.together.is_empty() {
+    if settings.second_slot.is_some() || !settings.together.is_empty() {
         return Err("a service with two slots or with `together` cannot be converted. Remove that from node.toml first".to_owned());
     }
     if !current_link(&config.data_dir, group).exists() {
@@ -286,13 +300,13 @@ async fn read_units(
             .map_err(|reason| format!("{} cannot be converted: {reason}", unit.name))?;
         notes.extend(
             parsed
-                .lost
+                .lost_lines
                 .iter()
                 .map(|line| format!("baton does not carry over {line} of {}", unit.name)),
         );
         parsed_units.push(parsed);
     }
-    let unit::ParsedUnit { former: service, user, .. } = parsed_units.remove(0);
+    let unit::ParsedUnit { former_unit: service, user, .. } = parsed_units.remove(0);
     if !service.command.iter().chain(service.env.values()).any(|text| text.contains("${port}")) {
         notes.push(format!("baton does not find the port {port} in the unit. Before you add a second port, let [run] give the service ${{port}}"));
     }
@@ -307,7 +321,7 @@ async fn read_units(
         service,
         workers: Default::default(),
     };
-    for unit::ParsedUnit { former, user, .. } in parsed_units {
+    for unit::ParsedUnit { former_unit: former, user, .. } in parsed_units {
         let (unit, prefix) = (former.unit.clone(), format!("{}-", settings.unit.stem()));
         if user != record.user {
             return Err(format!(

@@ -40,10 +40,10 @@ const REPLACED_KEYS: [&str; 19] = [
 const STOP_SECONDS_MAX: u64 = 3600;
 
 pub(super) struct ParsedUnit {
-    pub(super) former: FormerUnit,
+    pub(super) former_unit: FormerUnit,
     pub(super) user: String,
     /// Lines that baton cannot carry over.
-    pub(super) lost: Vec<String>,
+    pub(super) lost_lines: Vec<String>,
 }
 
 pub(super) fn property(unit: &str, name: &str) -> Result<String, String> {
@@ -60,56 +60,57 @@ pub(super) async fn read(
 ) -> Result<ParsedUnit, String> {
     let read_property = |name: &str| property(&unit.name, name);
     check_convertible(&unit.name, group_units)?;
-    let mut settings = Vec::new();
+    let mut directives = Vec::new();
     for file in format!("{} {}", read_property("FragmentPath")?, read_property("DropInPaths")?)
         .split_whitespace()
     {
         let text = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
         if Path::new(file) != drop_in::path(unit) && !text.starts_with("# Written by baton") {
-            settings.extend(UnitDirective::parse_all(&text, &unit.name));
+            directives.extend(UnitDirective::parse_all(&text, &unit.name));
         }
     }
-    let start =
-        settings.iter().rfind(|line| line.key == "ExecStart").ok_or("it has no ExecStart")?;
-    let mut command = command::from_exec_start(&start.value, port)?;
+    let exec_start =
+        directives.iter().rfind(|line| line.key == "ExecStart").ok_or("it has no ExecStart")?;
+    let mut command = command::from_exec_start(&exec_start.value, port)?;
     let directory = read_property("WorkingDirectory")?;
     let directory = Path::new("/").join(directory.trim_start_matches(['!', '-']));
     if directory != unit.directory {
         command.splice(..0, ["env".to_owned(), "-C".to_owned(), directory.display().to_string()]);
     }
-    settings.retain(|line| {
-        let is_usual = |name: &str| {
+    directives.retain(|line| {
+        let is_usual_dependency = |name: &str| {
             name.starts_with("network")
                 || name == "syslog.target"
                 || group_units.iter().any(|unit| unit == name)
         };
-        let is_ordinary = line.section == "Unit" && line.value.split_whitespace().all(is_usual);
-        !is_ordinary && !REPLACED_KEYS.contains(&line.key.as_str())
+        let has_only_usual_dependencies =
+            line.section == "Unit" && line.value.split_whitespace().all(is_usual_dependency);
+        !has_only_usual_dependencies && !REPLACED_KEYS.contains(&line.key.as_str())
     });
-    // baton's unit sets that limit itself.
-    let stays = |line: &UnitDirective| {
+    // `LimitNOFILE` does not stay, because baton's unit sets that limit itself.
+    let stays_on_server = |line: &UnitDirective| {
         (line.is_inheritable() && line.key != "LimitNOFILE")
             || line.key.starts_with("RuntimeDirectory")
     };
     let texts = |is_kept: bool| {
         Vec::from_iter(
-            settings
+            directives
                 .iter()
-                .filter(|line| stays(line) == is_kept)
+                .filter(|line| stays_on_server(line) == is_kept)
                 .map(|line| format!("{}={}", line.key, line.value)),
         )
     };
     let mut lines = texts(true);
-    if settings.iter().any(|line| line.key == "RuntimeDirectory") {
+    if directives.iter().any(|line| line.key == "RuntimeDirectory") {
         lines.push("RuntimeDirectoryPreserve=yes".to_owned()); // two instances and the tasks share it
     }
     let stop_timeout =
         Systemd::default().stop_timeout(&unit.name).await.map_err(|error| error.to_string())?;
-    let former = FormerUnit {
+    let former_unit = FormerUnit {
         unit: unit.name.clone(),
         was_enabled: read_property("UnitFileState")? == "enabled",
         command,
-        env: port_variables(&settings, port),
+        env: port_variables(&directives, port),
         stop_signal: read_property("KillSignal")?
             .parse()
             .map_err(|_| "systemd names no signal that stops it")?,
@@ -117,11 +118,11 @@ pub(super) async fn read(
         lines,
     };
     Ok(ParsedUnit {
-        former,
+        former_unit,
         user: Some(read_property("User")?)
             .filter(|user| !user.is_empty())
             .unwrap_or_else(|| "root".to_owned()),
-        lost: texts(false),
+        lost_lines: texts(false),
     })
 }
 
@@ -142,21 +143,21 @@ fn check_convertible(unit: &str, group_units: &[String]) -> Result<(), String> {
         );
     }
     for relation in ["TriggeredBy", "RequiredBy", "BoundBy", "ConsistsOf"] {
-        if let Some(other) = read_property(relation)?
+        if let Some(dependent_unit) = read_property(relation)?
             .split_whitespace()
             .find(|name| group_units.iter().all(|unit| unit != name))
         {
-            return Err(format!("{other} depends on it ({relation}). End that first"));
+            return Err(format!("{dependent_unit} depends on it ({relation}). End that first"));
         }
     }
     Ok(())
 }
 
-/// Returns the variables whose value is the port, or an address of this server with it. Each slot
-/// needs its own.
-fn port_variables(settings: &[UnitDirective], port: &str) -> BTreeMap<String, String> {
+/// Returns the variables whose value is the port, or an address of this server with that port. Each
+/// slot (instance of the service on this server) needs its own value.
+fn port_variables(directives: &[UnitDirective], port: &str) -> BTreeMap<String, String> {
     let values = |key: &'static str| {
-        settings.iter().filter(move |line| line.key == key).map(|line| &line.value)
+        directives.iter().filter(move |line| line.key == key).map(|line| &line.value)
     };
     let files = String::from_iter(values("EnvironmentFile").filter_map(|file| {
         Some(std::fs::read_to_string(file.trim_start_matches('-')).ok()? + "\n")
@@ -165,13 +166,13 @@ fn port_variables(settings: &[UnitDirective], port: &str) -> BTreeMap<String, St
         .filter_map(|line| shlex::split(line))
         .flatten()
         .chain(files.lines().map(str::to_owned));
-    let mut all = assignments
+    let mut variables = assignments
         .filter_map(|line| {
             let (name, value) = line.split_once('=')?;
             Some((name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned()))
         })
         .collect_map();
-    all.retain(|name, value| {
+    variables.retain(|name, value| {
         let host =
             value.strip_suffix(port).filter(|_| !port.is_empty() && !name.contains(['#', ' ']));
         host.is_some_and(|host| {
@@ -180,7 +181,8 @@ fn port_variables(settings: &[UnitDirective], port: &str) -> BTreeMap<String, St
                     .contains(&host.trim_start_matches("http://"))
         })
     });
-    all.into_iter()
-        .map(|(name, value)| (name, command::with_placeholder(&value, port)))
+    variables
+        .into_iter()
+        .map(|(name, value)| (name, command::with_port_placeholder(&value, port)))
         .collect_map()
 }

@@ -14,7 +14,8 @@ use baton_files::access::FileAccess;
 use super::change::{path_error, run_command};
 use super::lock::{self, LOCK_TIMEOUT, print_progress};
 
-/// Output of the last run of apt or dpkg. With a pipe, a lost connection would kill them.
+/// File for the output of the last run of apt or dpkg. If they wrote to a pipe, a lost SSH
+/// connection would kill them.
 const LOG: &str = "/var/log/baton-apt.log";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,8 +29,8 @@ const LINE_BYTES_MAX: usize = 200;
 /// but not for the lock on its lists.
 const LOCK_MESSAGES: [&str; 2] = ["Could not get lock", "locked by another process"];
 
-/// Nobody could answer dpkg's prompt about a config file that the admin has changed, so that file
-/// is kept.
+/// The apt command with its common options. Nobody could answer dpkg's prompt about a config file
+/// that the admin has changed, so that file is kept.
 const APT: [&str; 5] = [
     "apt-get",
     "-qy",
@@ -38,8 +39,8 @@ const APT: [&str; 5] = [
     "-oDPkg::Options::=--force-confold",
 ];
 
-/// A new kernel comes as a new package, which a plain upgrade would hold back. No package is
-/// removed.
+/// Arguments for an upgrade. A new kernel comes as a new package, which a plain upgrade would hold
+/// back. No package is removed.
 const UPGRADE: [&str; 2] = ["upgrade", "--with-new-pkgs"];
 
 /// Installs and configures packages. Each child process inherits the `lock`, and so holds it until
@@ -47,9 +48,12 @@ const UPGRADE: [&str; 2] = ["upgrade", "--with-new-pkgs"];
 pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), String> {
     let apt = |args: &[&str]| run_with_retry(&[&APT, args].concat(), lock);
     // One broken source of packages fails the update, and may not matter.
-    let updated = apt(&["update"]);
+    let update_result = apt(&["update"]);
     let explain = |reason: String| {
-        updated.clone().err().map_or(reason.clone(), |first| format!("{first}\n{reason}"))
+        update_result
+            .clone()
+            .err()
+            .map_or(reason.clone(), |update_error| format!("{update_error}\n{reason}"))
     };
     finish_interrupted(lock).map_err(explain)?;
     let mut args = Vec::from_iter(
@@ -74,24 +78,24 @@ pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), St
 }
 
 /// Downloads the lists and packages for [`upgrade`], while the server is still in service. Returns
-/// a warning if a list could not be updated. Blocks.
+/// a warning if a list could not be updated. Does blocking I/O.
 pub fn download_upgrades() -> Result<Option<String>, String> {
     if run_command(&["apt-get", "--version"]).is_err() {
         return Err("--upgrade needs apt. On other systems, name the command: baton guard -- dnf -y upgrade".to_owned());
     }
     let lock = lock::acquire()?;
-    let apt = |words: &[&str]| run_with_retry(&[&APT, words].concat(), &lock);
+    let apt = |args: &[&str]| run_with_retry(&[&APT, args].concat(), &lock);
     // By default, apt counts a source that it cannot reach as a success.
-    let updated = apt(&["update", "-oAPT::Update::Error-Mode=any"]);
-    // The repair of an interrupted installation may disturb the service, so it waits for the
-    // permit.
+    let update_result = apt(&["update", "-oAPT::Update::Error-Mode=any"]);
+    // The repair of an interrupted installation may disturb the service, so it waits until the
+    // server is out of service.
     if !is_interrupted() {
         apt(&[&UPGRADE[..], &["--download-only"]].concat())?;
     }
-    Ok(updated.err().map(|reason| format!("some updates may be missing, because {reason}")))
+    Ok(update_result.err().map(|reason| format!("some updates may be missing, because {reason}")))
 }
 
-/// Installs the updates of all packages, and returns apt's summary. Blocks.
+/// Installs the updates of all packages, and returns apt's summary. Does blocking I/O.
 ///
 /// # Errors
 /// apt has failed, and the message quotes its last lines.
@@ -134,12 +138,11 @@ fn run_with_retry(args: &[&str], lock: &File) -> Result<(), String> {
     let (started, mut last_reported) = (Instant::now(), None);
     while !run(args, lock).map_err(path_error(Path::new(args[0])))? {
         let lines = last_lines();
-        let busy =
+        let lock_message =
             lines.iter().find(|line| LOCK_MESSAGES.iter().any(|message| line.contains(message)));
-        let Some(busy) = busy.filter(|_| started.elapsed() < LOCK_TIMEOUT) else {
+        let Some(lock_message) = lock_message.filter(|_| started.elapsed() < LOCK_TIMEOUT) else {
             let command =
-                Vec::from_iter(args.iter().copied().filter(|word| !word.starts_with('-')))
-                    .join(" ");
+                Vec::from_iter(args.iter().copied().filter(|arg| !arg.starts_with('-'))).join(" ");
             let has_no_source = lines.iter().any(|line| {
                 line.contains("Unable to locate") || line.contains("no installation candidate")
             });
@@ -153,8 +156,8 @@ fn run_with_retry(args: &[&str], lock: &File) -> Result<(), String> {
                 lines.join("\n  ")
             ));
         };
-        if last_reported.replace(busy.clone()).as_ref() != Some(busy) {
-            print_progress(&format!("waits for apt: {}", busy.trim_start_matches("E: ")));
+        if last_reported.replace(lock_message.clone()).as_ref() != Some(lock_message) {
+            print_progress(&format!("waits for apt: {}", lock_message.trim_start_matches("E: ")));
         }
         std::thread::sleep(RETRY_INTERVAL);
     }
@@ -165,7 +168,7 @@ fn run_with_retry(args: &[&str], lock: &File) -> Result<(), String> {
 fn run(args: &[&str], lock: &File) -> std::io::Result<bool> {
     let log = FileAccess::Private.create_file(LOG)?;
     let mut command = Command::new(args[0]);
-    // needrestart would restart other services, outside of any permit.
+    // Otherwise needrestart would restart other services while they still serve requests.
     command.envs([
         ("DEBIAN_FRONTEND", "noninteractive"),
         ("NEEDRESTART_SUSPEND", "1"),
@@ -179,17 +182,18 @@ fn run(args: &[&str], lock: &File) -> std::io::Result<bool> {
         .stdin(lock.try_clone()?)
         .stdout(log.try_clone()?)
         .stderr(log);
-    let (mut running, mut shown_at, mut shown) = (command.spawn()?, Instant::now(), None);
+    let (mut child, mut shown_at, mut shown_line) = (command.spawn()?, Instant::now(), None);
     loop {
-        if let Some(status) = running.try_wait()? {
+        if let Some(status) = child.try_wait()? {
             return Ok(status.success());
         }
         if shown_at.elapsed() >= PROGRESS_INTERVAL {
-            let last = last_lines().pop();
-            last.iter()
-                .filter(|_| last != shown)
+            let last_line = last_lines().pop();
+            last_line
+                .iter()
+                .filter(|_| last_line != shown_line)
                 .for_each(|line| print_progress(&format!("apt: {line}")));
-            (shown_at, shown) = (Instant::now(), last);
+            (shown_at, shown_line) = (Instant::now(), last_line);
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -198,8 +202,8 @@ fn run(args: &[&str], lock: &File) -> std::io::Result<bool> {
 fn last_lines() -> Vec<String> {
     let log = String::from_utf8_lossy(&fs::read(LOG).unwrap_or_default()).into_owned();
     let lines = log.rsplit(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty());
-    let mut last =
+    let mut tail =
         Vec::from_iter(lines.take(QUOTED_LINES).map(|line| shorten(line, LINE_BYTES_MAX)));
-    last.reverse();
-    last
+    tail.reverse();
+    tail
 }

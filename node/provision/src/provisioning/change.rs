@@ -42,7 +42,8 @@ pub(super) struct FileOwnership {
 pub(super) struct NewFile {
     pub(super) path: PathBuf,
     pub(super) text: String,
-    pub(super) rights: FileOwnership,
+    #[serde(rename = "rights")]
+    pub(super) ownership: FileOwnership,
     /// Whether the text must not be shown.
     pub(super) is_secret: bool,
 }
@@ -116,10 +117,10 @@ impl PlanStep {
             Self::ReloadNginx => "let nginx read its files".to_owned(),
             Self::DropDefaultSite => "turn off the welcome page of nginx".to_owned(),
             Self::Run(args) => format!("run {}", args.join(" ")),
-            Self::Directory(path, rights) => {
-                format!("make the directory {} ({})", path.display(), rights.describe())
+            Self::Directory(path, ownership) => {
+                format!("make the directory {} ({})", path.display(), ownership.describe())
             }
-            Self::File(NewFile { path, text, rights, is_secret: true }) => {
+            Self::File(NewFile { path, text, ownership: rights, is_secret: true }) => {
                 format!(
                     "copy {} ({}; {} bytes, which may be secret)",
                     path.display(),
@@ -127,16 +128,16 @@ impl PlanStep {
                     text.len()
                 )
             }
-            Self::File(NewFile { path, text, rights, .. }) => {
+            Self::File(NewFile { path, text, ownership: rights, .. }) => {
                 format!("write {} ({}):{}", path.display(), rights.describe(), indented(text))
             }
-            Self::Replace { description: words, .. } => words.clone(),
+            Self::Replace { description, .. } => description.clone(),
             Self::Site { path, text, .. } => match fs::read_to_string(path) {
-                Ok(before) if before != *text => {
+                Ok(old_text) if old_text != *text => {
                     format!(
                         "update {}, and reload nginx:{}",
                         path.display(),
-                        indented(&diff(&before, text))
+                        indented(&diff(&old_text, text))
                     )
                 }
                 _ => format!(
@@ -162,7 +163,9 @@ impl PlanStep {
                 fs::remove_file(DEFAULT_SITE).map_err(path_error(Path::new(DEFAULT_SITE)))
             }
             Self::Run(args) => run_command(args).map(drop),
-            Self::Directory(path, rights) => make_directory(path, rights).map_err(path_error(path)),
+            Self::Directory(path, ownership) => {
+                make_directory(path, ownership).map_err(path_error(path))
+            }
             Self::File(file) => file.write().map_err(path_error(&file.path)),
             Self::Replace { path, text, access, .. } => FileAccess::Public
                 .ensure_directory(path.with_file_name(""))
@@ -171,8 +174,8 @@ impl PlanStep {
             Self::Site { path, text, site: (group, kind) } => {
                 // Once a site includes these files, they hold the release's rules, which the daemon
                 // has written.
-                let is_kept = SiteEdition::detect(group) == SiteEdition::Second;
-                let (custom, rules) = (
+                let keeps_existing_files = SiteEdition::detect(group) == SiteEdition::Second;
+                let (custom_directives, rules) = (
                     &CustomDirectives::read(&site::snippets_directory(group)),
                     &SiteRules::default(),
                 );
@@ -180,14 +183,14 @@ impl PlanStep {
                     group,
                     kind: *kind,
                     rules,
-                    former: None,
+                    previous_release: None,
                     proxies: None,
-                    custom,
+                    custom: custom_directives,
                     is_in_maintenance: false,
                 })
                 .files()
                 {
-                    if !is_kept || !path.exists() {
+                    if !keeps_existing_files || !path.exists() {
                         let directory =
                             FileAccess::Public.ensure_directory(path.with_file_name(""));
                         directory
@@ -195,10 +198,10 @@ impl PlanStep {
                             .map_err(path_error(&path))?;
                     }
                 }
-                let before = fs::read_to_string(path).ok();
+                let old_text = fs::read_to_string(path).ok();
                 replace(path, text).map_err(path_error(path))?;
                 load_site(path).or_else(|reason| {
-                    before
+                    old_text
                         .map_or_else(|| fs::remove_file(path), |it| replace(path, &it))
                         .map_err(path_error(path))?;
                     Err(format!("nginx does not take the site, so it is not kept: {reason}"))
@@ -226,8 +229,8 @@ impl FileOwnership {
     }
 
     pub(super) fn from_metadata(metadata: &fs::Metadata) -> Self {
-        let name = |list: &str, id: u32| {
-            getent(list, &id.to_string())
+        let name = |database: &str, id: u32| {
+            getent(database, &id.to_string())
                 .and_then(|fields| fields.into_iter().next())
                 .unwrap_or_else(|| "root".to_owned())
         };
@@ -241,6 +244,8 @@ impl FileOwnership {
     /// Returns permissions that, on their own, keep out everyone whom the `parent` directory keeps
     /// out.
     pub(super) fn restricted_by(self, parent: &Self) -> Self {
+        // Nothing to restrict if everyone may enter the parent, or only the owner has access to the
+        // file.
         if parent.mode & 0o001 != 0 || self.mode & 0o077 == 0 {
             return self;
         }
@@ -257,9 +262,10 @@ impl FileOwnership {
     }
 
     fn ids(&self) -> io::Result<(Option<u32>, Option<u32>)> {
-        let id = |list: &str, name: &str| {
-            let id = getent(list, name).and_then(|it| it.get(2)?.parse().ok());
-            id.map(Some).ok_or_else(|| io::Error::other(format!("{name} is not in /etc/{list}")))
+        let id = |database: &str, name: &str| {
+            let id = getent(database, name).and_then(|it| it.get(2)?.parse().ok());
+            id.map(Some)
+                .ok_or_else(|| io::Error::other(format!("{name} is not in /etc/{database}")))
         };
         Ok((id("passwd", &self.user)?, id("group", &self.group)?))
     }
@@ -268,46 +274,48 @@ impl FileOwnership {
 impl NewFile {
     /// Creates the file atomically. Fails if it has appeared meanwhile.
     fn write(&self) -> io::Result<()> {
-        self.put(false)
+        self.write_atomically(false)
     }
 
     pub(super) fn replace(&self) -> io::Result<()> {
-        self.put(true)
+        self.write_atomically(true)
     }
 
-    fn put(&self, replaces: bool) -> io::Result<()> {
+    fn write_atomically(&self, replaces: bool) -> io::Result<()> {
         let (parent, (user, group)) =
-            (self.path.parent().unwrap_or(&self.path), self.rights.ids()?);
+            (self.path.parent().unwrap_or(&self.path), self.ownership.ids()?);
         FileAccess::Public.ensure_directory(parent)?;
         let mut file = temporary_file(parent, ".baton")?;
         file.write_all(self.text.as_bytes())?;
         fchown(file.as_file(), user, group)?;
-        file.as_file().set_permissions(Permissions::from_mode(self.rights.mode & 0o777))?;
+        file.as_file().set_permissions(Permissions::from_mode(self.ownership.mode & 0o777))?;
         file.as_file().sync_all()?;
-        let kept =
+        let result =
             if replaces { file.persist(&self.path) } else { file.persist_noclobber(&self.path) };
-        kept.map(drop).map_err(|it| it.error)
+        result.map(drop).map_err(|it| it.error)
     }
 }
 
 /// Creates a directory atomically with its owner and mode, so that a later plan can skip any
 /// directory that exists.
-fn make_directory(path: &Path, rights: &FileOwnership) -> io::Result<()> {
-    let (parent, (user, group)) = (path.parent().unwrap_or(path), rights.ids()?);
+fn make_directory(path: &Path, ownership: &FileOwnership) -> io::Result<()> {
+    let (parent, (user, group)) = (path.parent().unwrap_or(path), ownership.ids()?);
     FileAccess::Public.ensure_directory(parent)?;
-    let new = baton_files::access::temporary_directory(parent, ".baton")?;
-    chown(&new, user, group)?;
-    fs::set_permissions(&new, Permissions::from_mode(rights.mode & 0o3777))?;
-    fs::rename(&new, path)
+    let staging_directory = baton_files::access::temporary_directory(parent, ".baton")?;
+    chown(&staging_directory, user, group)?;
+    fs::set_permissions(&staging_directory, Permissions::from_mode(ownership.mode & 0o3777))?;
+    fs::rename(&staging_directory, path)
 }
 
 /// Reloads nginx, and waits until it has new workers. A reload only sends a signal, and succeeds
 /// even if nginx keeps its old config.
 pub(super) fn reload_nginx() -> Result<(), String> {
     run_command(&["nginx", "-t", "-q"])?;
-    let (before, started) = (nginx_processes(), Instant::now());
+    let (old_processes, started) = (nginx_processes(), Instant::now());
     systemctl(&["try-reload-or-restart", "nginx"])?;
-    while !before.is_empty() && nginx_processes().iter().all(|process| before.contains(process)) {
+    while !old_processes.is_empty()
+        && nginx_processes().iter().all(|process| old_processes.contains(process))
+    {
         if started.elapsed() > super::SETTLE_TIMEOUT {
             return Err(
                 "nginx goes on with its old files. For the cause: tail /var/log/nginx/error.log"
@@ -370,7 +378,7 @@ pub(crate) fn run_command(args: &[impl AsRef<str>]) -> Result<String, String> {
 }
 
 /// Returns the fields of an entry of `passwd` or `group`, by its name or its number.
-pub(super) fn getent(list: &str, key: &str) -> Option<Vec<String>> {
-    let line = run_command(&["getent", list, "--", key]).ok()?;
+pub(super) fn getent(database: &str, key: &str) -> Option<Vec<String>> {
+    let line = run_command(&["getent", database, "--", key]).ok()?;
     Some(line.trim_end().split(':').map(str::to_owned).collect())
 }

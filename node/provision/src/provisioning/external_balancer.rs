@@ -17,13 +17,14 @@ use baton_balancer::binary;
 use baton_balancer::domains::SiteGrant;
 use baton_balancer::nginx::NginxSurvey;
 use baton_host::site::SiteEdition;
-use baton_host::snippet_files::CONNECTIONS;
+use baton_host::snippet_files::NO_KEEPALIVE;
 
 /// Desired site on a server behind an external balancer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ExternalBalancerSite {
     /// The external balancer. `None` removes the site.
-    pub behind: Option<ExternalBalancer>,
+    #[serde(rename = "behind")]
+    pub balancer: Option<ExternalBalancer>,
     /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up
     /// its port.
     pub groups: Option<BTreeSet<GroupName>>,
@@ -35,42 +36,43 @@ impl ExternalBalancerSite {
         plan: &mut ProvisioningPlan,
         group: &GroupName,
     ) -> Result<(), String> {
-        let before = SiteGrant::load(group)?;
-        let Some(behind) = &self.behind else {
-            let outer = before.filter(|grant| grant.behind.is_some());
-            return outer.map_or(Ok(()), |grant| withdraw(plan, group, grant));
+        let old_grant = SiteGrant::load(group)?;
+        let Some(balancer) = &self.balancer else {
+            let external_grant = old_grant.filter(|grant| grant.external_balancer.is_some());
+            return external_grant.map_or(Ok(()), |grant| withdraw_site(plan, group, grant));
         };
-        let port = behind.port;
+        let port = balancer.port;
         let remedy = "Choose another --front-port, or remove that site";
         let file = claim_port(plan, group, (port, remedy), self.groups.as_ref())?;
-        add_preset_snippets(plan, group, &[CONNECTIONS]);
-        let file = before.as_ref().map_or(file, |it| it.file.clone());
+        add_preset_snippets(plan, group, &[NO_KEEPALIVE]);
+        let file = old_grant.as_ref().map_or(file, |it| it.file.clone());
         let grant = SiteGrant {
             domains: GroupDomains::default(),
             file,
-            behind: Some(behind.clone()),
+            external_balancer: Some(balancer.clone()),
             is_default_server: false,
             edition: SiteEdition::Second,
         };
-        if before.as_ref() != Some(&grant) {
+        if old_grant.as_ref() != Some(&grant) {
             let description = format!(
                 "keep {} up to date: nginx passes port {port} to {group}, answers {HEALTH_PATH}, and takes the client's address and scheme only from {}",
                 grant.file.display(),
-                behind.to_flag_value()
+                balancer.to_flag_value()
             );
-            let closed = before
+            let closed_port_line = old_grant
                 .iter()
-                .flat_map(|it| &it.behind)
+                .flat_map(|it| &it.external_balancer)
                 .find(|it| it.port != port)
                 .map(|it| format!("close port {}\n", it.port));
-            let served = before.as_ref().filter(|before| before.behind.is_some());
-            let update = served
+            let old_external_grant =
+                old_grant.as_ref().filter(|before| before.external_balancer.is_some());
+            let upgrade_text = old_external_grant
                 .and_then(|before| describe_site_upgrade(group, before, &grant))
                 .unwrap_or_default();
             plan.changes.push(store_grant(
                 group,
                 &grant,
-                closed.unwrap_or_default() + &description + &update,
+                closed_port_line.unwrap_or_default() + &description + &upgrade_text,
             )?);
         }
         Ok(())
@@ -85,38 +87,43 @@ pub(super) fn claim_port(
     (port, remedy): (u16, &str),
     groups: Option<&BTreeSet<GroupName>>,
 ) -> Result<PathBuf, String> {
-    let survey = if binary::find("nginx").is_some() && !plan.packages.contains("nginx") {
+    let nginx_config = if binary::find("nginx").is_some() && !plan.packages.contains("nginx") {
         NginxSurvey::read(group, &[])?
     } else {
         NginxSurvey::debian_default(group)
     };
-    let taken = Vec::from_iter(survey.ports.iter().filter(|(it, ..)| *it == port));
-    match taken.iter().find(|(_, file, _)| !is_welcome_page(file)) {
+    let port_listeners = Vec::from_iter(nginx_config.ports.iter().filter(|(it, ..)| *it == port));
+    match port_listeners.iter().find(|(_, file, _)| !is_welcome_page(file)) {
         Some((.., line)) => {
             return Err(format!("your own site has port {port}, in {line}. {remedy}"));
         }
-        None => plan.changes.extend(taken.first().map(|_| PlanStep::DropDefaultSite)),
+        None => plan.changes.extend(port_listeners.first().map(|_| PlanStep::DropDefaultSite)),
     }
-    for other in SiteGrant::groups().iter().filter(|it| *it != group) {
-        let Some(grant) = SiteGrant::load(other)?.filter(|grant| default_port(grant) == Some(port))
+    for other_group in SiteGrant::groups().iter().filter(|it| *it != group) {
+        let Some(grant) =
+            SiteGrant::load(other_group)?.filter(|grant| default_port(grant) == Some(port))
         else {
             continue;
         };
-        if groups.is_none_or(|groups| groups.contains(other)) {
-            return Err(format!("the group {other} has port {port}. {remedy}"));
+        if groups.is_none_or(|groups| groups.contains(other_group)) {
+            return Err(format!("the group {other_group} has port {port}. {remedy}"));
         }
-        withdraw(plan, other, grant)?;
+        withdraw_site(plan, other_group, grant)?;
     }
     add_running_nginx(plan, &[port], None)?;
-    Ok(survey.file)
+    Ok(nginx_config.file)
 }
 
 /// Returns the port at which a site gets the requests for any name.
 fn default_port(grant: &SiteGrant) -> Option<u16> {
-    grant.behind.as_ref().map(|behind| behind.port).or(grant.is_default_server.then_some(80))
+    grant
+        .external_balancer
+        .as_ref()
+        .map(|behind| behind.port)
+        .or(grant.is_default_server.then_some(80))
 }
 
-fn withdraw(
+fn withdraw_site(
     plan: &mut ProvisioningPlan,
     group: &GroupName,
     grant: SiteGrant,
@@ -124,7 +131,7 @@ fn withdraw(
     let Some(port) = default_port(&grant) else { return Ok(()) };
     plan.changes.push(store_grant(
         group,
-        &SiteGrant { behind: None, is_default_server: false, ..grant },
+        &SiteGrant { external_balancer: None, is_default_server: false, ..grant },
         format!("stop passing port {port} to {group}"),
     )?);
     Ok(())

@@ -20,13 +20,14 @@ fn notes_for(status: &str, request: &ProvisionRequest, config: &Config) -> Vec<S
     let is_published = has_engine
         && !request.only_builds
         && !container.is_some_and(ContainerConfig::has_host_network);
-    let published = request.port.filter(|_| is_published);
+    let published_port = request.port.filter(|_| is_published);
     let mut ports = request.open_ports();
-    ports.retain(|port| Some(*port) != published);
-    let unprotected = published.filter(|_| {
-        status.starts_with("Status: active") && !container.is_some_and(has_only_named_addresses)
+    ports.retain(|port| Some(*port) != published_port);
+    let unprotected_port = published_port.filter(|_| {
+        status.starts_with("Status: active")
+            && !container.is_some_and(binds_only_specific_addresses)
     });
-    let warning = unprotected.map(|port| {
+    let warning = unprotected_port.map(|port| {
         format!(
             "warning: ufw does not protect port {port}, because its rules for incoming connections do not apply to a container's published \
              port. To limit the addresses, set `ports` under [groups.{}.container] in node.toml, such as [\"127.0.0.1:${{port}}:80\", \
@@ -34,12 +35,12 @@ fn notes_for(status: &str, request: &ProvisionRequest, config: &Config) -> Vec<S
             request.group
         )
     });
-    note_on_closed(status, &ports).into_iter().chain(warning).collect()
+    closed_ports_note(status, &ports).into_iter().chain(warning).collect()
 }
 
-fn has_only_named_addresses(container: &ContainerConfig) -> bool {
-    let is_limited = |published: &String| {
-        published
+fn binds_only_specific_addresses(container: &ContainerConfig) -> bool {
+    let is_limited = |port_mapping: &String| {
+        port_mapping
             .rsplitn(3, ':')
             .nth(2)
             .is_some_and(|address| !matches!(address, "" | "0.0.0.0" | "[::]"))
@@ -48,9 +49,9 @@ fn has_only_named_addresses(container: &ContainerConfig) -> bool {
 }
 
 /// Returns a note if ufw lets nobody reach some of these ports.
-fn note_on_closed(status: &str, ports: &[u16]) -> Option<String> {
-    let closed = ports.iter().filter(|port| is_closed(status, **port));
-    let commands = closed.map(|port| match port {
+fn closed_ports_note(status: &str, ports: &[u16]) -> Option<String> {
+    let closed_ports = ports.iter().filter(|port| is_closed(status, **port));
+    let commands = closed_ports.map(|port| match port {
         80 | 443 => format!("ufw allow {port}/tcp"),
         _ => format!("ufw allow proto tcp from BALANCER to any port {port}"),
     });
@@ -62,30 +63,30 @@ fn note_on_closed(status: &str, ports: &[u16]) -> Option<String> {
 /// Returns whether ufw blocks a port. The first matching rule decides. Ports 80 and 443 must be
 /// open to everyone, and any allowed source is enough for other ports.
 fn is_closed(status: &str, port: u16) -> bool {
-    let decision = status.lines().find_map(|line| {
-        let (before, source) = line.split_once(" IN ")?;
-        let (target, action) = before.rsplit_once(' ')?;
+    let first_rule_closes = status.lines().find_map(|line| {
+        let (target_and_action, source) = line.split_once(" IN ")?;
+        let (target, action) = target_and_action.rsplit_once(' ')?;
         let closes = matches!(action, "DENY" | "REJECT");
-        let has_source =
+        let source_matches =
             source.trim_start().starts_with("Anywhere") || !(closes || matches!(port, 80 | 443));
-        (has_source && covers(target, port)).then_some(closes)
+        (source_matches && rule_covers_port(target, port)).then_some(closes)
     });
     status.starts_with("Status: active")
-        && decision.unwrap_or_else(|| !status.contains("allow (incoming)"))
+        && first_rule_closes.unwrap_or_else(|| !status.contains("allow (incoming)"))
 }
 
-fn covers(target: &str, port: u16) -> bool {
-    let ranges = |word: &str| -> Option<Vec<(u16, u16)>> {
+fn rule_covers_port(target: &str, port: u16) -> bool {
+    let parse_ranges = |word: &str| -> Option<Vec<(u16, u16)>> {
         let ends = word
             .trim_end_matches("/tcp")
             .split(',')
             .map(|range| range.split_once(':').unwrap_or((range, range)));
         ends.map(|(first, last)| first.parse().ok().zip(last.parse().ok())).collect()
     };
-    let listed = target.split_whitespace().find_map(ranges);
+    let port_ranges = target.split_whitespace().find_map(parse_ranges);
     !target.contains("/udp")
         && !target.trim_end().ends_with(" on lo")
-        && listed.is_none_or(|ranges| {
+        && port_ranges.is_none_or(|ranges| {
             ranges.iter().any(|(first, last)| (*first..=*last).contains(&port))
         })
 }

@@ -27,7 +27,7 @@ use baton_balancer::nginx::{NginxSurvey, preview};
 use baton_files::access::FileAccess;
 use baton_files::text_file;
 use baton_host::site::SiteEdition;
-use baton_host::snippet_files::{DOMAIN_UPLOADS, PresetSnippet, local_path};
+use baton_host::snippet_files::{BALANCER_UPLOAD_LIMIT, PresetSnippet, local_path};
 use baton_host::{clock, processes, tcp_table};
 
 /// Timers by which the packages of certbot renew certificates.
@@ -78,35 +78,37 @@ impl FrontendSite {
         plan: &mut ProvisioningPlan,
         group: &GroupName,
     ) -> Result<(), String> {
-        let (names, before) = (&self.domains.names, SiteGrant::load(group)?);
-        let dropped =
-            before.iter().flat_map(|it| &it.domains.names).filter(|it| !names.contains(it));
-        for domain in dropped.filter(|it| certbot::certificate_files(it).chain.exists()) {
+        let (names, old_grant) = (&self.domains.names, SiteGrant::load(group)?);
+        let dropped_domains =
+            old_grant.iter().flat_map(|it| &it.domains.names).filter(|it| !names.contains(it));
+        for domain in
+            dropped_domains.filter(|domain| certbot::certificate_files(domain).chain.exists())
+        {
             plan.notes.push(format!("certbot goes on renewing {domain}. To end that afterwards: certbot delete --cert-name {}", certbot::certificate_name(domain)));
         }
-        let file = match &before {
+        let file = match &old_grant {
             _ if self.is_default_server => self
                 .add_default_server(plan, group)
-                .map(|file| before.as_ref().map_or(file, |grant| grant.file.clone()))?,
+                .map(|file| old_grant.as_ref().map_or(file, |grant| grant.file.clone()))?,
             None if names.is_empty() => return Ok(()),
-            Some(grant) if names.is_empty() && grant.behind.is_some() => return Ok(()),
+            Some(grant) if names.is_empty() && grant.external_balancer.is_some() => return Ok(()),
             Some(grant) if names.is_empty() => grant.file.clone(),
             // Keep the earlier file. With another one, the site would also stay in the earlier
             // file.
             _ => self
                 .add_nginx_and_certbot(plan, group)
-                .map(|file| before.as_ref().map_or(file, |it| it.file.clone()))?,
+                .map(|file| old_grant.as_ref().map_or(file, |it| it.file.clone()))?,
         };
         self.add_certificate(plan, group)?;
         let grant = SiteGrant {
             domains: self.domains.clone(),
             file,
-            behind: None,
+            external_balancer: None,
             is_default_server: self.is_default_server,
             edition: SiteEdition::Second,
         };
-        if before.as_ref() != Some(&grant) {
-            plan.changes.push(grant_change(group, before.as_ref(), &grant)?);
+        if old_grant.as_ref() != Some(&grant) {
+            plan.changes.push(grant_change(group, old_grant.as_ref(), &grant)?);
         }
         // In this order, a domain that moves is never without a site.
         self.take_from_others(plan, group)
@@ -129,7 +131,8 @@ impl FrontendSite {
         Ok(file)
     }
 
-    /// Returns the file for the site.
+    /// Plans nginx, and certbot unless the group has a custom certificate. Returns the file for the
+    /// site.
     fn add_nginx_and_certbot(
         &self,
         plan: &mut ProvisioningPlan,
@@ -140,7 +143,7 @@ impl FrontendSite {
         }
         let lacks_certbot = !self.domains.has_own_certificate && binary::find("certbot").is_none();
         add_running_nginx(plan, self.ports(), lacks_certbot.then_some("certbot"))?;
-        let survey = if !plan.packages.contains("nginx") {
+        let nginx_config = if !plan.packages.contains("nginx") {
             NginxSurvey::read(group, &self.domains.names)?
         } else {
             NginxSurvey::debian_default(group)
@@ -155,7 +158,7 @@ impl FrontendSite {
             }
         }
         add_preset_snippets(plan, group, &[]);
-        if !survey.has_names_bucket_size
+        if !nginx_config.has_names_bucket_size
             && self.domains.names.iter().any(|it| it.as_str().len() > NAME_BYTES_MAX)
         {
             plan.changes.push(new_file(
@@ -163,8 +166,8 @@ impl FrontendSite {
                 "server_names_hash_bucket_size 256;\n",
             ));
         }
-        plan.notes.extend(survey.notes);
-        Ok(survey.file)
+        plan.notes.extend(nginx_config.notes);
+        Ok(nginx_config.file)
     }
 
     /// Takes the domains from other groups on this server, if the admin has agreed or the mesh no
@@ -174,23 +177,26 @@ impl FrontendSite {
         plan: &mut ProvisioningPlan,
         group: &GroupName,
     ) -> Result<(), String> {
-        for other in SiteGrant::groups().iter().filter(|it| *it != group) {
-            let Some(before) = SiteGrant::load(other)? else { continue };
+        for other_group in SiteGrant::groups().iter().filter(|it| *it != group) {
+            let Some(old_grant) = SiteGrant::load(other_group)? else { continue };
             let Some(domain) =
-                before.domains.names.iter().find(|it| self.domains.names.contains(it))
+                old_grant.domains.names.iter().find(|it| self.domains.names.contains(it))
             else {
                 continue;
             };
-            let exists = self.groups.as_ref().is_none_or(|it| it.contains(other));
-            if exists && !self.takes_domains {
+            let other_group_exists = self.groups.as_ref().is_none_or(|it| it.contains(other_group));
+            if other_group_exists && !self.takes_domains {
                 return Err(format!(
-                    "the group {other} has {domain}. To move it, once {group} has a release: baton group create {group} --domain {domain}"
+                    "the group {other_group} has {domain}. To move it, once {group} has a release: baton group create {group} --domain {domain}"
                 ));
             }
-            let mut grant = before.clone();
-            grant.domains.names.retain(|name| exists && !self.domains.names.contains(name));
+            let mut grant = old_grant.clone();
+            grant
+                .domains
+                .names
+                .retain(|name| other_group_exists && !self.domains.names.contains(name));
             grant.domains.has_own_certificate &= !grant.domains.names.is_empty();
-            plan.changes.push(grant_change(other, Some(&before), &grant)?);
+            plan.changes.push(grant_change(other_group, Some(&old_grant), &grant)?);
         }
         Ok(())
     }
@@ -201,26 +207,26 @@ impl FrontendSite {
         group: &GroupName,
     ) -> Result<(), String> {
         if !self.domains.has_own_certificate || self.domains.names.is_empty() {
-            let unused = Some(custom_certificate_path(group)).filter(|it| it.exists());
-            plan.notes.extend(unused.map(|file| format!("{} keeps your earlier certificate and its key. Delete it once no site shows it", file.display())));
+            let unused_certificate = Some(custom_certificate_path(group)).filter(|it| it.exists());
+            plan.notes.extend(unused_certificate.map(|file| format!("{} keeps your earlier certificate and its key. Delete it once no site shows it", file.display())));
             return Ok(());
         }
-        let (path, current) = (custom_certificate_path(group), local_certificate(group));
+        let (path, current_bundle) = (custom_certificate_path(group), local_certificate(group));
         let advice = "Add --certificate FILE, or --certificate none to let certbot get one";
-        let bundle = self.certificate.as_ref().or(current.as_ref());
+        let bundle = self.certificate.as_ref().or(current_bundle.as_ref());
         let bundle = bundle.ok_or_else(|| {
             format!("{group} has a certificate of your own, which this server lacks. {advice}")
         })?;
-        let end = bundle
+        let expires_at = bundle
             .check(&self.domains.names, clock::wall())
             .map_err(|reason| format!("{reason}. {advice}"))?;
         if bundle.is_missing_chain() {
             plan.notes.push("the certificate comes without its chain, and clients refuse it unless they know its issuer. Use fullchain.pem, or add the intermediate's file".to_owned());
         }
-        if current.as_ref() != Some(bundle) {
+        if current_bundle.as_ref() != Some(bundle) {
             let description = format!(
                 "write your certificate, which ends on {}, and its key into {}",
-                format_local_time(end.0),
+                format_local_time(expires_at.0),
                 path.display()
             );
             plan.changes.push(PlanStep::Replace {
@@ -242,7 +248,7 @@ fn new_file(path: PathBuf, text: &str) -> PlanStep {
     PlanStep::File(NewFile {
         path,
         text: text.to_owned(),
-        rights: FileOwnership::public(),
+        ownership: FileOwnership::public(),
         is_secret: false,
     })
 }
@@ -267,14 +273,15 @@ pub(super) fn add_running_nginx(
     Ok(())
 }
 
-/// Adds the initial config snippets of a site, and the `further` presets. The user may delete or
-/// rename them.
+/// Adds the initial config snippets of a site, and the `extra_presets` presets. The user may delete
+/// or rename them.
 pub(super) fn add_preset_snippets(
     plan: &mut ProvisioningPlan,
     group: &GroupName,
-    further: &[PresetSnippet],
+    extra_presets: &[PresetSnippet],
 ) {
-    let presets = [DOMAIN_UPLOADS].iter().chain(further).filter(|_| !own_lines(group).exists());
+    let presets =
+        [BALANCER_UPLOAD_LIMIT].iter().chain(extra_presets).filter(|_| !own_lines(group).exists());
     plan.changes.extend(
         presets.filter_map(|preset| Some(new_file(local_path(group, preset.path)?, preset.text))),
     );
@@ -298,21 +305,22 @@ pub(super) fn store_grant(
 /// Describes the upgrade of a site from an earlier edition to the current one, with a diff.
 pub(super) fn describe_site_upgrade(
     group: &GroupName,
-    before: &SiteGrant,
+    old_grant: &SiteGrant,
     grant: &SiteGrant,
 ) -> Option<String> {
-    let earlier = (before.edition != grant.edition)
-        .then(|| SiteGrant { edition: before.edition, ..grant.clone() })?;
-    let lines = diff(&preview(group, &earlier), &preview(group, grant));
+    let old_edition_grant = (old_grant.edition != grant.edition)
+        .then(|| SiteGrant { edition: old_grant.edition, ..grant.clone() })?;
+    let lines = diff(&preview(group, &old_edition_grant), &preview(group, grant));
     Some(format!("\nupdate the site in {}:{}", grant.file.display(), indented(&lines)))
 }
 
-/// Checks the sockets of nginx, because it may not have read its current config files.
+/// Returns whether nginx listens on a port. Looks at its sockets, because it may not have read its
+/// current config files.
 pub(super) fn nginx_listens_on(port: u16) -> bool {
     let inodes =
         nginx_processes().into_iter().filter_map(processes::sockets).flatten().collect_set();
-    tcp_table::listening().is_ok_and(|all| {
-        all.iter().any(|socket| socket.local.port() == port && inodes.contains(&socket.inode))
+    tcp_table::listening().is_ok_and(|sockets| {
+        sockets.iter().any(|socket| socket.local.port() == port && inodes.contains(&socket.inode))
     })
 }
 
@@ -320,19 +328,19 @@ pub(super) fn nginx_listens_on(port: u16) -> bool {
 /// will be with its certificates.
 fn grant_change(
     group: &GroupName,
-    before: Option<&SiteGrant>,
+    old_grant: Option<&SiteGrant>,
     grant: &SiteGrant,
 ) -> Result<PlanStep, String> {
     let (path, GroupDomains { names, has_own_certificate }) =
         (SiteGrant::path(group), &grant.domains);
-    let earlier = before.map_or(&[][..], |it| &it.domains.names);
-    let dropped =
-        Vec::from_iter(earlier.iter().filter(|it| !names.contains(it)).map(Domain::as_str));
+    let old_domains = old_grant.map_or(&[][..], |it| &it.domains.names);
+    let dropped_domains =
+        Vec::from_iter(old_domains.iter().filter(|it| !names.contains(it)).map(Domain::as_str));
     let mut lines = Vec::new();
-    if !dropped.is_empty() {
-        lines.push(format!("stop serving {} for {group}", dropped.join(", ")));
+    if !dropped_domains.is_empty() {
+        lines.push(format!("stop serving {} for {group}", dropped_domains.join(", ")));
     }
-    match (before.is_some_and(|before| before.is_default_server), grant.is_default_server) {
+    match (old_grant.is_some_and(|old_grant| old_grant.is_default_server), grant.is_default_server) {
         (true, false) => lines.push(format!("stop serving {group} for any name at port 80")),
         (false, true) => lines.push(format!(
             "serve {group} by HTTP at port 80, for each name that no other site has, and note that in {}\nkeep {} up to date:{}",
@@ -356,14 +364,15 @@ fn grant_change(
         ));
     }
     let mut description = lines.join("\n");
-    if !names.is_empty() && earlier.is_empty() {
+    if !names.is_empty() && old_domains.is_empty() {
         let site = indented(&preview(group, grant));
         description += &format!(
             "\nkeep {} up to date, with this for each domain:{site}",
             grant.file.display()
         );
     } else if !names.is_empty() {
-        description.extend(before.and_then(|before| describe_site_upgrade(group, before, grant)));
+        description
+            .extend(old_grant.and_then(|old_grant| describe_site_upgrade(group, old_grant, grant)));
     }
     store_grant(group, grant, description)
 }

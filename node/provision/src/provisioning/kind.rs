@@ -14,7 +14,7 @@ use baton_files::paths::{DATA_DIR, current_link};
 use baton_host::config::GroupConfig;
 use baton_host::nginx::upload_limit;
 use baton_host::site::{self, SiteEdition, SiteKind};
-use baton_host::snippet_files::SITE_UPLOADS;
+use baton_host::snippet_files::SITE_UPLOAD_LIMIT;
 use baton_service::settings_support::provisioned_kind;
 
 /// Packages for a server without PHP: the extensions that WordPress, Laravel, Symfony and MediaWiki
@@ -56,10 +56,10 @@ pub(super) fn add_to(
     settings: &GroupConfig,
 ) -> Result<(), String> {
     let group = &request.group;
-    if let Some(other) = provisioned_kind(settings).filter(|it| *it != kind) {
+    if let Some(existing_kind) = provisioned_kind(settings).filter(|it| *it != kind) {
         return Err(format!(
             "its node.toml has {group} as {}, and baton changes no value there. Remove that line, or name --kind {0}",
-            other.name()
+            existing_kind.name()
         ));
     }
     match engine_of(kind) {
@@ -83,10 +83,10 @@ pub(super) fn has_binary(name: &str) -> bool {
 fn add_packages(plan: &mut ProvisioningPlan, packages: Vec<&'static str>) -> Result<(), String> {
     match packages.as_slice() {
         [] => {}
-        all if !has_binary("apt-get") => {
+        package_names if !has_binary("apt-get") => {
             return Err(format!(
                 "baton installs packages only with apt. Install what Debian calls {}",
-                all.join(" ")
+                package_names.join(" ")
             ));
         }
         _ => plan.packages.extend(packages.into_iter().map(str::to_owned)),
@@ -97,10 +97,10 @@ fn add_packages(plan: &mut ProvisioningPlan, packages: Vec<&'static str>) -> Res
 /// Adds further packages, together with nginx if neither the server nor the plan has it.
 pub(super) fn add_nginx(
     plan: &mut ProvisioningPlan,
-    further: impl IntoIterator<Item = &'static str>,
+    extra_packages: impl IntoIterator<Item = &'static str>,
 ) -> Result<(), String> {
     let is_new = !has_binary("nginx");
-    add_packages(plan, is_new.then_some("nginx").into_iter().chain(further).collect())?;
+    add_packages(plan, is_new.then_some("nginx").into_iter().chain(extra_packages).collect())?;
     if is_new && !plan.drops_welcome_page() {
         plan.changes.push(PlanStep::DropDefaultSite);
     }
@@ -133,29 +133,30 @@ fn add_site(
     // The stored definition may have an earlier port. Only a port in the server's own table
     // overrides the request.
     let local_port = || settings.vars.get("port").and_then(|it| it.parse().ok());
-    let port = request.port.filter(|_| !settings.overridden.contains(&"port")).or_else(local_port);
+    let port =
+        request.port.filter(|_| !settings.overridden_keys.contains(&"port")).or_else(local_port);
     let port = port.ok_or("nginx needs a port for the site: add --port")?;
     let path = site::nginx_file(group);
-    let current = std::fs::read_to_string(&path).ok();
+    let current_text = std::fs::read_to_string(&path).ok();
     // The balancers send to the current port until the rollout reaches this server.
-    let in_use =
+    let old_port_in_use =
         local_port().filter(|old_port| *old_port != port && site::has_port(group, old_port));
     // nginx still holds the port of a site whose file the admin has just deleted.
-    let has_port = match &current {
+    let nginx_has_port = match &current_text {
         Some(text) => text.contains(&format!("listen {port} ")),
         None => local_port() == Some(port) && current_link(Path::new(DATA_DIR), group).exists(),
     };
     // It also holds port 80 for a welcome page that an interrupted command has left.
-    let has_port =
-        has_port || (plan.is_resumed && port == 80 && super::frontend::nginx_listens_on(port));
-    if !has_port && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
+    let nginx_has_port = nginx_has_port
+        || (plan.is_resumed && port == 80 && super::frontend::nginx_listens_on(port));
+    if !nginx_has_port && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
         return Err(format!(
             "another site or program has port {port}. Choose a free one with --port"
         ));
     }
-    let php = PHP_PACKAGES.into_iter().filter(|_| is_php && site::php_fpm().is_none());
-    add_nginx(plan, php)?;
-    let fill = |template: &str| {
+    let php_packages = PHP_PACKAGES.into_iter().filter(|_| is_php && site::php_fpm().is_none());
+    add_nginx(plan, php_packages)?;
+    let fill_template = |template: &str| {
         template
             .replace("@GROUP@", group.as_str())
             .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
@@ -165,18 +166,21 @@ fn add_site(
             .replace("@DIRECTORY@", &settings.unit.directory.to_string_lossy())
     };
     if is_php && !site::pool_file(group).exists() {
-        let limit =
-            (site::snippets_directory(group).join("uploads.conf"), SITE_UPLOADS.text.to_owned());
-        let files = [limit, (site::pool_file(group), initial_pool_config(group))];
-        let new = |(path, text)| {
+        let upload_limit_file = (
+            site::snippets_directory(group).join("uploads.conf"),
+            SITE_UPLOAD_LIMIT.text.to_owned(),
+        );
+        let files = [upload_limit_file, (site::pool_file(group), initial_pool_config(group))];
+        let new_file_step = |(path, text)| {
             PlanStep::File(NewFile {
                 path,
                 text,
-                rights: FileOwnership::public(),
+                ownership: FileOwnership::public(),
                 is_secret: false,
             })
         };
-        plan.changes.extend(files.into_iter().filter(|(path, _)| !path.exists()).map(new));
+        plan.changes
+            .extend(files.into_iter().filter(|(path, _)| !path.exists()).map(new_file_step));
         plan.notes.push(format!(
             "PHP's own sessions will be files that no other server sees. If the application calls session_start, set \
              php_value[session.save_path] to shared storage in the php.conf of: baton group set {group} --lines DIRECTORY. Or keep sessions in a database"
@@ -184,30 +188,34 @@ fn add_site(
     }
     let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
     let hosts = [""].into_iter().chain(has_ipv6.then_some("[::]:"));
-    let listen = [port].into_iter().chain(in_use).flat_map(|port| {
+    let listen_directives = [port].into_iter().chain(old_port_in_use).flat_map(|port| {
         hosts.clone().map(move |host| format!("listen {host}{port} default_server;"))
     });
-    let body =
-        include_str!("site.conf").replace("@LISTEN@", &Vec::from_iter(listen).join(" ")).replace(
+    let body = include_str!("site.conf")
+        .replace("@LISTEN@", &Vec::from_iter(listen_directives).join(" "))
+        .replace(
             "@KIND@",
             if is_php { include_str!("php.conf") } else { include_str!("static.conf") },
         );
-    let text = with_checksum(&fill(&body));
-    match current {
-        Some(current) if !is_unchanged(&current) => {
-            let how = match SiteEdition::detect(group) {
+    let text = with_checksum(&fill_template(&body));
+    match current_text {
+        Some(current_text) if !is_unchanged(&current_text) => {
+            let upgrade_advice = match SiteEdition::detect(group) {
                 SiteEdition::First => format!(
                     ". It is the site of baton 0.5. For today's, move your changes to {}/own.conf, delete the site's file without a reload of nginx, and repeat this command",
                     site::snippets_directory(group).display()
                 ),
                 SiteEdition::Second => String::new(),
             };
-            plan.notes
-                .push(format!("{} has your changes, and stays as it is{how}", path.display()));
+            plan.notes.push(format!(
+                "{} has your changes, and stays as it is{upgrade_advice}",
+                path.display()
+            ));
         }
         // If the port is free, an earlier attempt has ended before the reload.
-        Some(current)
-            if current == text && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() => {}
+        Some(current_text)
+            if current_text == text
+                && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() => {}
         _ => plan.changes.push(PlanStep::Site {
             path,
             text,

@@ -18,18 +18,19 @@ pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Marks a line of progress, which a laptop shows at once.
 pub const PROGRESS_PREFIX: &str = "... ";
 
-/// Ignores write errors, because the work continues after the admin has disconnected.
+/// Prints a line of progress. Ignores write errors, because the work continues after the admin has
+/// disconnected.
 pub(super) fn print_progress(text: &str) {
     let _ = writeln!(io::stderr(), "{PROGRESS_PREFIX}{text}");
 }
 
 /// Waits until no other provisioning runs. An earlier one continues after Ctrl-C on the laptop.
 pub(crate) fn acquire() -> Result<File, String> {
-    let failed = path_error(Path::new(LOCK_PATH));
+    let to_error = path_error(Path::new(LOCK_PATH));
     let file = FileAccess::Private
         .open_or_create(LOCK_PATH)
         .and_then(|_| File::open(LOCK_PATH))
-        .map_err(failed)?;
+        .map_err(to_error)?;
     let started = Instant::now();
     if file.try_lock().is_err() {
         print_progress("waits for an earlier command that changes this server");

@@ -69,8 +69,8 @@ pub struct PlanSummary {
     /// Warnings and hints.
     pub notes: Vec<String>,
     /// Hashes of the config snippets among the changes.
-    #[serde(default)]
-    pub lines: BTreeSet<String>,
+    #[serde(rename = "lines", default)]
+    pub snippet_hashes: BTreeSet<String>,
 }
 
 /// Compares this server with a request. Changes nothing, and blocks.
@@ -79,40 +79,45 @@ pub struct PlanSummary {
 /// The server cannot be provisioned. The message says why.
 pub fn plan(request: &ProvisionRequest) -> Result<PlanSummary, String> {
     let _lock = lock::acquire()?;
-    let mut shown = ProvisioningPlan::new(
+    let mut summary = ProvisioningPlan::new(
         request,
         records::load(&UnfinishedProvisioning::path(&request.group))?,
     )?
     .summary();
-    shown.notes.extend(firewall::notes(request, &parse_config(&config_text()?)?));
-    Ok(shown)
+    summary.notes.extend(firewall::notes(request, &parse_config(&config_text()?)?));
+    Ok(summary)
 }
 
-/// Applies the changes if they are still the ones that were `shown`, and checks the result. Blocks.
+/// Applies the changes if they are still the ones that were `shown_summary`, and checks the result.
+/// Does blocking I/O.
 ///
 /// # Errors
 /// A change has failed, and the later ones were skipped. Or the server still differs from the
 /// request.
-pub fn apply(request: &ProvisionRequest, shown: &PlanSummary, reloads: bool) -> Result<(), String> {
-    let (lock, record) = (lock::acquire()?, UnfinishedProvisioning::path(&request.group));
-    let plan = ProvisioningPlan::new(request, records::load(&record)?)?;
-    if plan.summary().changes != shown.changes {
+pub fn apply(
+    request: &ProvisionRequest,
+    shown_summary: &PlanSummary,
+    should_reload_daemon: bool,
+) -> Result<(), String> {
+    let (lock, record_path) = (lock::acquire()?, UnfinishedProvisioning::path(&request.group));
+    let plan = ProvisioningPlan::new(request, records::load(&record_path)?)?;
+    if plan.summary().changes != shown_summary.changes {
         return Err("the server has changed since its plan was shown".to_owned());
     }
     let changes_nginx = plan.changes.iter().any(PlanStep::is_for_nginx);
     records::store(
-        &record,
+        &record_path,
         &UnfinishedProvisioning {
             packages: plan.packages.clone(),
             has_new_nginx: plan.drops_welcome_page(),
-            changes_nginx,
+            needs_nginx_reload: changes_nginx,
         },
     )?;
-    plan.install(&lock)?;
+    plan.install_packages(&lock)?;
     records::store(
-        &record,
+        &record_path,
         &UnfinishedProvisioning {
-            changes_nginx,
+            needs_nginx_reload: changes_nginx,
             has_new_nginx: plan.drops_welcome_page(),
             ..UnfinishedProvisioning::default()
         },
@@ -121,12 +126,12 @@ pub fn apply(request: &ProvisionRequest, shown: &PlanSummary, reloads: bool) -> 
     check_outcome(request)?;
     let is_for_daemon =
         |change: &PlanStep| !matches!(change, PlanStep::Snippets(..) | PlanStep::ReloadNginx);
-    if reloads
+    if should_reload_daemon
         && (plan.is_resumed || !plan.packages.is_empty() || plan.changes.iter().any(is_for_daemon))
     {
         reload_daemon()?;
     }
-    change::delete(&record)
+    change::delete(&record_path)
 }
 
 fn reload_daemon() -> Result<(), String> {
@@ -141,15 +146,17 @@ fn reload_daemon() -> Result<(), String> {
 fn check_outcome(request: &ProvisionRequest) -> Result<(), String> {
     let started = Instant::now();
     loop {
-        let outcome = ProvisioningPlan::new(request, None).and_then(|rest| {
+        let outcome = ProvisioningPlan::new(request, None).and_then(|remaining_plan| {
             // A system may forbid packages to start their units, such as the timer of certbot.
-            rest.changes
+            remaining_plan
+                .changes
                 .iter()
                 .filter(|change| matches!(change, PlanStep::Start(_)))
                 .try_for_each(PlanStep::apply)?;
-            rest.summary().changes.first().map_or(Ok(()), |description| {
-                let first = description.lines().next().unwrap_or_default().trim_end_matches(':');
-                Err(format!("this has had no effect: {first}. For the cause: journalctl -e"))
+            remaining_plan.summary().changes.first().map_or(Ok(()), |description| {
+                let first_line =
+                    description.lines().next().unwrap_or_default().trim_end_matches(':');
+                Err(format!("this has had no effect: {first_line}. For the cause: journalctl -e"))
             })
         });
         if outcome.is_ok() || started.elapsed() > SETTLE_TIMEOUT {
@@ -164,54 +171,57 @@ impl ProvisioningPlan {
         request: &ProvisionRequest,
         unfinished: Option<UnfinishedProvisioning>,
     ) -> Result<Self, String> {
-        let (group, before) = (&request.group, config_text()?);
-        let unreadable = |error| format!("{DEFAULT_CONFIG}: {error}");
-        let served = request.kind.filter(|_| !request.only_builds);
-        let tables = request.like.iter().map(|it| it.table.clone());
-        let mut after = before.clone();
-        for table in tables.chain(served.map(|it| kind::config_table(group, it))) {
-            after = edit::with_keys(&after, group, &table).map_err(unreadable)?;
+        let (group, config_before) = (&request.group, config_text()?);
+        let to_config_error = |error| format!("{DEFAULT_CONFIG}: {error}");
+        let served_kind = request.kind.filter(|_| !request.only_builds);
+        let tables = request.template.iter().map(|it| it.table.clone());
+        let mut config_after = config_before.clone();
+        for table in tables.chain(served_kind.map(|it| kind::config_table(group, it))) {
+            config_after =
+                edit::with_missing_keys(&config_after, group, &table).map_err(to_config_error)?;
         }
         let engine = request.kind.and_then(kind::engine_of);
         if let Some(engine) = engine {
-            after = edit::with_builds(&after, group, engine).map_err(unreadable)?;
+            config_after =
+                edit::with_builds(&config_after, group, engine).map_err(to_config_error)?;
         }
-        let config = parse_config(&after)?;
-        let changes_nginx = unfinished.as_ref().is_some_and(|earlier| earlier.changes_nginx)
+        let config = parse_config(&config_after)?;
+        let changes_nginx = unfinished.as_ref().is_some_and(|earlier| earlier.needs_nginx_reload)
             && kind::has_binary("nginx");
         let mut plan = unfinished.map(Self::resume).unwrap_or_default();
-        if let Some(model) = &request.like {
-            model.add_to(&mut plan)?;
+        if let Some(template) = &request.template {
+            template.add_to(&mut plan)?;
         }
-        match (served.zip(config.groups.get(group)), config.builds.get(group)) {
+        match (served_kind.zip(config.groups.get(group)), config.builds.get(group)) {
             (Some((kind, settings)), _) => kind::add_to(&mut plan, request, kind, settings)?,
             (None, Some(engine)) => kind::add_engine(&mut plan, *engine)?,
             (None, None) => {}
         }
-        if let Some(front) = &request.front {
-            front.add_to(&mut plan, group)?;
+        if let Some(frontend_site) = &request.frontend_site {
+            frontend_site.add_to(&mut plan, group)?;
         }
-        if let Some(outer) = &request.outer {
-            outer.add_to(&mut plan, group)?;
+        if let Some(external_site) = &request.external_site {
+            external_site.add_to(&mut plan, group)?;
         }
         plan.add_snippets(request, config.groups.get(group))?;
         site_settings::add_to(&mut plan, request)?;
         if changes_nginx || plan.changes.iter().any(PlanStep::is_for_nginx) {
             plan.changes.push(PlanStep::ReloadNginx);
         }
-        if after != before {
-            let mut table =
-                edit::extract_group(&after, group).map_err(unreadable)?.unwrap_or_default();
+        if config_after != config_before {
+            let mut table = edit::extract_group(&config_after, group)
+                .map_err(to_config_error)?
+                .unwrap_or_default();
             if let Some(engine) = config.builds.get(group) {
-                table = edit::with_builds(&table, group, *engine).map_err(unreadable)?;
+                table = edit::with_builds(&table, group, *engine).map_err(to_config_error)?;
             }
-            if request.keeps_config {
+            if request.is_config_read_only {
                 return Err(format!(
                     "another tool writes {DEFAULT_CONFIG}. Add these keys to the configuration that it has:{}",
                     change::indented(&table)
                 ));
             }
-            plan.changes.push(PlanStep::Configure { text: after, table });
+            plan.changes.push(PlanStep::Configure { text: config_after, table });
         }
         plan.changes.sort_by_key(PlanStep::phase);
         Ok(plan)
@@ -225,12 +235,12 @@ impl ProvisioningPlan {
             apt::is_interrupted() || packages.iter().any(|package| apt::is_configured(package));
         let packages = if has_begun { packages } else { BTreeSet::new() };
         let site = Path::new(change::DEFAULT_SITE);
-        let drops = has_new_nginx
+        let drops_welcome_page = has_new_nginx
             && ((packages.contains("nginx") && !apt::is_configured("nginx"))
                 || external_balancer::is_welcome_page(site));
         Self {
             packages,
-            changes: Vec::from_iter(drops.then_some(PlanStep::DropDefaultSite)),
+            changes: Vec::from_iter(drops_welcome_page.then_some(PlanStep::DropDefaultSite)),
             is_resumed: true,
             ..Self::default()
         }
@@ -241,7 +251,7 @@ impl ProvisioningPlan {
         request: &ProvisionRequest,
         settings: Option<&GroupConfig>,
     ) -> Result<(), String> {
-        let Some(desired) = request.lines.clone() else { return Ok(()) };
+        let Some(desired) = request.snippets.clone() else { return Ok(()) };
         desired.files.check()?;
         let php_user = match settings.map(|settings| &settings.unit.origin) {
             Some(UnitOrigin::Generated { user: Some(user) }) => user.clone(),
@@ -277,20 +287,22 @@ impl ProvisioningPlan {
     fn summary(&self) -> PlanSummary {
         let mut packages = Vec::from_iter(self.packages.iter().map(String::as_str));
         packages.sort_by_key(|package| *package != "nginx");
-        let install =
+        let install_line =
             (!packages.is_empty()).then(|| format!("install the packages {}", packages.join(" ")));
-        let resumed =
+        let resume_line =
             self.is_resumed.then(|| "finish what an earlier command has begun".to_owned());
-        let changes =
-            resumed.into_iter().chain(install).chain(self.changes.iter().map(PlanStep::describe));
+        let changes = resume_line
+            .into_iter()
+            .chain(install_line)
+            .chain(self.changes.iter().map(PlanStep::describe));
         PlanSummary {
             changes: changes.collect(),
             notes: self.notes.clone(),
-            lines: self.snippets_hash.iter().cloned().collect_set(),
+            snippet_hashes: self.snippets_hash.iter().cloned().collect_set(),
         }
     }
 
-    fn install(&self, lock: &File) -> Result<(), String> {
+    fn install_packages(&self, lock: &File) -> Result<(), String> {
         if self.packages.is_empty() {
             return Ok(());
         }

@@ -27,7 +27,7 @@ pub struct GroupBlueprint {
     /// New custom certificate.
     pub certificate: Option<CertificateBundle>,
     /// Server whose setup is copied.
-    pub like: Option<ServerTemplate>,
+    pub template: Option<ServerTemplate>,
     /// Groups of the mesh, if they are known.
     pub groups: Option<BTreeSet<GroupName>>,
     /// Whether the admin has agreed to move domains here from other groups.
@@ -55,72 +55,75 @@ pub struct ProvisionRequest {
     /// Kind of the group.
     pub kind: Option<GroupKind>,
     /// Server whose setup is copied.
-    pub like: Option<ServerTemplate>,
+    #[serde(rename = "like")]
+    pub template: Option<ServerTemplate>,
     /// Whether the server only builds the group's releases, and runs none.
     #[serde(default)]
     pub only_builds: bool,
     /// Site for the group's domains, if the server is one of its balancers.
-    #[serde(default)]
-    pub front: Option<FrontendSite>,
+    #[serde(rename = "front", default)]
+    pub frontend_site: Option<FrontendSite>,
     /// Site for requests from an external balancer.
-    #[serde(default)]
-    pub outer: Option<ExternalBalancerSite>,
+    #[serde(rename = "outer", default)]
+    pub external_site: Option<ExternalBalancerSite>,
     /// Config snippets for this server.
-    #[serde(default)]
-    pub lines: Option<DesiredSnippets>,
-    /// Settings for nginx, with the hops on this server to which they apply. `None` leaves them
-    /// alone.
+    #[serde(rename = "lines", default)]
+    pub snippets: Option<DesiredSnippets>,
+    /// Settings for nginx, with the hops (the nginx sites that a request passes) on this server to
+    /// which they apply. `None` leaves them alone.
     #[serde(default)]
     pub site: Option<(SiteSettings, Vec<NginxHop>)>,
     /// Whether another tool writes `node.toml`, and would undo a change of it.
-    #[serde(default)]
-    pub keeps_config: bool,
+    #[serde(rename = "keeps_config", default)]
+    pub is_config_read_only: bool,
 }
 
 impl GroupBlueprint {
     /// Returns the kinds of config snippets that a server in this role reads.
     pub fn snippet_targets(&self, role: GroupRole) -> BTreeSet<SnippetTarget> {
         let SettingsView { kind, behind, .. } = &self.settings;
-        let is_front = (role.has_domains && self.settings.has_balancer_site())
+        let is_frontend = (role.has_domains && self.settings.has_balancer_site())
             || (role.serves && behind.is_some());
-        let mut parts =
-            SnippetTarget::for_role(role.serves && kind.is_some_and(GroupKind::is_site), is_front);
-        parts.retain(|part| *part != SnippetTarget::Php || *kind == Some(GroupKind::Php));
-        parts
+        let mut targets = SnippetTarget::for_role(
+            role.serves && kind.is_some_and(GroupKind::is_site),
+            is_frontend,
+        );
+        targets.retain(|target| *target != SnippetTarget::Php || *kind == Some(GroupKind::Php));
+        targets
     }
 
     /// Returns what a server in this role must have.
     pub fn request(&self, group: &GroupName, role: GroupRole) -> ProvisionRequest {
-        let (Self { settings, groups, .. }, parts) = (self, self.snippet_targets(role));
-        let front = || FrontendSite {
+        let (Self { settings, groups, .. }, targets) = (self, self.snippet_targets(role));
+        let frontend_site = || FrontendSite {
             domains: settings.domains.clone(),
             certificate: self.certificate.clone(),
             groups: groups.clone(),
             takes_domains: self.takes_domains,
             is_default_server: settings.is_default_server(),
         };
-        let outer =
-            || ExternalBalancerSite { behind: settings.behind.clone(), groups: groups.clone() };
-        let lines = self.snippets.as_ref().filter(|_| !parts.is_empty());
+        let external_site =
+            || ExternalBalancerSite { balancer: settings.behind.clone(), groups: groups.clone() };
+        let group_snippets = self.snippets.as_ref().filter(|_| !targets.is_empty());
         let hops = NginxHop::for_server(
             settings.kind,
             (settings.has_balancer_site(), settings.behind.is_some()),
             (role.serves, role.has_domains),
         );
         ProvisionRequest {
-            keeps_config: false,
+            is_config_read_only: false,
             site: settings.site.clone().map(|site| (site, hops)),
             group: group.clone(),
             port: settings.port,
             kind: settings.kind.filter(|_| role.serves || role.builds),
-            like: self.like.clone().filter(|_| role.serves),
+            template: self.template.clone().filter(|_| role.serves),
             only_builds: role.builds && !role.serves,
-            front: role.has_domains.then(front),
-            outer: (role.serves && settings.behind.is_some()).then(outer),
-            lines: lines.map(|all| DesiredSnippets {
-                hash: all.hash(),
-                files: all.for_targets(&parts),
-                parts,
+            frontend_site: role.has_domains.then(frontend_site),
+            external_site: (role.serves && settings.behind.is_some()).then(external_site),
+            snippets: group_snippets.map(|snippets| DesiredSnippets {
+                hash: snippets.hash(),
+                files: snippets.for_targets(&targets),
+                targets,
             }),
         }
     }
@@ -129,20 +132,27 @@ impl GroupBlueprint {
 impl ProvisionRequest {
     /// Returns whether a server needs more than baton itself.
     pub fn needs_provisioning(&self) -> bool {
-        self.kind.is_some() || self.like.is_some() || self.front.is_some() || self.outer.is_some()
+        self.kind.is_some()
+            || self.template.is_some()
+            || self.frontend_site.is_some()
+            || self.external_site.is_some()
     }
 
     /// Returns the ports that other machines must reach.
     pub(super) fn open_ports(&self) -> Vec<u16> {
-        let outer =
-            self.outer.as_ref().and_then(|outer| outer.behind.as_ref()).map(|behind| behind.port);
-        let service_port =
-            self.port.filter(|_| !self.only_builds && (self.kind.is_some() || self.like.is_some()));
-        self.front
+        let external_port = self
+            .external_site
+            .as_ref()
+            .and_then(|site| site.balancer.as_ref())
+            .map(|behind| behind.port);
+        let service_port = self
+            .port
+            .filter(|_| !self.only_builds && (self.kind.is_some() || self.template.is_some()));
+        self.frontend_site
             .iter()
             .flat_map(FrontendSite::ports)
             .copied()
-            .chain(outer.or(service_port))
+            .chain(external_port.or(service_port))
             .collect()
     }
 }

@@ -19,7 +19,7 @@ use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG, is_database};
 use baton_host::config::{GroupConfig, edit};
 use baton_service::systemd::{UNIT_DIR, drop_in};
 
-/// Size of a unit or of a file of variables that is copied.
+/// Maximum size of a unit file or environment file that is copied.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The setup of a group on one server.
@@ -36,15 +36,17 @@ pub struct ServerTemplate {
     directories: Vec<(PathBuf, FileOwnership)>,
     files: Vec<NewFile>,
     /// Units that start at boot.
-    enabled: Vec<String>,
+    #[serde(rename = "enabled")]
+    enabled_units: Vec<String>,
     /// Executables that the units start, and that are not part of a release.
     programs: BTreeSet<PathBuf>,
     /// Files that are not copied, each with the reason.
-    left_out: Vec<(PathBuf, String)>,
+    #[serde(rename = "left_out")]
+    skipped_files: Vec<(PathBuf, String)>,
 }
 
 impl ServerTemplate {
-    /// Blocks.
+    /// Does blocking I/O.
     ///
     /// # Errors
     /// The server's `node.toml` has no table for the group, or systemd does not respond.
@@ -79,21 +81,21 @@ impl ServerTemplate {
             .extend(environment.command.first().map(PathBuf::from).filter(|it| it.is_absolute()));
         for path in settings.unit.persist.iter().filter(|_| settings.has_custom_directory) {
             match settings.unit.directory.join(path) {
-                kept if kept.is_dir() && settings.unit.is_adopted() => {
-                    template.add_directory(&kept)
+                persisted_path if persisted_path.is_dir() && settings.unit.is_adopted() => {
+                    template.add_directory(&persisted_path)
                 }
-                kept if kept.is_dir() => {} // the first deployment makes it, with the files of the release
-                kept if is_database(path) => {
-                    template.left_out.push((kept, "each server has its own database".to_owned()))
-                }
-                kept => template.add_file(&kept, &kept, true),
+                persisted_path if persisted_path.is_dir() => {} // the first deployment makes it, with the files of the release
+                persisted_path if is_database(path) => template
+                    .skipped_files
+                    .push((persisted_path, "each server has its own database".to_owned())),
+                persisted_path => template.add_file(&persisted_path, &persisted_path, true),
             }
         }
         Ok(template)
     }
 
-    /// The former units are needed only to convert back. The admin may have deleted them, and the
-    /// release may include their executables.
+    /// Adds the setup of a converted service. The former units are needed only to convert back. The
+    /// admin may have deleted them, and the release may include their executables.
     fn add_conversion(&mut self, file: &Path, settings: &GroupConfig) -> Result<(), String> {
         let record = baton_service::conversion::Conversion::load(file)?;
         self.add_directory(&settings.unit.directory);
@@ -140,25 +142,34 @@ impl ServerTemplate {
         // Each line is such as "/etc/shop.env (ignore_errors=no)".
         for line in read_property("EnvironmentFiles")?.lines() {
             let file = Path::new(line.rsplit_once(" (").map_or(line, |(path, _)| path));
-            let is_released = file.strip_prefix(&settings.unit.directory).is_ok_and(|relative| {
-                !settings.unit.persist.iter().any(|kept| relative.starts_with(kept))
-            });
+            let is_part_of_release =
+                file.strip_prefix(&settings.unit.directory).is_ok_and(|relative| {
+                    !settings
+                        .unit
+                        .persist
+                        .iter()
+                        .any(|persisted_path| relative.starts_with(persisted_path))
+                });
             if file.is_file()
-                && !is_released
+                && !is_part_of_release
                 && !file.starts_with(DATA_DIR)
                 && !file.starts_with("/run")
             {
                 self.add_file(file, file, true);
             }
         }
-        let started = read_property("ExecStart")?;
-        let programs = started
+        let exec_start = read_property("ExecStart")?;
+        let programs = exec_start
             .split("{ path=")
             .skip(1)
             .filter_map(|rest| Some(PathBuf::from(rest.split_once(" ;")?.0)));
         self.programs.extend(programs.filter(|program| {
             match program.strip_prefix(&settings.unit.directory) {
-                Ok(below) => settings.unit.persist.iter().any(|kept| below.starts_with(kept)),
+                Ok(relative) => settings
+                    .unit
+                    .persist
+                    .iter()
+                    .any(|persisted_path| relative.starts_with(persisted_path)),
                 Err(_) => program.is_absolute(),
             }
         }));
@@ -168,7 +179,7 @@ impl ServerTemplate {
             self.groups.extend(groups.split_whitespace().filter_map(|it| getent("group", it)));
         }
         if systemctl(&["is-enabled", "--", unit]).is_ok() {
-            self.enabled.push(unit.to_owned());
+            self.enabled_units.push(unit.to_owned());
         }
         let sockets = read_property("TriggeredBy")?;
         let mut sockets = sockets
@@ -179,12 +190,13 @@ impl ServerTemplate {
 
     fn add_user(&mut self, name: &str) {
         let Some(mut user) = getent("passwd", name) else { return };
-        let Some((number, group)) =
+        // In a `passwd` entry, field 3 is the group id, and field 5 is the home directory.
+        let Some((group_field, group)) =
             user.get_mut(3).and_then(|gid| getent("group", gid).map(|group| (gid, group)))
         else {
             return;
         };
-        *number = group.first().cloned().unwrap_or_default();
+        *group_field = group.first().cloned().unwrap_or_default();
         self.groups.insert(group);
         let home = user.get(5).map(PathBuf::from).filter(|_| baton_host::user::owns_home(name));
         if self.users.insert(user)
@@ -196,43 +208,50 @@ impl ServerTemplate {
 
     /// Returns the owner and mode for a copy at `to`, and adds its parent directories, because
     /// often only a closed directory protects a secret.
-    fn rights_at(&mut self, metadata: &Metadata, (from, to): (&Path, &Path)) -> FileOwnership {
+    fn ownership_for_copy(
+        &mut self,
+        metadata: &Metadata,
+        (from, to): (&Path, &Path),
+    ) -> FileOwnership {
         to.parent().into_iter().for_each(|parent| self.add_directory(parent));
         // A link leads through directories that the copy does not get.
-        let real = from.canonicalize().unwrap_or_default();
-        let passed = real
+        let real_path = from.canonicalize().unwrap_or_default();
+        let traversed_directories = real_path
             .ancestors()
             .skip(1)
             .filter(|parent| !to.starts_with(parent))
             .filter_map(|parent| parent.metadata().ok());
-        let rights = passed.fold(FileOwnership::from_metadata(metadata), |rights, parent| {
-            rights.restricted_by(&FileOwnership::from_metadata(&parent))
-        });
-        self.groups.extend(getent("group", &rights.group));
-        self.add_user(&rights.user);
-        rights
+        let ownership = traversed_directories
+            .fold(FileOwnership::from_metadata(metadata), |ownership, parent| {
+                ownership.restricted_by(&FileOwnership::from_metadata(&parent))
+            });
+        self.groups.extend(getent("group", &ownership.group));
+        self.add_user(&ownership.user);
+        ownership
     }
 
     fn add_directory(&mut self, path: &Path) {
-        let is_new = |template: &Self| template.directories.iter().all(|(known, _)| known != path);
+        let is_new =
+            |template: &Self| template.directories.iter().all(|(known_path, _)| known_path != path);
         let Some(metadata) = path.metadata().ok().filter(|_| is_new(self)) else { return };
-        let rights = self.rights_at(&metadata, (path, path));
+        let ownership = self.ownership_for_copy(&metadata, (path, path));
         // It may be the home of its owner, and have been added with that user.
         if is_new(self) {
-            self.directories.push((path.to_owned(), rights));
+            self.directories.push((path.to_owned(), ownership));
         }
     }
 
     /// Returns the owner and mode for a new entry on this server. A parent that exists here stays
     /// as it is, and may be more open than the template's.
-    fn rights_here(&self, path: &Path, rights: &FileOwnership) -> FileOwnership {
-        let differing = self.directories.iter().filter(|(parent, theirs)| {
+    fn ownership_on_this_server(&self, path: &Path, ownership: &FileOwnership) -> FileOwnership {
+        let differing_parents = self.directories.iter().filter(|(parent, template_ownership)| {
             path.starts_with(parent)
-                && parent
-                    .metadata()
-                    .is_ok_and(|metadata| FileOwnership::from_metadata(&metadata) != *theirs)
+                && parent.metadata().is_ok_and(|metadata| {
+                    FileOwnership::from_metadata(&metadata) != *template_ownership
+                })
         });
-        differing.fold(rights.clone(), |rights, (_, parent)| rights.restricted_by(parent))
+        differing_parents
+            .fold(ownership.clone(), |ownership, (_, parent)| ownership.restricted_by(parent))
     }
 
     fn add_file(&mut self, from: &Path, to: &Path, is_secret: bool) {
@@ -241,10 +260,10 @@ impl ServerTemplate {
         }
         match read(from) {
             Ok((metadata, text)) => {
-                let rights = self.rights_at(&metadata, (from, to));
-                self.files.push(NewFile { path: to.to_owned(), text, rights, is_secret });
+                let ownership = self.ownership_for_copy(&metadata, (from, to));
+                self.files.push(NewFile { path: to.to_owned(), text, ownership, is_secret });
             }
-            Err(error) => self.left_out.push((to.to_owned(), error.to_string())),
+            Err(error) => self.skipped_files.push((to.to_owned(), error.to_string())),
         }
     }
 
@@ -262,21 +281,24 @@ impl ServerTemplate {
         let mut directories =
             Vec::from_iter(self.directories.iter().filter(|(path, _)| is_missing(path)).cloned());
         directories.sort_by(|a, b| a.0.cmp(&b.0));
-        plan.changes.extend(directories.into_iter().map(|(path, rights)| {
-            PlanStep::Directory(path.clone(), self.rights_here(&path, &rights))
+        plan.changes.extend(directories.into_iter().map(|(path, ownership)| {
+            PlanStep::Directory(path.clone(), self.ownership_on_this_server(&path, &ownership))
         }));
         for file in &self.files {
             // A unit may come from a package, and then lies elsewhere.
-            let unit = file
+            let packaged_unit = file
                 .path
                 .file_name()
                 .filter(|_| file.path.parent() == Some(Path::new(UNIT_DIR)))
                 .map(|name| Path::new("/lib/systemd/system").join(name));
-            match [Some(&file.path), unit.as_ref()].into_iter().flatten().find(|it| !is_missing(it))
+            match [Some(&file.path), packaged_unit.as_ref()]
+                .into_iter()
+                .flatten()
+                .find(|it| !is_missing(it))
             {
                 None => plan.changes.push(PlanStep::File(NewFile {
                     is_secret: self.may_hide(file),
-                    rights: self.rights_here(&file.path, &file.rights),
+                    ownership: self.ownership_on_this_server(&file.path, &file.ownership),
                     ..file.clone()
                 })),
                 Some(existing) if read(existing).is_ok_and(|(_, text)| text == file.text) => {}
@@ -294,13 +316,14 @@ impl ServerTemplate {
             plan.changes.push(PlanStep::run(&["systemctl", "daemon-reload"]));
         }
         for unit in
-            self.enabled.iter().filter(|name| systemctl(&["is-enabled", "--", name]).is_err())
+            self.enabled_units.iter().filter(|name| systemctl(&["is-enabled", "--", name]).is_err())
         {
             plan.changes.push(PlanStep::run(&["systemctl", "enable", "--", unit]));
         }
-        let left_out = self.left_out.iter().filter(|(path, _)| is_missing(path));
+        let skipped_files = self.skipped_files.iter().filter(|(path, _)| is_missing(path));
         plan.notes.extend(
-            left_out.map(|(path, reason)| format!("{} is not copied: {reason}", path.display())),
+            skipped_files
+                .map(|(path, reason)| format!("{} is not copied: {reason}", path.display())),
         );
         Ok(())
     }
@@ -309,10 +332,10 @@ impl ServerTemplate {
     /// is secret, so that counts only for a file which a visible text names, and never for a unit.
     fn may_hide(&self, file: &NewFile) -> bool {
         let name = file.path.file_name().unwrap_or_default().to_string_lossy();
-        let mut shown =
+        let mut visible_texts =
             self.files.iter().filter(|it| !it.is_secret).map(|it| &it.text).chain([&self.table]);
         // A unit can name its file by a pattern, which systemd has filled in.
-        let is_named = shown.any(|text| {
+        let is_named = visible_texts.any(|text| {
             text.contains(&*name)
                 || text
                     .lines()
@@ -321,17 +344,19 @@ impl ServerTemplate {
         file.is_secret && is_named && !file.path.starts_with("/etc/systemd")
     }
 
-    /// Shared storage identifies users by id, so each account keeps its id if that is free.
+    /// Plans the missing users and groups. Shared storage identifies users by id, so each account
+    /// keeps its id if that is free.
     fn add_accounts(&self, plan: &mut ProvisioningPlan) {
-        let mut add = |list: &str, name: &str, (option, number): (&str, &str), command: &[&str]| {
-            if getent(list, name).is_none() {
-                let number =
-                    [option, number].into_iter().filter(|_| getent(list, number).is_none());
-                plan.changes.push(PlanStep::run(&Vec::from_iter(
-                    command.iter().copied().chain(number).chain(["--", name]),
-                )));
-            }
-        };
+        let mut add =
+            |database: &str, name: &str, (option, number): (&str, &str), command: &[&str]| {
+                if getent(database, name).is_none() {
+                    let number =
+                        [option, number].into_iter().filter(|_| getent(database, number).is_none());
+                    plan.changes.push(PlanStep::run(&Vec::from_iter(
+                        command.iter().copied().chain(number).chain(["--", name]),
+                    )));
+                }
+            };
         for group in &self.groups {
             if let [name, _, number, ..] = group.as_slice() {
                 add("group", name, ("--gid", number), &["groupadd", "--system"]);

@@ -1,4 +1,5 @@
-//! Applies a group's `[site]` table to the nginx of this server.
+//! Applies a group's `[site]` table to the nginx of this server. A hop is one of the nginx sites
+//! that a request passes on its way to the service.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,9 @@ use baton_host::nginx::custom_directives::has_top_level;
 use baton_host::nginx::site_settings::{NginxHop, SETTINGS_FILE_PREFIX};
 use baton_host::provisioning_records::WrittenSnippets;
 use baton_host::site;
-use baton_host::snippet_files::{self, DOMAIN_UPLOADS, SITE_UPLOADS, local_path, read_snippet};
+use baton_host::snippet_files::{
+    self, BALANCER_UPLOAD_LIMIT, SITE_UPLOAD_LIMIT, local_path, read_snippet,
+};
 use baton_rollout::cluster::document::site::SiteSettings;
 
 use super::change::{PlanStep, delete, indented, path_error, run_command};
@@ -72,18 +75,19 @@ fn check_snippet_conflicts(
     hop: NginxHop,
     settings: &SiteSettings,
 ) -> Result<(), String> {
-    let (group, lines) = (&request.group, hop.server_directives(settings));
-    let (mut snippets, written) =
+    let (group, setting_directives) = (&request.group, hop.server_directives(settings));
+    let (mut snippets, written_snippets) =
         (snippet_files::read_local(group).0, WrittenSnippets::load(group)?);
-    if let Some(desired) = &request.lines {
-        snippets.retain(|path, text| !written.contains(path, &text.0));
+    if let Some(desired) = &request.snippets {
+        snippets.retain(|path, text| !written_snippets.contains(path, &text.0));
         snippets.extend(desired.files.0.clone());
     }
     for (path, text) in
         snippets.iter().filter(|(path, _)| path.ends_with(".conf") || path.ends_with(".location"))
     {
         let file = local_path(group, path).filter(|file| file.starts_with(hop.directory(group)));
-        let mut directives = UNIQUE_DIRECTIVES.into_iter().filter(|name| lines.contains(name));
+        let mut directives =
+            UNIQUE_DIRECTIVES.into_iter().filter(|name| setting_directives.contains(name));
         if let Some((file, directive)) =
             file.zip(directives.find(|name| has_top_level(&text.0, name)))
         {
@@ -100,8 +104,11 @@ impl SiteSettingsChange {
     /// Returns the new texts, in an order in which nginx never finds a directive twice.
     fn edits(&self) -> Vec<(PathBuf, Option<String>)> {
         let mut edits = self.hop.outdated_files(&self.group, &self.settings);
-        let preset =
-            if matches!(self.hop, NginxHop::Site { .. }) { SITE_UPLOADS } else { DOMAIN_UPLOADS };
+        let preset = if matches!(self.hop, NginxHop::Site { .. }) {
+            SITE_UPLOAD_LIMIT
+        } else {
+            BALANCER_UPLOAD_LIMIT
+        };
         let Some(file) = local_path(&self.group, preset.path) else { return edits };
         match (self.settings.max_upload, read_snippet(&file)) {
             (Some(_), Some(text)) if text == preset.text => edits.insert(0, (file, None)),
@@ -115,19 +122,19 @@ impl SiteSettingsChange {
 
     pub(super) fn apply(&self) -> Result<(), String> {
         let edits = self.edits();
-        let before =
+        let undo_edits =
             Vec::from_iter(edits.iter().rev().map(|(path, _)| (path.clone(), read_snippet(path))));
-        let put_all = |all: &[(PathBuf, Option<String>)]| {
-            all.iter().try_for_each(|(path, text)| put(path, text.as_deref()))
+        let write_all = |files: &[(PathBuf, Option<String>)]| {
+            files.iter().try_for_each(|(path, text)| write_or_delete(path, text.as_deref()))
         };
-        let tested = put_all(&edits).and_then(|()| run_command(&["nginx", "-t", "-q"]).map(drop));
-        tested.or_else(|reason| {
-            put_all(&before).and(Err(format!("the settings are not kept: {reason}")))
+        let result = write_all(&edits).and_then(|()| run_command(&["nginx", "-t", "-q"]).map(drop));
+        result.or_else(|reason| {
+            write_all(&undo_edits).and(Err(format!("the settings are not kept: {reason}")))
         })
     }
 }
 
-fn put(path: &Path, text: Option<&str>) -> Result<(), String> {
+fn write_or_delete(path: &Path, text: Option<&str>) -> Result<(), String> {
     let Some(text) = text else { return delete(path) };
     FileAccess::Public
         .ensure_directory(path.with_file_name(""))

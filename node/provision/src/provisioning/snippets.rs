@@ -30,7 +30,8 @@ pub struct DesiredSnippets {
     /// Hash of all snippets of the group.
     pub hash: String,
     /// Snippet targets that this server reads. Files for other targets are left alone.
-    pub parts: BTreeSet<SnippetTarget>,
+    #[serde(rename = "parts")]
+    pub targets: BTreeSet<SnippetTarget>,
     /// Files for these targets.
     pub files: ConfigSnippets,
 }
@@ -59,7 +60,7 @@ pub(super) struct SnippetsChange {
 
 impl SnippetsChange {
     fn edits(&self, written: &WrittenSnippets) -> Vec<FileEdit> {
-        let DesiredSnippets { files, parts, .. } = &self.desired;
+        let DesiredSnippets { files, targets: parts, .. } = &self.desired;
         let paths = files
             .0
             .keys()
@@ -67,10 +68,10 @@ impl SnippetsChange {
             .map(String::as_str)
             .chain(PRESETS.map(|preset| preset.path));
         let edits = paths.collect_set().into_iter().filter_map(|path| {
-            let place = local_path(&self.group, path).filter(|_| {
-                SnippetTarget::parse_path(path).is_some_and(|(part, _)| parts.contains(&part))
+            let local_file = local_path(&self.group, path).filter(|_| {
+                SnippetTarget::parse_path(path).is_some_and(|(target, _)| parts.contains(&target))
             })?;
-            let before = read_snippet(&place);
+            let before = read_snippet(&local_file);
             let preset = PRESETS.iter().find(|preset| {
                 preset.path == path
                     && !is_overridden(preset, files)
@@ -85,12 +86,12 @@ impl SnippetsChange {
                     return None;
                 }
                 (None, _) => preset
-                    .filter(|_| written.displaced.contains(path))
+                    .filter(|_| written.replaced_presets.contains(path))
                     .map(|preset| preset.text.to_owned()),
             };
             (before != after).then(|| FileEdit {
                 path: path.to_owned(),
-                file: place,
+                file: local_file,
                 before,
                 after,
             })
@@ -99,14 +100,14 @@ impl SnippetsChange {
     }
 
     fn pool_edit(&self) -> Option<FileEdit> {
-        let place = Some(site::pool_file(&self.group))
-            .filter(|_| self.desired.parts.contains(&SnippetTarget::Php))?;
-        let before = std::fs::read_to_string(&place).ok()?;
+        let local_file = Some(site::pool_file(&self.group))
+            .filter(|_| self.desired.targets.contains(&SnippetTarget::Php))?;
+        let before = std::fs::read_to_string(&local_file).ok()?;
         let after =
             pool_with_include(&self.group, &before, self.desired.files.0.contains_key("php.conf"));
         (before != after).then(|| FileEdit {
             path: String::new(),
-            file: place,
+            file: local_file,
             before: Some(before),
             after: Some(after),
         })
@@ -129,23 +130,28 @@ impl SnippetsChange {
                 unsupported.file.display()
             ));
         }
-        let descriptions = edits.iter().map(|FileEdit { path, file: place, before, after }| {
-            let is_modified = before.as_ref().is_some_and(|text| !written.contains(path, text));
-            let backup = if is_modified {
-                format!(", and keep the present one in {BACKUPS}/{}", self.group)
-            } else {
-                String::new()
-            };
-            match after {
-                Some(text) => {
-                    format!("write {}{backup}{}", place.display(), display_text(path, text))
+        let descriptions =
+            edits.iter().map(|FileEdit { path, file: local_file, before, after }| {
+                let is_modified = before.as_ref().is_some_and(|text| !written.contains(path, text));
+                let backup = if is_modified {
+                    format!(", and keep the present one in {BACKUPS}/{}", self.group)
+                } else {
+                    String::new()
+                };
+                match after {
+                    Some(text) => {
+                        format!(
+                            "write {}{backup}{}",
+                            local_file.display(),
+                            display_text(path, text)
+                        )
+                    }
+                    None if before.as_ref().is_some_and(|text| is_preset(path, text)) => {
+                        format!("delete {}", local_file.display())
+                    }
+                    None => format!("move {} to {BACKUPS}/{}", local_file.display(), self.group),
                 }
-                None if before.as_ref().is_some_and(|text| is_preset(path, text)) => {
-                    format!("delete {}", place.display())
-                }
-                None => format!("move {} to {BACKUPS}/{}", place.display(), self.group),
-            }
-        });
+            });
         let pool = self
             .pool_edit()
             .map(|edit| format!("update the lines `include` in {}", edit.file.display()));
@@ -154,111 +160,116 @@ impl SnippetsChange {
 
     /// Whether PHP needs a restart for this change.
     pub(super) fn changes_php(&self) -> bool {
-        self.desired.parts.contains(&SnippetTarget::Php)
+        self.desired.targets.contains(&SnippetTarget::Php)
             && site::php_socket(&self.group).exists()
-            && read_snippet(&snippet_files::php_file(&self.group)).as_ref()
+            && read_snippet(&snippet_files::php_snippet_file(&self.group)).as_ref()
                 != self.desired.files.0.get("php.conf").map(|text| &text.0)
     }
 
     pub(super) fn apply(&self) -> Result<(), String> {
-        let (record, mut written) =
+        let (record_path, mut written) =
             (WrittenSnippets::path(&self.group), WrittenSnippets::load(&self.group)?);
         let mut edits = self.edits(&written);
-        for FileEdit { path, file: place, before, after } in &edits {
+        for FileEdit { path, file: local_file, before, after } in &edits {
             match before {
-                Some(text) if is_preset(path, text) => _ = written.displaced.insert(path.clone()),
+                Some(text) if is_preset(path, text) => {
+                    _ = written.replaced_presets.insert(path.clone())
+                }
                 Some(text) if !written.contains(path, text) || after.is_none() => {
-                    self.back_up(place, text)?
+                    self.back_up(local_file, text)?
                 }
                 _ => {}
             }
-            let current = before.iter().filter(|text| written.contains(path, text));
-            let hashes = current.chain(after).map(|text| hash(text)).collect_set();
+            let own_old_text = before.iter().filter(|text| written.contains(path, text));
+            let hashes = own_old_text.chain(after).map(|text| hash(text)).collect_set();
             written.files.insert(path.clone(), hashes);
         }
         // A file that existed before it became a snippet of the group is later removed with the
         // snippets. It may be the admin's only copy, so back it up.
         for (path, text) in &self.desired.files.0 {
-            if let Some(place) =
+            if let Some(local_file) =
                 local_path(&self.group, path).filter(|_| !written.contains(path, &text.0))
             {
-                self.back_up(&place, &text.0)?;
+                self.back_up(&local_file, &text.0)?;
             }
             written.files.entry(path.clone()).or_default().insert(hash(&text.0));
         }
-        store(&record, &written)?;
+        store(&record_path, &written)?;
         edits.extend(self.pool_edit());
         // The daemon may reload nginx at any time, so a file that closes a path is deleted only
         // after its replacement exists.
         edits.sort_by_key(|edit| {
             (edit.is_for_domain(), edit.after.is_none(), is_configuration(&edit.path))
         });
-        let rights = Vec::from_iter(edits.iter().map(|edit| {
+        let old_ownerships = Vec::from_iter(edits.iter().map(|edit| {
             edit.file.metadata().ok().map(|metadata| FileOwnership::from_metadata(&metadata))
         }));
-        let made = edits
+        let result = edits
             .chunk_by(|a, b| a.is_for_domain() == b.is_for_domain())
             .enumerate()
-            .try_for_each(|(before, part)| {
+            .try_for_each(|(batch_index, batch)| {
                 // The daemon adapts one site at a time, and only if nginx accepts the other one.
                 // The final test covers both.
-                if before > 0 {
-                    let _ = self.test();
+                if batch_index > 0 {
+                    let _ = self.test_config();
                 }
-                part.iter().try_for_each(|edit| self.put(edit, edit.after.as_deref(), None))
+                batch
+                    .iter()
+                    .try_for_each(|edit| self.write_or_delete(edit, edit.after.as_deref(), None))
             });
-        let made = made.and_then(|()| self.test());
-        made.or_else(|reason| {
-            edits
-                .iter()
-                .zip(rights)
-                .rev()
-                .try_for_each(|(edit, rights)| self.put(edit, edit.before.as_deref(), rights))?;
+        let result = result.and_then(|()| self.test_config());
+        result.or_else(|reason| {
+            edits.iter().zip(old_ownerships).rev().try_for_each(|(edit, ownership)| {
+                self.write_or_delete(edit, edit.before.as_deref(), ownership)
+            })?;
             Err(format!("the lines are not kept: {reason}"))
         })
     }
 
-    fn back_up(&self, place: &Path, text: &str) -> Result<(), String> {
+    fn back_up(&self, local_file: &Path, text: &str) -> Result<(), String> {
         let directory = Path::new(BACKUPS).join(self.group.as_str());
         let copy = directory.join(format!(
             "{}.{:.8}",
-            place.file_name().unwrap_or_default().display(),
+            local_file.file_name().unwrap_or_default().display(),
             hash(text)
         ));
-        let made = FileAccess::Private
+        let result = FileAccess::Private
             .ensure_directory(&directory)
             .and_then(|()| replace_private(&copy, ""));
-        made.and_then(|()| std::fs::copy(place, &copy)).map(drop).map_err(path_error(&copy))
+        result.and_then(|()| std::fs::copy(local_file, &copy)).map(drop).map_err(path_error(&copy))
     }
 
-    fn put(
+    fn write_or_delete(
         &self,
-        FileEdit { path, file: place, .. }: &FileEdit,
+        FileEdit { path, file: local_file, .. }: &FileEdit,
         text: Option<&str>,
-        earlier: Option<FileOwnership>,
+        old_ownership: Option<FileOwnership>,
     ) -> Result<(), String> {
-        let Some(text) = text else { return delete(place) };
+        let Some(text) = text else { return delete(local_file) };
         let reader = match SnippetTarget::parse_path(path) {
-            None => return baton_files::file::replace(place, text).map_err(path_error(place)),
+            None => {
+                return baton_files::file::replace(local_file, text)
+                    .map_err(path_error(local_file));
+            }
             Some((SnippetTarget::Php, _)) => self.php_user.as_str(),
             Some(_) => site::web_user(),
         };
-        let rights = FileOwnership {
+        let default_ownership = FileOwnership {
             group: run_command(&["id", "-gn", "--", reader])?.trim().to_owned(),
             mode: 0o640,
             ..FileOwnership::public()
         };
         NewFile {
-            path: place.clone(),
+            path: local_file.clone(),
             text: text.to_owned(),
-            rights: earlier.unwrap_or(rights),
+            ownership: old_ownership.unwrap_or(default_ownership),
             is_secret: true,
         }
         .replace()
-        .map_err(path_error(place))
+        .map_err(path_error(local_file))
     }
 
-    fn test(&self) -> Result<(), String> {
+    fn test_config(&self) -> Result<(), String> {
         let started = Instant::now();
         while let Err(reason) = run_command(&["nginx", "-t", "-q"]) {
             // The daemon removes a default from its own files once it sees a snippet that sets the
@@ -302,21 +313,21 @@ pub fn display_text(path: &str, text: &str) -> String {
 
 /// Whether nginx would find the directive of a preset twice in one block.
 fn is_overridden(preset: &PresetSnippet, files: &ConfigSnippets) -> bool {
-    let part = |path| SnippetTarget::parse_path(path).map(|(part, _)| part);
-    let mut beside = files
+    let target_of = |path| SnippetTarget::parse_path(path).map(|(part, _)| part);
+    let mut sibling_files = files
         .0
         .iter()
-        .filter(|(path, _)| part(path) == part(preset.path) && path.ends_with(".conf"));
-    beside.any(|(_, text)| {
+        .filter(|(path, _)| target_of(path) == target_of(preset.path) && path.ends_with(".conf"));
+    sibling_files.any(|(_, text)| {
         baton_host::nginx::custom_directives::has_top_level(&text.0, preset.directive)
     })
 }
 
 /// Adds or removes the `include` of the user's `php.conf`. Of two `php_value` lines for one setting
 /// the first wins, and of other lines the last. So the pool includes the file at both ends.
-pub(super) fn pool_with_include(group: &GroupName, pool: &str, includes: bool) -> String {
-    let line = format!("include = \"{}\"\n", snippet_files::php_file(group).display());
-    match (includes, pool.contains(&line)) {
+pub(super) fn pool_with_include(group: &GroupName, pool: &str, should_include: bool) -> String {
+    let line = format!("include = \"{}\"\n", snippet_files::php_snippet_file(group).display());
+    match (should_include, pool.contains(&line)) {
         (true, false) => format!(
             "{}\n{line}",
             pool.replacen("[site]\n", &format!("[site]\n{line}"), 1).trim_end()

@@ -37,7 +37,8 @@ pub struct GroupLeftovers {
     /// Directories and volumes that the service has written.
     pub data: Vec<String>,
     /// Files that the admin has changed, or that the admin's own files need.
-    pub own: Vec<String>,
+    #[serde(rename = "own")]
+    pub admin_files: Vec<String>,
     /// Packages of the system.
     pub packages: Vec<String>,
     /// Whether the daemon was reloaded for a new `node.toml`.
@@ -71,36 +72,39 @@ pub fn undo(
     remaining: Option<RemainingRoles>,
 ) -> Result<GroupLeftovers, String> {
     let _lock = super::lock::acquire()?;
-    let mut undo = Cleanup {
+    let mut cleanup = Cleanup {
         group,
         config: parse_config(&config_text()?)?,
         leftovers: GroupLeftovers::default(),
     };
-    let is_gone = remaining.is_none();
-    if is_gone && Path::new(systemd::UNIT_DIR).join(follower_unit(group)).exists() {
-        // The follower also removes its unit by itself.
-        let is_left = || Path::new(systemd::UNIT_DIR).join(follower_unit(group)).exists();
+    let is_group_removed = remaining.is_none();
+    if is_group_removed && Path::new(systemd::UNIT_DIR).join(follower_unit(group)).exists() {
+        // The follower (the unit that deploys new commits of the group's repository) also removes
+        // its unit by itself.
+        let unit_exists = || Path::new(systemd::UNIT_DIR).join(follower_unit(group)).exists();
         baton_deploy::follow::uninstall(group)
-            .or_else(|failed| if is_left() { Err(failed.message) } else { Ok(()) })?;
+            .or_else(|error| if unit_exists() { Err(error.message) } else { Ok(()) })?;
     }
     let remaining = remaining.unwrap_or_default();
-    undo.leftovers.has_role = remaining.service || remaining.frontend || remaining.builds;
-    let (has_site, has_front) =
-        (remaining.service || undo.remove_site()?, remaining.frontend || undo.remove_frontend()?);
+    cleanup.leftovers.has_role = remaining.service || remaining.frontend || remaining.builds;
+    let (has_site, has_frontend) = (
+        remaining.service || cleanup.remove_site()?,
+        remaining.frontend || cleanup.remove_frontend()?,
+    );
     if !included_files(group).is_empty() && kind::has_binary("nginx") {
-        undo.note_package("nginx");
+        cleanup.note_package("nginx");
         reload_nginx()?;
     }
-    if !has_site && !has_front {
-        undo.remove_included()?;
+    if !has_site && !has_frontend {
+        cleanup.remove_included_files()?;
     }
-    let lines = [
+    let snippet_paths = [
         site::snippets_directory(group),
-        snippet_files::domain_directory(group),
-        snippet_files::php_file(group),
+        snippet_files::balancer_snippets_directory(group),
+        snippet_files::php_snippet_file(group),
         Path::new(BACKUPS).join(group.as_str()),
     ];
-    lines
+    snippet_paths
         .iter()
         .filter(|path| {
             !remaining.service
@@ -108,44 +112,49 @@ pub fn undo(
                 && fs::remove_dir(path).is_err()
                 && path.exists()
         })
-        .for_each(|path| undo.keep(path));
+        .for_each(|path| cleanup.note_kept_file(path));
     if !remaining.frontend {
-        undo.remove_certificates()?;
+        cleanup.remove_certificates()?;
     }
     if !remaining.service && !remaining.builds {
-        undo.remove_images()?;
-        undo.remove_caches()?;
+        cleanup.remove_images()?;
+        cleanup.remove_caches()?;
     }
     // The daemon has deleted the releases. This removes only empty directories.
     service_directories().for_each(|service| _ = fs::remove_dir(service));
     if !remaining.service {
-        undo.list_data();
+        cleanup.list_data();
     }
-    if !undo.leftovers.has_role {
+    if !cleanup.leftovers.has_role {
         delete(&UnfinishedProvisioning::path(group))?;
     }
-    if is_gone {
+    if is_group_removed {
         delete(&baton_host::follower_state::path(Path::new(DATA_DIR), group))?;
     }
     // As long as `node.toml` names the group, a repeated command finds this server.
-    undo.remove_configuration(RemainingRoles { frontend: has_front, ..remaining })?;
-    Ok(undo.leftovers)
+    cleanup.remove_configuration(RemainingRoles { frontend: has_frontend, ..remaining })?;
+    Ok(cleanup.leftovers)
 }
 
 impl Cleanup<'_> {
-    fn keep(&mut self, path: &Path) {
-        self.leftovers.own.push(path.display().to_string());
+    fn note_kept_file(&mut self, path: &Path) {
+        self.leftovers.admin_files.push(path.display().to_string());
     }
 
     /// Removes what builds have left, and lists what an admin has put there.
     fn remove_caches(&mut self) -> Result<(), String> {
-        let home = build_caches::home(self.group);
-        let staying = build_caches::remove(self.group).map_err(path_error(&home))?;
-        staying.foreign.iter().chain(&staying.mounts).for_each(|path| self.keep(&home.join(path)));
-        let _ = fs::remove_dir(&home); // only if it is empty, and neither a link nor a mount
+        let cache_root = build_caches::home(self.group);
+        let remaining_entries =
+            build_caches::remove(self.group).map_err(path_error(&cache_root))?;
+        remaining_entries
+            .foreign
+            .iter()
+            .chain(&remaining_entries.mounts)
+            .for_each(|path| self.note_kept_file(&cache_root.join(path)));
+        let _ = fs::remove_dir(&cache_root); // only if it is empty, and neither a link nor a mount
         for path in caches::paths(self.group) {
             if path.is_symlink() || baton_files::remove::tree(&path).is_err() {
-                self.keep(&path);
+                self.note_kept_file(&path);
             }
         }
         Ok(())
@@ -175,16 +184,16 @@ impl Cleanup<'_> {
                 delete(&pool)?;
             } else {
                 // A file that is not in UTF-8 stays byte for byte.
-                if let Ok(whole) = fs::read_to_string(&pool) {
-                    replace(&pool, &pool_with_include(group, &whole, false))
+                if let Ok(full_text) = fs::read_to_string(&pool) {
+                    replace(&pool, &pool_with_include(group, &full_text, false))
                         .map_err(path_error(&pool))?;
                 }
-                self.keep(&pool);
+                self.note_kept_file(&pool);
             }
         }
         if read_snippet(&site).is_some_and(|text| !kind::is_unchanged(&text)) {
             self.leftovers
-                .own
+                .admin_files
                 .push(format!("{} (with /etc/nginx/baton/{group}.*)", site.display()));
             return Ok(true);
         }
@@ -196,23 +205,23 @@ impl Cleanup<'_> {
     fn remove_frontend(&mut self) -> Result<bool, String> {
         let (group, data_dir) = (self.group, Path::new(DATA_DIR));
         let _lock = managed_upstream::lock(data_dir).map_err(path_error(data_dir))?;
-        let mandate = ManagedUpstream::load(data_dir, group).map_err(path_error(data_dir))?;
-        if let Some(mandate) =
-            mandate.as_ref().filter(|mandate| mandate.balancer != BalancerKind::Nginx)
+        let upstream = ManagedUpstream::load(data_dir, group).map_err(path_error(data_dir))?;
+        if let Some(upstream) =
+            upstream.as_ref().filter(|upstream| upstream.balancer != BalancerKind::Nginx)
         {
-            self.leftovers.own.push(format!(
+            self.leftovers.admin_files.push(format!(
                 "the backend {} in {}",
-                mandate.backend,
-                mandate.file.display()
+                upstream.backend,
+                upstream.file.display()
             ));
             return Ok(true);
         }
         SiteGrant::remove(group)?;
-        for ending in ["lock", "running", "done", "failed"] {
-            delete(&self.config.run_dir.join(format!("{group}+balancer.{ending}")))?;
+        for extension in ["lock", "running", "done", "failed"] {
+            delete(&self.config.run_dir.join(format!("{group}+balancer.{extension}")))?;
         }
-        let site = mandate
-            .and_then(|mandate| mandate.site)
+        let site = upstream
+            .and_then(|upstream| upstream.site)
             .map_or_else(|| NginxSurvey::debian_default(group).file, |site| site.file);
         delete(&site)?;
         let (files, _) = group_files(group);
@@ -223,9 +232,9 @@ impl Cleanup<'_> {
                 format!(" baton_{group}"),
                 format!("://{group}"),
             ];
-            if let Some(user) = find_referring_file(&patterns, &files)? {
-                self.leftovers.own.push(format!(
-                    "the upstream that {user} uses (/etc/nginx/baton/{group}.*, {})",
+            if let Some(referring_file) = find_referring_file(&patterns, &files)? {
+                self.leftovers.admin_files.push(format!(
+                    "the upstream that {referring_file} uses (/etc/nginx/baton/{group}.*, {})",
                     files[0].display()
                 ));
                 return Ok(true);
@@ -242,13 +251,13 @@ impl Cleanup<'_> {
     }
 
     /// Removes the files that only the sites have included, once nginx has dropped those.
-    fn remove_included(&mut self) -> Result<(), String> {
+    fn remove_included_files(&mut self) -> Result<(), String> {
         let (group, written) = (self.group, WrittenSnippets::load(self.group)?);
         let paths = snippet_files::read_local(group)
             .0
             .into_keys()
             .chain(PRESETS.map(|preset| preset.path.to_owned()));
-        let unchanged = paths.filter_map(|path| {
+        let unchanged_snippets = paths.filter_map(|path| {
             local_path(group, &path).filter(|file| {
                 read_snippet(file).is_some_and(|text| written.contains(&path, &text))
             })
@@ -261,23 +270,25 @@ impl Cleanup<'_> {
                 == log.to_string_lossy()
         });
         let hops = [NginxHop::Domain, NginxHop::Site { kind: site::SiteKind::Php, is_first: true }];
-        let settings = hops
+        let settings_files = hops
             .iter()
             .flat_map(|hop| hop.outdated_files(group, &Default::default()))
             .map(|(path, _)| path);
-        let all =
-            Vec::from_iter(unchanged.chain(settings).chain(logs).chain(included_files(group)));
+        let candidates = Vec::from_iter(
+            unchanged_snippets.chain(settings_files).chain(logs).chain(included_files(group)),
+        );
         // Another site of the admin, or a snippet that stays, may need one of these files, such as
         // a password file.
-        let mut borrowed = if all.is_empty() { String::new() } else { dump_nginx_config()? };
-        let staying = snippet_files::read_local(group)
+        let mut remaining_config =
+            if candidates.is_empty() { String::new() } else { dump_nginx_config()? };
+        let remaining_snippets = snippet_files::read_local(group)
             .0
             .into_iter()
             .filter(|(path, text)| !written.contains(path, &text.0));
-        borrowed.extend(staying.map(|(_, text)| text.0));
-        for file in all {
-            if borrowed.contains(&*file.to_string_lossy()) {
-                self.keep(&file)
+        remaining_config.extend(remaining_snippets.map(|(_, text)| text.0));
+        for file in candidates {
+            if remaining_config.contains(&*file.to_string_lossy()) {
+                self.note_kept_file(&file)
             } else {
                 delete(&file)?
             }
@@ -291,12 +302,12 @@ impl Cleanup<'_> {
         let grants =
             SiteGrant::groups().iter().map(SiteGrant::load).collect::<Result<Vec<_>, _>>()?;
         for domain in domains.iter().filter(|domain| {
-            grants.iter().flatten().all(|other| !other.domains.names.contains(domain))
+            grants.iter().flatten().all(|grant| !grant.domains.names.contains(domain))
         }) {
             let directory = certbot::certificate_files(domain).chain.with_file_name("");
             self.note_package("certbot");
             if dump_nginx_config()?.contains(&*directory.to_string_lossy()) {
-                self.keep(&directory);
+                self.note_kept_file(&directory);
             } else if directory.exists() {
                 run_command(&[
                     "certbot",
@@ -309,7 +320,7 @@ impl Cleanup<'_> {
         }
         let certificate = custom_certificate_path(self.group);
         if certificate.exists() && dump_nginx_config()?.contains(&*certificate.to_string_lossy()) {
-            self.keep(&certificate)
+            self.note_kept_file(&certificate)
         } else {
             delete(&certificate)?
         }
@@ -317,13 +328,13 @@ impl Cleanup<'_> {
     }
 
     fn remove_images(&mut self) -> Result<(), String> {
-        let runs = self
+        let service_engine = self
             .config
             .groups
             .get(self.group)
             .and_then(|group| group.container.as_ref())
             .map(|container| container.engine);
-        let Some(engine) = runs.or(self.config.builds.get(self.group).copied()) else {
+        let Some(engine) = service_engine.or(self.config.builds.get(self.group).copied()) else {
             return Ok(());
         };
         let Ok(program) = engine.executable().map(|program| program.display().to_string()) else {
@@ -331,21 +342,24 @@ impl Cleanup<'_> {
         };
         self.note_package(if engine == ContainerEngine::Docker { "docker.io" } else { "podman" });
         let services = Vec::from_iter(service_directories());
-        let is_gone = |name: &&str| {
+        let is_of_deleted_release = |name: &&str| {
             image::parse_release_id(name).is_some_and(|id| {
                 services.iter().all(|service| !service.join(id.to_string()).exists())
             })
         };
-        let list =
+        let list_images =
             || run_command(&[program.as_str(), "images", "--format={{.Repository}}:{{.Tag}}"]);
         // The engine keeps an image that has a container, and the daemon may remove one first.
-        list()?
+        list_images()?
             .lines()
-            .filter(is_gone)
+            .filter(is_of_deleted_release)
             .for_each(|name| _ = run_command(&[program.as_str(), "rmi", name]));
-        self.leftovers
-            .own
-            .extend(list()?.lines().filter(is_gone).map(|name| format!("the image {name}")));
+        self.leftovers.admin_files.extend(
+            list_images()?
+                .lines()
+                .filter(is_of_deleted_release)
+                .map(|name| format!("the image {name}")),
+        );
         tokio::runtime::Handle::current().block_on(caches::remove_layers(engine, self.group))?;
         let names = run_command(&[program.as_str(), "volume", "ls", "--quiet"])?;
         self.leftovers.data.extend(
@@ -358,57 +372,62 @@ impl Cleanup<'_> {
     }
 
     fn list_data(&mut self) {
-        let (group, usual) = (self.group, group_directory(Path::new(DATA_DIR), self.group));
-        let databases = GroupDirectory::new(&usual, &[]).user_data_path().to_owned();
+        let (group, default_directory) =
+            (self.group, group_directory(Path::new(DATA_DIR), self.group));
+        let databases = GroupDirectory::new(&default_directory, &[]).user_data_path().to_owned();
         let paths = [
-            usual.with_file_name(format!(".{group}.baton")),
-            usual,
+            default_directory.with_file_name(format!(".{group}.baton")),
+            default_directory,
             databases,
             home::default_path(group),
             rescue::directory(group),
         ];
         // This removes only empty directories.
         paths.iter().for_each(|path| _ = fs::remove_dir(path));
-        let configured = self.config.groups.get(group).map(|settings| {
+        let configured_paths = self.config.groups.get(group).map(|settings| {
             GroupDirectory::new(&settings.unit.directory, &settings.unit.persist).data_paths()
         });
-        let all = std::collections::BTreeSet::from_iter(
-            paths.into_iter().chain(configured.unwrap_or_default()),
+        let data_paths = std::collections::BTreeSet::from_iter(
+            paths.into_iter().chain(configured_paths.unwrap_or_default()),
         );
-        self.leftovers
-            .data
-            .extend(all.iter().filter(|path| path.exists()).map(|path| path.display().to_string()));
+        self.leftovers.data.extend(
+            data_paths.iter().filter(|path| path.exists()).map(|path| path.display().to_string()),
+        );
     }
 
     fn remove_configuration(&mut self, remaining: RemainingRoles) -> Result<(), String> {
-        let (group, before) = (self.group, config_text()?);
-        let unreadable = |error| format!("{DEFAULT_CONFIG}: {error}");
-        let mut after = before.clone();
+        let (group, config_before) = (self.group, config_text()?);
+        let to_config_error = |error| format!("{DEFAULT_CONFIG}: {error}");
+        let mut config_after = config_before.clone();
         if !remaining.service && !remaining.builds {
-            after = edit::without_entry(&after, "builds", group).map_err(unreadable)?;
+            config_after =
+                edit::without_entry(&config_after, "builds", group).map_err(to_config_error)?;
         }
         if !remaining.frontend {
-            after = edit::without_entry(&after, "balancer.nginx", group).map_err(unreadable)?;
+            config_after = edit::without_entry(&config_after, "balancer.nginx", group)
+                .map_err(to_config_error)?;
         }
-        if let Some(table) =
-            edit::extract_group(&before, group).map_err(unreadable)?.filter(|_| !remaining.service)
+        if let Some(table) = edit::extract_group(&config_before, group)
+            .map_err(to_config_error)?
+            .filter(|_| !remaining.service)
         {
             let kinds = [GroupKind::Static, GroupKind::Php, GroupKind::Docker, GroupKind::Podman];
             if kinds.iter().any(|kind| {
                 kind::config_table(group, *kind).parse::<toml::Table>() == table.parse()
             }) {
-                after = edit::without_group(&after, group).map_err(unreadable)?;
+                config_after =
+                    edit::without_group(&config_after, group).map_err(to_config_error)?;
             } else {
-                self.leftovers.own.push(format!(
+                self.leftovers.admin_files.push(format!(
                     "[groups.{group}] in {DEFAULT_CONFIG} (delete it, then: systemctl reload baton)"
                 ));
             }
         }
-        if after == before {
+        if config_after == config_before {
             return Ok(());
         }
-        parse_config(&after)?;
-        replace(Path::new(DEFAULT_CONFIG), &after)
+        parse_config(&config_after)?;
+        replace(Path::new(DEFAULT_CONFIG), &config_after)
             .map_err(path_error(Path::new(DEFAULT_CONFIG)))?;
         self.leftovers.has_reloaded = true;
         reload_daemon()
@@ -446,20 +465,23 @@ fn find_referring_file(
     patterns: &[String],
     excluded: &[PathBuf],
 ) -> Result<Option<String>, String> {
-    let ends = |word: &str, rest: &str| {
-        word.ends_with('.')
+    let name_ends_here = |pattern: &str, rest: &str| {
+        pattern.ends_with('.')
             || !rest.starts_with(|character: char| {
                 character.is_ascii_alphanumeric() || "-_.".contains(character)
             })
     };
-    let names = |line: &str| {
+    let refers_to_group = |line: &str| {
         !line.trim_start().starts_with('#')
-            && patterns.iter().any(|word| line.split(word).skip(1).any(|rest| ends(word, rest)))
+            && patterns.iter().any(|pattern| {
+                line.split(pattern).skip(1).any(|rest| name_ends_here(pattern, rest))
+            })
     };
-    let all = dump_nginx_config()?;
-    let mut files = all.split("# configuration file ").filter_map(|file| file.split_once(":\n"));
-    let user = files.find(|(path, text)| {
-        excluded.iter().all(|file| file != Path::new(path)) && text.lines().any(names)
+    let config_dump = dump_nginx_config()?;
+    let mut files =
+        config_dump.split("# configuration file ").filter_map(|file| file.split_once(":\n"));
+    let referring_file = files.find(|(path, text)| {
+        excluded.iter().all(|file| file != Path::new(path)) && text.lines().any(refers_to_group)
     });
-    Ok(user.map(|(path, _)| path.to_owned()))
+    Ok(referring_file.map(|(path, _)| path.to_owned()))
 }

@@ -16,9 +16,11 @@ use baton_host::config::Config;
 /// Returns a message that lists the group's changed files on this server, together with
 /// `consequence`. `None` if nothing changed.
 pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option<String> {
-    let (_, unit) = config.adopted().find(|(name, _)| *name == group)?;
-    let changed = AdoptionRecord::changed_files(&config.run_dir.join(group.as_str()), unit).ok()?;
-    let files = format_differences(&changed.into_iter().map(FileDifference::Changed).collect_set());
+    let (_, unit) = config.adopted_units().find(|(name, _)| *name == group)?;
+    let changed_paths =
+        AdoptionRecord::changed_files(&config.run_dir.join(group.as_str()), unit).ok()?;
+    let files =
+        format_differences(&changed_paths.into_iter().map(FileDifference::Changed).collect_set());
     let directory = unit.directory.display();
     (!files.is_empty()).then(|| {
         format!("files in {directory} have changed since the adoption. {consequence}:\n{files}")
@@ -45,21 +47,21 @@ pub fn first_deploy_blocker(data_dir: &Path, group: &GroupName, source: &str) ->
     if Path::new(source).canonicalize().is_ok_and(|source| source == *directory) {
         return None;
     }
-    let changed = describe(&config, group, "A rollback would return to the files of that time")?;
+    let description =
+        describe(&config, group, "A rollback would return to the files of that time")?;
     Some(format!(
-        "{changed}\nTo keep the present files as a release first: baton deploy {} -g {group} --version NAME. Releases that were seeded earlier then need a new version\nTo give them up: baton restart -g {group}",
+        "{description}\nTo keep the present files as a release first: baton deploy {} -g {group} --version NAME. Releases that were seeded earlier then need a new version\nTo give them up: baton restart -g {group}",
         directory.display()
     ))
 }
 
 /// Returns warnings about changed files that the service cannot see, because it runs from a
-/// release. `only` limits the check to one group.
-pub fn hidden_change_warnings(data_dir: &Path, only: Option<&GroupName>) -> Vec<String> {
+/// release. `only_group` limits the check to one group.
+pub fn hidden_change_warnings(data_dir: &Path, only_group: Option<&GroupName>) -> Vec<String> {
     let Some(config) = local_config(data_dir) else { return Vec::new() };
-    let groups = config
-        .groups
-        .keys()
-        .filter(|group| only.is_none_or(|only| only == *group) && is_deployed(&config, group));
+    let groups = config.groups.keys().filter(|group| {
+        only_group.is_none_or(|only_group| only_group == *group) && is_deployed(&config, group)
+    });
     let consequence =
         "They stay there, but the service sees only its release, which baton deploy changes";
     groups

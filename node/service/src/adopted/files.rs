@@ -31,21 +31,24 @@ pub enum FileDifference {
 }
 
 /// Lists the differences between a service's own `directory` and the release in `tree`. The paths
-/// in `except` belong to the server and are skipped.
+/// in `excluded_paths` belong to the server and are skipped.
 pub fn compare(
     directory: &Path,
     tree: &Path,
-    except: &[PathBuf],
+    excluded_paths: &[PathBuf],
 ) -> io::Result<BTreeSet<FileDifference>> {
     let mut differences = BTreeSet::new();
-    let (local, released) = (paths(directory, except)?, paths(tree, except)?);
-    for path in local.difference(&released) {
+    let (local_paths, release_paths) =
+        (list_paths_below(directory, excluded_paths)?, list_paths_below(tree, excluded_paths)?);
+    for path in local_paths.difference(&release_paths) {
         differences.insert(FileDifference::Added(path.clone()));
     }
-    for path in released.difference(&local).filter(|path| **path != Path::new(SERVICE_FILE)) {
+    for path in
+        release_paths.difference(&local_paths).filter(|path| **path != Path::new(SERVICE_FILE))
+    {
         differences.insert(FileDifference::Missing(path.clone()));
     }
-    for path in local.intersection(&released) {
+    for path in local_paths.intersection(&release_paths) {
         if !is_same(&directory.join(path), &tree.join(path))? {
             differences.insert(FileDifference::Changed(path.clone()));
         }
@@ -53,19 +56,19 @@ pub fn compare(
     Ok(differences)
 }
 
-/// Makes a service's own `directory` match the release in `tree`, apart from the paths in `except`.
-/// Files that differ or that the release lacks move to `replaced`, so none is lost. Returns how
-/// many moved.
+/// Makes a service's own `directory` match the release in `tree`, apart from the paths in
+/// `excluded_paths`. Files that differ or that the release lacks move to `backup_dir`, so none is
+/// lost. Returns how many moved.
 ///
 /// # Errors
 /// On an I/O error, calling this again resumes the work.
 pub fn sync_to_release(
     directory: &Path,
     tree: &Path,
-    except: &[PathBuf],
-    replaced: &Path,
+    excluded_paths: &[PathBuf],
+    backup_dir: &Path,
 ) -> io::Result<usize> {
-    sync_to_release_as(directory, tree, except, replaced, &directory.metadata()?)
+    sync_to_release_as(directory, tree, excluded_paths, backup_dir, &directory.metadata()?)
 }
 
 /// Like [`sync_to_release`], for files that were moved out of the service's own directory. `owner`
@@ -73,51 +76,52 @@ pub fn sync_to_release(
 pub fn sync_to_release_as(
     directory: &Path,
     tree: &Path,
-    except: &[PathBuf],
-    replaced: &Path,
+    excluded_paths: &[PathBuf],
+    backup_dir: &Path,
     owner: &Metadata,
 ) -> io::Result<usize> {
-    let differences = compare(directory, tree, except)?;
+    let differences = compare(directory, tree, excluded_paths)?;
     // The service keeps running, and its user could replace any directory with a symlink.
-    let (top, mut moved) = (DirHandle::open_checked(directory)?, 0);
+    let (root, mut moved_count) = (DirHandle::open_checked(directory)?, 0);
     for difference in &differences {
         let (FileDifference::Changed(path) | FileDifference::Added(path)) = difference else {
             continue;
         };
         // Skip entries that already moved with their parent, and directories that contain
         // persistent files.
-        let holds_persistent = except.iter().any(|kept| kept.starts_with(path));
+        let holds_persistent =
+            excluded_paths.iter().any(|excluded_path| excluded_path.starts_with(path));
         if directory.join(path).symlink_metadata().is_err() || holds_persistent {
             continue;
         }
         let (parent, name) = split(path);
         let (from, to) = (
-            top.open_subdir(parent)?,
-            open_or_create_like(replaced, owner)?.create_subdir(parent)?,
+            root.open_subdir(parent)?,
+            open_or_create_like(backup_dir, owner)?.create_subdir(parent)?,
         );
         fs::rename(from.join(name), to.join(name))?;
-        moved += 1;
+        moved_count += 1;
     }
-    for path in paths(tree, except)? {
+    for path in list_paths_below(tree, excluded_paths)? {
         if directory.join(&path).symlink_metadata().is_err() {
             let (parent, name) = split(&path);
-            copy(&tree.join(&path), &top.open_subdir(parent)?, name, owner)?;
+            copy(&tree.join(&path), &root.open_subdir(parent)?, name, owner)?;
         }
     }
-    Ok(moved)
+    Ok(moved_count)
 }
 
 fn split(path: &Path) -> (&Path, &Path) {
     (path.parent().unwrap_or(path), Path::new(path.file_name().unwrap_or_default()))
 }
 
-/// Opens a directory, creating it if needed with the owner and read permissions of `limits`.
-fn open_or_create_like(path: &Path, limits: &Metadata) -> io::Result<DirHandle> {
+/// Opens a directory, creating it if needed with the owner and read permissions of `template`.
+fn open_or_create_like(path: &Path, template: &Metadata) -> io::Result<DirHandle> {
     let (parent, name) = split(path);
     let parent = DirHandle::open_checked(parent)?;
     match parent.join(name).symlink_metadata() {
         Ok(_) => parent.open_subdir(name),
-        Err(_) => make_directory(&parent, name, limits, limits.mode() & 0o755),
+        Err(_) => make_directory(&parent, name, template, template.mode() & 0o755),
     }
 }
 
@@ -128,28 +132,29 @@ fn make_directory(
     mode: u32,
 ) -> io::Result<DirHandle> {
     FileAccess::Private.create_new_directory(parent.join(name))?;
-    let (made, mut limits) = (parent.open_subdir(name)?, DirPermissions::from_metadata(owner));
-    limits.mode = mode;
-    made.set_permissions(limits).map(|()| made)
+    let (directory, mut permissions) =
+        (parent.open_subdir(name)?, DirPermissions::from_metadata(owner));
+    permissions.mode = mode;
+    directory.set_permissions(permissions).map(|()| directory)
 }
 
 /// Returns the files in a service's own `directory` that were written after `since`, except for the
-/// paths in `except`.
+/// paths in `excluded_paths`.
 pub(super) fn written_after(
     directory: &Path,
-    except: &[PathBuf],
+    excluded_paths: &[PathBuf],
     since: SystemTime,
 ) -> io::Result<Vec<PathBuf>> {
-    let except = [except, &[SERVICE_FILE.into()]].concat();
+    let excluded_paths = [excluded_paths, &[SERVICE_FILE.into()]].concat();
     let is_newer =
         |file: Metadata| !file.is_dir() && file.modified().is_ok_and(|time| time > since);
-    let paths = paths(directory, &except)?.into_iter();
+    let paths = list_paths_below(directory, &excluded_paths)?.into_iter();
     Ok(paths.filter(|path| directory.join(path).symlink_metadata().is_ok_and(is_newer)).collect())
 }
 
 /// Returns the paths below `directory`, parents first.
-fn paths(directory: &Path, except: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
-    let mut found = BTreeSet::new();
+fn list_paths_below(directory: &Path, excluded_paths: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
+    let mut paths = BTreeSet::new();
     let mut pending = vec![PathBuf::new()];
     while let Some(parent) = pending.pop() {
         for entry in fs::read_dir(directory.join(&parent))? {
@@ -159,17 +164,17 @@ fn paths(directory: &Path, except: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> 
             // leaves it in place.
             if entry.file_name() == PYTHON_CACHE
                 || entry.file_name() == GIT_DIR
-                || except.contains(&path)
+                || excluded_paths.contains(&path)
             {
                 continue;
             }
             if entry.file_type()?.is_dir() {
                 pending.push(path.clone());
             }
-            found.insert(path);
+            paths.insert(path);
         }
     }
-    Ok(found)
+    Ok(paths)
 }
 
 fn is_same(a: &Path, b: &Path) -> io::Result<bool> {
@@ -225,7 +230,7 @@ mod tests {
     fn compare_lists_differences_and_sync_loses_no_file() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
-        let (local, tree, replaced) = (at("own"), at("tree"), at("replaced"));
+        let (local, tree, backup_dir) = (at("own"), at("tree"), at("replaced"));
         put(&local, "app.py", "old");
         put(&local, "same.py", "same");
         put(&local, "gone/a.py", "only here");
@@ -235,8 +240,8 @@ mod tests {
         put(&tree, "same.py", "same");
         put(&tree, "lib/new.py", "new");
         put(&tree, "baton.toml", "");
-        let except = [PathBuf::from("uploads")];
-        let found = compare(&local, &tree, &except).unwrap();
+        let excluded_paths = [PathBuf::from("uploads")];
+        let found = compare(&local, &tree, &excluded_paths).unwrap();
         let path = |path: &str| PathBuf::from(path);
         let expected = [
             FileDifference::Changed(path("app.py")),
@@ -247,10 +252,10 @@ mod tests {
         ];
         assert_eq!(found, expected.into());
 
-        assert_eq!(sync_to_release(&local, &tree, &except, &replaced).unwrap(), 2);
-        assert!(compare(&local, &tree, &except).unwrap().is_empty());
+        assert_eq!(sync_to_release(&local, &tree, &excluded_paths, &backup_dir).unwrap(), 2);
+        assert!(compare(&local, &tree, &excluded_paths).unwrap().is_empty());
         assert_eq!(read(&local, "uploads/1").unwrap(), "of a customer");
-        assert_eq!(read(&replaced, "app.py").unwrap(), "old");
-        assert_eq!(read(&replaced, "gone/a.py").unwrap(), "only here");
+        assert_eq!(read(&backup_dir, "app.py").unwrap(), "old");
+        assert_eq!(read(&backup_dir, "gone/a.py").unwrap(), "only here");
     }
 }

@@ -52,8 +52,8 @@ impl AdoptionRecord {
     /// Writes the record durably.
     pub fn store(self, dir: &Path) -> io::Result<()> {
         FileAccess::Private.ensure_directory(dir)?;
-        let leaves = if self.is_unadopting { UNADOPTING_MARKER } else { "" };
-        let text = format!("{} {leaves}\n", self.release);
+        let suffix = if self.is_unadopting { UNADOPTING_MARKER } else { "" };
+        let text = format!("{} {suffix}\n", self.release);
         write_atomically(&dir.join(RECORD_FILE), text.as_bytes()).map_err(io::Error::other)
     }
 
@@ -63,11 +63,12 @@ impl AdoptionRecord {
     /// # Errors
     /// There is no record, or the directory cannot be read.
     pub fn changed_files(dir: &Path, unit: &UnitConfig) -> io::Result<Vec<PathBuf>> {
-        let since = dir.join(RECORD_FILE).metadata()?.modified()?;
+        let adopted_at = dir.join(RECORD_FILE).metadata()?.modified()?;
         let directory = GroupDirectory::new(&unit.directory, &unit.persist);
-        let mut written = files::written_after(&unit.directory, &persist::paths(unit), since)?;
-        written.retain(|path| !directory.is_view_link(&unit.directory.join(path)));
-        Ok(written)
+        let mut changed_paths =
+            files::written_after(&unit.directory, &persist::paths(unit), adopted_at)?;
+        changed_paths.retain(|path| !directory.is_view_link(&unit.directory.join(path)));
+        Ok(changed_paths)
     }
 
     pub fn remove(dir: &Path) -> io::Result<()> {

@@ -1,5 +1,5 @@
 //! Keeps the images in this server's container engines in sync with the store. An image is loaded
-//! when its release is staged, and removed when the release is deleted.
+//! when its release is staged (complete in the store), and removed when the release is deleted.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -22,13 +22,14 @@ const IMAGE_COPIES: u64 = 2;
 #[derive(Default)]
 pub struct ContainerEngines {
     /// Each engine, with the runtime that waits for its commands.
-    all: BTreeMap<ContainerEngine, Handle>,
+    runtimes: BTreeMap<ContainerEngine, Handle>,
 }
 
 impl ContainerEngines {
     pub fn from_config(config: &Config) -> Self {
-        let all = config.groups.values().filter_map(|group| Some(group.container.as_ref()?.engine));
-        Self { all: all.map(|engine| (engine, Handle::current())).collect_map() }
+        let engines =
+            config.groups.values().filter_map(|group| Some(group.container.as_ref()?.engine));
+        Self { runtimes: engines.map(|engine| (engine, Handle::current())).collect_map() }
     }
 
     /// Fails if an engine lacks the disk space for the image. Runs before the image is fetched.
@@ -38,16 +39,16 @@ impl ContainerEngines {
         }
         let chunks = prepared.manifest.entries().iter().flat_map(|entry| entry.kind.chunks());
         let size: u64 = chunks.map(|chunk| u64::from(chunk.len)).sum();
-        let to_fetch = size.saturating_sub(prepared.resumed_bytes + prepared.reused_bytes);
+        let bytes_to_fetch = size.saturating_sub(prepared.resumed_bytes + prepared.reused_bytes);
         let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
-        for (engine, runtime) in &self.all {
+        for (engine, runtime) in &self.runtimes {
             let path = runtime.block_on(engine.storage_directory()).unwrap_or_default();
             let Ok(disk) = rustix::fs::statvfs(&path) else {
                 tracing::warn!(%engine, "the engine does not answer, so its free space is not checked");
                 continue;
             };
             let needed = IMAGE_COPIES * size
-                + if device(&path) == device(store.root()) { to_fetch } else { 0 };
+                + if device(&path) == device(store.root()) { bytes_to_fetch } else { 0 };
             let available = disk.f_bavail.saturating_mul(disk.f_frsize);
             if needed > available {
                 return Err(StoreError::NoSpace { path, needed, available });
@@ -64,10 +65,10 @@ impl ContainerEngines {
                 manifest.service().is_some_and(|spec| spec.container.is_some())
             })
         };
-        let staged = store.list().into_iter().find(|staged| staged.id == release);
-        let (Some(staged), Ok(tree)) = (staged, store.tree(release)) else { return };
-        let name = ImageName { service: staged.service, release };
-        for (engine, runtime) in self.all.iter().filter(|_| is_image()) {
+        let release_info = store.list().into_iter().find(|staged| staged.id == release);
+        let (Some(release_info), Ok(tree)) = (release_info, store.tree(release)) else { return };
+        let name = ImageName { service: release_info.service, release };
+        for (engine, runtime) in self.runtimes.iter().filter(|_| is_image()) {
             if let Err(error) = runtime.block_on(image::load(*engine, &name, &tree)) {
                 tracing::warn!(image = %name, error, "the image is not loaded yet");
             }
@@ -76,7 +77,7 @@ impl ContainerEngines {
 
     /// Removes the images of releases that are gone.
     pub fn prune(&self, store: &Store) {
-        for (engine, runtime) in &self.all {
+        for (engine, runtime) in &self.runtimes {
             if let Err(error) = runtime.block_on(prune(*engine, store)) {
                 tracing::warn!(error, "removing old images");
             }
@@ -87,11 +88,11 @@ impl ContainerEngines {
 /// Removes only the tags that baton created, and never forces. The engine keeps an image that has
 /// another tag, a child image or a container.
 async fn prune(engine: ContainerEngine, store: &Store) -> Result<(), String> {
-    let listed = engine.query(&["images", "--format={{.Repository}}:{{.Tag}}"]).await?;
+    let image_list = engine.query(&["images", "--format={{.Repository}}:{{.Tag}}"]).await?;
     let is_old = |name: &&str| {
         image::parse_release_id(name).is_some_and(|release| !store.is_staged(release))
     };
-    for name in listed.lines().filter(is_old) {
+    for name in image_list.lines().filter(is_old) {
         if let Err(reason) = engine.query(&["rmi", name]).await {
             tracing::info!(reason, "an old image stays");
         }

@@ -34,7 +34,7 @@ fn find_gateways(value: &Value) -> Vec<IpAddr> {
     match (value, text(["subnet", "Subnet"])) {
         (_, Some(subnet)) => {
             // Docker omits the gateway of its default network until its first restart.
-            let first = || {
+            let first_host_address = || {
                 Some(
                     Ipv4Addr::from_bits(
                         subnet.split('/').next()?.parse::<Ipv4Addr>().ok()?.to_bits() | 1,
@@ -45,7 +45,7 @@ fn find_gateways(value: &Value) -> Vec<IpAddr> {
             Vec::from_iter(
                 text(["gateway", "Gateway"])
                     .and_then(|gateway| gateway.parse().ok())
-                    .or_else(first),
+                    .or_else(first_host_address),
             )
         }
         (Value::Array(items), _) => items.iter().flat_map(find_gateways).collect(),

@@ -48,8 +48,8 @@ pub(super) enum Change {
 }
 
 pub(super) async fn container_names(engine: ContainerEngine) -> Result<Vec<String>, String> {
-    let all = engine.query(&["ps", "--all", "--format={{.Names}}"]).await?;
-    Ok(all.split(['\n', ',']).map(str::to_owned).collect())
+    let listing = engine.query(&["ps", "--all", "--format={{.Names}}"]).await?;
+    Ok(listing.split(['\n', ',']).map(str::to_owned).collect())
 }
 
 /// Inspects the `requested` containers, and skips any that do not exist.
@@ -58,24 +58,24 @@ pub(super) async fn inspect(
     requested: &[String],
 ) -> Result<Vec<ContainerInfo>, String> {
     // List the containers first, because inspecting a missing one fails like any other error.
-    let (all, mut present) = (container_names(engine).await?, Vec::new());
-    for name in requested.iter().filter(|name| all.contains(name)) {
+    let (existing_names, mut containers) = (container_names(engine).await?, Vec::new());
+    for name in requested.iter().filter(|name| existing_names.contains(name)) {
         match ContainerInfo::inspect(engine, name).await {
-            Ok(container) => present.push(container),
+            Ok(container) => containers.push(container),
             // At any moment, the unit may remove a crashed container and start a new one.
             Err(_) if !container_names(engine).await?.contains(name) => {}
-            Err(_) => present.push(ContainerInfo::inspect(engine, name).await?),
+            Err(_) => containers.push(ContainerInfo::inspect(engine, name).await?),
         }
     }
-    Ok(present)
+    Ok(containers)
 }
 
 impl ContainerInfo {
     pub(super) async fn inspect(engine: ContainerEngine, name: &str) -> Result<Self, String> {
         let output = engine.query(&["container", "inspect", name]).await?;
-        let [present] = serde_json::from_str::<[Self; 1]>(&output)
+        let [container] = serde_json::from_str::<[Self; 1]>(&output)
             .map_err(|error| format!("{engine} inspect: {error}"))?;
-        Ok(present)
+        Ok(container)
     }
 
     pub(super) fn mounts(&self) -> impl Iterator<Item = &Mount> {
@@ -105,8 +105,8 @@ impl ContainerInfo {
         &self,
         engine: ContainerEngine,
     ) -> Result<BTreeMap<PathBuf, Change>, String> {
-        let listed = engine.query(&["diff", &self.id]).await?;
-        let changes = listed.lines().filter_map(|line| match line.split_once(' ')? {
+        let diff_output = engine.query(&["diff", &self.id]).await?;
+        let changes = diff_output.lines().filter_map(|line| match line.split_once(' ')? {
             ("A", path) => Some((path.into(), Change::Added)),
             ("C", path) => Some((path.into(), Change::Modified)),
             _ => None,

@@ -26,7 +26,7 @@ const ENTRIES_MAX: usize = 500_000;
 pub(super) struct WritableLayer {
     root: DirHandle,
     /// Paths that the container wrote. `None` if `root` contains only such paths.
-    written: Option<BTreeSet<PathBuf>>,
+    written_paths: Option<BTreeSet<PathBuf>>,
 }
 
 impl WritableLayer {
@@ -39,16 +39,16 @@ impl WritableLayer {
         if let Some(root) =
             container.upper_directory().and_then(|upper| DirHandle::open(upper).ok())
         {
-            return Ok(Some(Self { root, written: None }));
+            return Ok(Some(Self { root, written_paths: None }));
         }
         let Some(root) = open_root(container) else { return Ok(None) };
-        Ok(Some(Self { root, written: Some(written_paths(engine, container).await?) }))
+        Ok(Some(Self { root, written_paths: Some(written_paths(engine, container).await?) }))
     }
 
-    /// Returns the paths of the SQLite databases, as the container sees them. Blocks.
+    /// Returns the paths of the SQLite databases, as the container sees them. Does blocking I/O.
     pub(super) fn databases(&self) -> io::Result<Vec<PathBuf>> {
-        let mut paths = match &self.written {
-            Some(written) => written.iter().cloned().collect(),
+        let mut paths = match &self.written_paths {
+            Some(written_paths) => written_paths.iter().cloned().collect(),
             None => files_below(&self.root, Path::new("/"))?,
         };
         paths.retain(|path| self.open(path).is_ok_and(|mut file| has_sqlite_header(&mut file)));
@@ -79,8 +79,8 @@ pub(super) async fn written_paths(
     engine: ContainerEngine,
     container: &ContainerInfo,
 ) -> Result<BTreeSet<PathBuf>, String> {
-    let changed = container.changes(engine).await?.into_keys();
-    Ok(changed.filter(|path| container.mount_containing(path).is_none()).collect_set())
+    let changed_paths = container.changes(engine).await?.into_keys();
+    Ok(changed_paths.filter(|path| container.mount_containing(path).is_none()).collect_set())
 }
 
 pub(super) fn has_sqlite_header(file: &mut impl Read) -> bool {
@@ -94,15 +94,15 @@ pub(super) fn relative(path: &Path) -> PathBuf {
     path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
 }
 
-/// Returns every entry below `top` that is not a directory. Blocks.
-pub(super) fn files_below(root: &DirHandle, top: &Path) -> io::Result<Vec<PathBuf>> {
-    let (mut files, mut directories, mut count) = (Vec::new(), vec![top.to_owned()], 0);
+/// Returns every entry below `start_dir` that is not a directory. Does blocking I/O.
+pub(super) fn files_below(root: &DirHandle, start_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let (mut files, mut directories, mut count) = (Vec::new(), vec![start_dir.to_owned()], 0);
     while let Some(directory) = directories.pop() {
-        let opened = match root.open_subdir(&relative(&directory)) {
+        let handle = match root.open_subdir(&relative(&directory)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // the container has just deleted it
             opened => opened?,
         };
-        for entry in opened.entries()? {
+        for entry in handle.entries()? {
             count += 1;
             if count > ENTRIES_MAX {
                 return Err(io::Error::other(format!(
@@ -136,7 +136,10 @@ mod tests {
         let listed = ["/app", "/app/orders", "/app/thumbs.db", "/out/server.db", "/link.db"]
             .map(PathBuf::from);
         for written in [None, Some(listed.into())] {
-            let layer = WritableLayer { root: DirHandle::open(upper.path()).unwrap(), written };
+            let layer = WritableLayer {
+                root: DirHandle::open(upper.path()).unwrap(),
+                written_paths: written,
+            };
             assert_eq!(layer.databases().unwrap(), [Path::new("/app/orders")]);
         }
     }

@@ -18,11 +18,11 @@ const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 /// Docker daemon already set another driver or a size.
 pub(super) fn options(arguments: &[String]) -> Vec<String> {
     // Docker's API reports the daemon's log driver, but not the driver's options.
-    let process = std::fs::read_to_string("/run/docker.pid")
+    let docker_pid = std::fs::read_to_string("/run/docker.pid")
         .ok()
         .and_then(|id| id.trim().parse::<u32>().ok());
     let command =
-        process.and_then(|id| std::fs::read_to_string(format!("/proc/{id}/cmdline")).ok());
+        docker_pid.and_then(|id| std::fs::read_to_string(format!("/proc/{id}/cmdline")).ok());
     let args = Vec::from_iter(command.unwrap_or_default().split('\0').map(str::to_owned));
     let config = text_file::read(
         Path::new(option_values(&args, "--config-file").last().unwrap_or(&CONFIG)),
@@ -55,8 +55,8 @@ fn missing_options(args: &[String], config: &Value) -> Vec<String> {
 
 /// Returns the values of an option, given as `--option value` or `--option=value`.
 fn option_values<'a>(args: &'a [String], option: &str) -> Vec<&'a str> {
-    let value = |(at, arg): (usize, &'a String)| match arg.strip_prefix(option)? {
-        "" => args.get(at + 1).map(String::as_str),
+    let value = |(index, arg): (usize, &'a String)| match arg.strip_prefix(option)? {
+        "" => args.get(index + 1).map(String::as_str),
         rest => rest.strip_prefix('='),
     };
     args.iter().enumerate().filter_map(value).collect()

@@ -28,7 +28,8 @@ pub struct StrayDatabase {
     pub is_in_persist: bool,
     /// Whether it is in the service's container, not a worker's. A new volume is never filled from
     /// a worker.
-    pub is_of_service: bool,
+    #[serde(rename = "is_of_service")]
+    pub is_in_service_container: bool,
     /// Directory of the database as `persist` would name it; `None` if a volume there would hide
     /// files of the image.
     directory: Option<String>,
@@ -55,15 +56,17 @@ impl StrayDatabase {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct InspectionError {
     /// Error of the engine or the system.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
     /// Stopped container that was kept because its databases could not be copied. Only one can be
     /// kept.
-    pub unsaved: Option<String>,
+    #[serde(rename = "unsaved")]
+    pub unsaved_container: Option<String>,
 }
 
 impl From<String> for InspectionError {
-    fn from(why: String) -> Self {
-        Self { why, unsaved: None }
+    fn from(reason: String) -> Self {
+        Self { reason, unsaved_container: None }
     }
 }
 
@@ -80,29 +83,31 @@ impl GroupContainers {
     /// Lists the group's containers. Returns `None` if the group does not use containers.
     pub(crate) async fn list(config: &GroupConfig) -> Result<Option<Self>, String> {
         let Some(container) = &config.container else { return Ok(None) };
-        let slots = Slot::BOTH.map(|slot| config.slot_unit(slot).container_name());
-        let worker = config.unit.worker_prefix().replace(':', "__");
-        let mut found = Self { engine: container.engine, in_use: Vec::new(), unsaved: Vec::new() };
+        let slot_container_names = Slot::BOTH.map(|slot| config.slot_unit(slot).container_name());
+        let worker_prefix = config.unit.worker_prefix().replace(':', "__");
+        let mut containers =
+            Self { engine: container.engine, in_use: Vec::new(), unsaved: Vec::new() };
         for name in container_names(container.engine).await? {
             let base_name = name.strip_suffix(UNSAVED_SUFFIX).unwrap_or(&name);
-            let is_of_service = slots.iter().chain(&container.name).any(|slot| slot == base_name);
-            match is_of_service || base_name.starts_with(&worker) {
-                true if base_name == name => found.in_use.push((name, is_of_service)),
-                true => found.unsaved.push(name),
+            let is_service_container =
+                slot_container_names.iter().chain(&container.name).any(|slot| slot == base_name);
+            match is_service_container || base_name.starts_with(&worker_prefix) {
+                true if base_name == name => containers.in_use.push((name, is_service_container)),
+                true => containers.unsaved.push(name),
                 false => {}
             }
         }
-        Ok(Some(found))
+        Ok(Some(containers))
     }
 
     /// Searches every readable container for stray databases.
     pub(crate) async fn databases(
         &self,
         persist: &[PathBuf],
-        disposable: &[PathBuf],
+        disposable_paths: &[PathBuf],
     ) -> Result<Vec<StrayDatabase>, String> {
-        let mut all = Vec::new();
-        for (name, is_of_service) in &self.in_use {
+        let mut databases = Vec::new();
+        for (name, is_service_container) in &self.in_use {
             let Some(container) = inspect(self.engine, std::slice::from_ref(name)).await?.pop()
             else {
                 continue;
@@ -114,7 +119,9 @@ impl GroupContainers {
                 blocking(move || layer.databases().map_err(|error| error.to_string())).await?;
             // Applications rebuild their caches, and a browser keeps dozens of databases there.
             paths.retain(|path| path.iter().all(|part| part != ".cache"));
-            paths.retain(|path| !disposable.iter().any(|above| path.starts_with(above)));
+            paths.retain(|path| {
+                !disposable_paths.iter().any(|disposable_path| path.starts_with(disposable_path))
+            });
             // Sort databases that `persist` covers last, so that they push no endangered one past
             // the limit.
             let working_dir = container.working_directory();
@@ -124,55 +131,59 @@ impl GroupContainers {
             if paths.is_empty() {
                 continue;
             }
-            let (changes, persist, is_of_service) =
-                (container.changes(self.engine).await?, persist.to_vec(), *is_of_service);
+            let (changes, persist, is_service_container) =
+                (container.changes(self.engine).await?, persist.to_vec(), *is_service_container);
             let describe = move |path: PathBuf| {
                 let (working_dir, parent) =
                     (container.working_directory(), path.with_file_name(""));
-                let keeps = |persisted: &PathBuf| {
+                let covers_parent = |persisted: &PathBuf| {
                     parent.starts_with(working_dir.join(persisted))
                         && !volumes::looks_like_file(persisted)
                 };
-                let named = parent
+                let persist_path = parent
                     .strip_prefix(&working_dir)
                     .ok()
-                    .filter(|below| *below != Path::new(""))
+                    .filter(|relative_path| *relative_path != Path::new(""))
                     .unwrap_or(&parent);
                 StrayDatabase {
-                    is_in_persist: is_of_service && persist.iter().any(keeps),
-                    is_of_service,
-                    directory: (is_of_service && has_only_data(&container, &changes, &parent))
-                        .then(|| PathBuf::from_iter(named).display().to_string()),
+                    is_in_persist: is_service_container && persist.iter().any(covers_parent),
+                    is_in_service_container: is_service_container,
+                    directory: (is_service_container
+                        && has_only_data(&container, &changes, &parent))
+                    .then(|| PathBuf::from_iter(persist_path).display().to_string()),
                     path,
                 }
             };
-            all.extend(
+            databases.extend(
                 blocking(move || {
                     Ok(Vec::from_iter(paths.into_iter().take(DATABASES_MAX).map(describe)))
                 })
                 .await?,
             );
         }
-        Ok(all)
+        Ok(databases)
     }
 }
 
 /// Returns the databases that the containers of a group have outside their volumes and outside
-/// `disposable`.
+/// `disposable_paths`.
 ///
 /// # Errors
 /// The engine does not answer, or a container cannot be read.
 pub async fn databases(
     config: &GroupConfig,
-    disposable: &[PathBuf],
+    disposable_paths: &[PathBuf],
 ) -> Result<Vec<StrayDatabase>, InspectionError> {
     let Some(containers) = GroupContainers::list(config).await? else { return Ok(Vec::new()) };
-    let found = containers.databases(&config.group_persist, disposable).await;
-    found.map_err(|why| InspectionError { why, unsaved: containers.unsaved.first().cloned() })
+    let result = containers.databases(&config.mesh_persist_paths, disposable_paths).await;
+    result.map_err(|reason| InspectionError {
+        reason,
+        unsaved_container: containers.unsaved.first().cloned(),
+    })
 }
 
 /// Returns whether the container created every file in `directory`, so that none comes from the
-/// image. Blocks.
+/// image. Does blocking I/O.
 fn has_only_data(
     container: &ContainerInfo,
     changes: &BTreeMap<PathBuf, Change>,

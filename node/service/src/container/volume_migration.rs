@@ -40,19 +40,19 @@ pub(crate) enum VolumeUser {
 pub(crate) struct VolumeSetup {
     /// Paths whose data is still in the layer of the service's container. Their volumes must not be
     /// used yet.
-    pub(crate) waiting: Vec<PathBuf>,
+    pub(crate) unmigrated_paths: Vec<PathBuf>,
     /// Volumes that this call filled with data.
-    pub(crate) filled: Vec<Volume>,
+    pub(crate) filled_volumes: Vec<Volume>,
     /// Volumes that hold earlier data, while the service's container has different files at the
     /// same path.
-    pub(crate) stale: Vec<Volume>,
+    pub(crate) stale_volumes: Vec<Volume>,
 }
 
 impl Container {
-    /// Creates the missing volumes, and fills them from the containers named in `existing`.
+    /// Creates the missing volumes, and fills them from the containers named in `container_names`.
     pub(crate) async fn ensure_volumes(
         &self,
-        existing: &[String],
+        container_names: &[String],
         user: VolumeUser,
     ) -> Result<VolumeSetup, String> {
         let (engine, mut setup) = (self.config.engine, VolumeSetup::default());
@@ -60,12 +60,12 @@ impl Container {
             return Ok(setup);
         }
         let _guard = MIGRATION_LOCK.lock().await;
-        let existing = inspect(engine, existing).await?;
+        let containers = inspect(engine, container_names).await?;
         let is_in_use = |volume: &&Volume| {
-            existing.iter().flat_map(ContainerInfo::mounts).any(|it| it.name == volume.name)
+            containers.iter().flat_map(ContainerInfo::mounts).any(|it| it.name == volume.name)
         };
         for volume in self.volumes.kept.iter().filter(|it| !is_in_use(it)) {
-            let failed = |reason: String| {
+            let migration_error = |reason: String| {
                 format!(
                     "the data at {} cannot be kept in the volume {}: {reason}. The old container still has it. Copy it with {engine} cp to a \
                      directory of the server, and name that in `volumes` in node.toml",
@@ -73,49 +73,53 @@ impl Container {
                     volume.name
                 )
             };
-            let volume_dir = ensure_volume_dir(engine, volume).await.map_err(failed)?;
-            let holder = existing.iter().min_by_key(|it| it.state.pid == 0);
-            if volume_dir.read_dir().map_err(|it| failed(it.to_string()))?.next().is_some() {
+            let volume_dir = ensure_volume_dir(engine, volume).await.map_err(migration_error)?;
+            // Prefer a running container. A stopped one has the pid 0.
+            let old_container = containers.iter().min_by_key(|it| it.state.pid == 0);
+            if volume_dir.read_dir().map_err(|it| migration_error(it.to_string()))?.next().is_some()
+            {
                 // This happens if an image without this volume ran in between, as after a rollback.
-                let elsewhere = holder.filter(|container| {
+                let container_without_volume = old_container.filter(|container| {
                     user == VolumeUser::Service
                         && container.mounts().all(|it| it.destination != volume.path)
                 });
-                if let Some(holder) = elsewhere
-                    && holder.has_data(engine, volume).await?
+                if let Some(old_container) = container_without_volume
+                    && old_container.has_data(engine, volume).await?
                 {
-                    setup.stale.push(volume.clone());
+                    setup.stale_volumes.push(volume.clone());
                 }
                 continue;
             }
-            let is_filled = match holder.map(|it| (it, it.mount_containing(&volume.path))) {
-                Some((holder, Some(mount)))
+            let is_filled = match old_container.map(|it| (it, it.mount_containing(&volume.path))) {
+                Some((old_container, Some(mount)))
                     if mount.destination == volume.path && mount.is_anonymous() =>
                 {
-                    holder.exchange(mount, &volume_dir).map_err(|it| failed(it.to_string()))?
+                    old_container
+                        .exchange(mount, &volume_dir)
+                        .map_err(|it| migration_error(it.to_string()))?
                 }
-                Some((holder, mount))
+                Some((old_container, mount))
                     if mount.is_some_and(|it| it.destination == volume.path)
-                        || holder.has_data(engine, volume).await? =>
+                        || old_container.has_data(engine, volume).await? =>
                 {
                     if user == VolumeUser::Auxiliary {
-                        setup.waiting.push(volume.path.clone());
+                        setup.unmigrated_paths.push(volume.path.clone());
                         continue;
                     }
-                    copy(engine, holder, volume, &volume_dir)
+                    copy(engine, old_container, volume, &volume_dir)
                         .await
                         .map(|()| true)
-                        .map_err(failed)?
+                        .map_err(migration_error)?
                 }
                 _ => false,
             };
-            setup.filled.extend(is_filled.then(|| volume.clone()));
+            setup.filled_volumes.extend(is_filled.then(|| volume.clone()));
             // Root also owns a path that the engine created as the mount point of a nested volume.
             if volume.is_new_path && volume_dir.metadata().is_ok_and(|it| it.uid() == 0) {
                 // The user of the service is known only inside its container.
                 FileAccess::Shared
                     .set_on_directory(&volume_dir)
-                    .map_err(|it| failed(it.to_string()))?;
+                    .map_err(|it| migration_error(it.to_string()))?;
             }
         }
         Ok(setup)
@@ -146,9 +150,12 @@ impl ContainerInfo {
     /// without copying. A mount follows its directory, so the container keeps writing to the same
     /// files, even while the next container runs. Returns `false` if the swap was already done.
     fn exchange(&self, mount: &Mount, volume_dir: &Path) -> io::Result<bool> {
-        let mounted = mounts::for_process(self.state.pid).unwrap_or_default();
+        let mount_entries = mounts::for_process(self.state.pid).unwrap_or_default();
         let volume = volume_dir.parent().and_then(Path::file_name);
-        if mounted.iter().any(|entry| entry.source.parent().and_then(Path::file_name) == volume) {
+        if mount_entries
+            .iter()
+            .any(|entry| entry.source.parent().and_then(Path::file_name) == volume)
+        {
             return Ok(false);
         }
         renameat_with(CWD, &mount.source, CWD, volume_dir, RenameFlags::EXCHANGE)?;
@@ -163,9 +170,9 @@ impl ContainerInfo {
     ) -> Result<bool, String> {
         if self.mount_containing(path).is_some() {
             // This only tests that the path exists, so a symlink in the container is harmless.
-            let inside = path.strip_prefix("/").unwrap_or(path);
+            let relative_path = path.strip_prefix("/").unwrap_or(path);
             return Ok(Path::new(&format!("/proc/{}/root", self.state.pid))
-                .join(inside)
+                .join(relative_path)
                 .symlink_metadata()
                 .is_ok());
         }
@@ -181,11 +188,11 @@ async fn copy(
     Volume { path, .. }: &Volume,
     volume_dir: &Path,
 ) -> Result<(), String> {
-    let failed = |error: io::Error| error.to_string();
+    let to_message = |error: io::Error| error.to_string();
     let staging = volume_dir.with_file_name("baton-new");
     let _ = baton_files::remove::tree(&staging); // of a daemon that was killed
-    FileAccess::Private.create_new_directory(&staging).map_err(failed)?;
-    let (archive, pipe) = io::pipe().map_err(failed)?;
+    FileAccess::Private.create_new_directory(&staging).map_err(to_message)?;
+    let (archive, pipe) = io::pipe().map_err(to_message)?;
     let mut tar = tokio::process::Command::new("tar");
     tar.args(["--extract", "--numeric-owner", "--same-permissions", "--directory"]).arg(&staging);
     // `podman cp` makes the container's user the owner of all files. An export keeps the owners,
@@ -193,27 +200,27 @@ async fn copy(
     let is_in_layer = from
         .mounts()
         .all(|mount| !mount.destination.starts_with(path) && !path.starts_with(&mount.destination));
-    let (inside, source) =
+    let (relative_path, source) =
         (path.strip_prefix("/").unwrap_or(path), format!("{}:{}", from.id, path.display()));
-    let (args, top) = match engine == ContainerEngine::Podman && is_in_layer {
-        true => (vec!["export", &from.id], inside),
+    let (args, archive_root) = match engine == ContainerEngine::Podman && is_in_layer {
+        true => (vec!["export", &from.id], relative_path),
         false => (vec!["cp", &source, "-"], Path::new(path.file_name().unwrap_or_default())),
     };
-    tar.arg("--").arg(top);
-    let running =
-        tar.stdin(archive).stderr(Stdio::piped()).kill_on_drop(true).spawn().map_err(failed)?;
+    tar.arg("--").arg(archive_root);
+    let tar_process =
+        tar.stdin(archive).stderr(Stdio::piped()).kill_on_drop(true).spawn().map_err(to_message)?;
     drop(tar); // it holds the pipe open
-    let (sent, unpacked) =
-        tokio::join!(engine.stream_archive(&args, pipe.into()), running.wait_with_output());
-    let (unpacked, copied) = (unpacked.map_err(failed)?, staging.join(top));
-    let result = sent.and_then(|()| match copied.symlink_metadata() {
-        _ if !unpacked.status.success() => {
-            Err(String::from_utf8_lossy(&unpacked.stderr).trim().to_owned())
+    let (send_result, tar_result) =
+        tokio::join!(engine.stream_archive(&args, pipe.into()), tar_process.wait_with_output());
+    let (tar_output, copied_path) = (tar_result.map_err(to_message)?, staging.join(archive_root));
+    let result = send_result.and_then(|()| match copied_path.symlink_metadata() {
+        _ if !tar_output.status.success() => {
+            Err(String::from_utf8_lossy(&tar_output.stderr).trim().to_owned())
         }
-        Ok(found) if found.is_dir() => {
-            let synced =
-                fs::File::open(&copied).and_then(|dir| baton_host::kernel::sync_file_system(&dir));
-            synced.and_then(|()| fs::rename(&copied, volume_dir)).map_err(failed)
+        Ok(metadata) if metadata.is_dir() => {
+            let synced = fs::File::open(&copied_path)
+                .and_then(|dir| baton_host::kernel::sync_file_system(&dir));
+            synced.and_then(|()| fs::rename(&copied_path, volume_dir)).map_err(to_message)
         }
         _ => Err("it is no directory".to_owned()),
     });

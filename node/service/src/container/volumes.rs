@@ -18,7 +18,7 @@ use baton_host::config::ContainerConfig;
 const VOLUMES_MAX: usize = 64;
 
 /// A volume name has this many characters of the path, followed by hash digits that make it unique.
-const SHOWN_CHARS: usize = 40;
+const PATH_CHARS_IN_NAME: usize = 40;
 const HASH_DIGITS: usize = 12;
 
 /// Named volume that baton manages.
@@ -48,8 +48,8 @@ pub fn name_prefix(group: &GroupName) -> String {
 
 /// Returns the container paths at which the server's configuration already mounts something.
 pub(crate) fn configured_mount_points(config: &ContainerConfig) -> Vec<PathBuf> {
-    let of_volumes = config.volumes.iter().map(|it| mount_point_of(it));
-    of_volumes
+    let volume_mount_points = config.volumes.iter().map(|it| mount_point_of(it));
+    volume_mount_points
         .map(|it| files::absolute(it.as_ref()))
         .chain(mount_points_in_args(&config.arguments))
         .collect()
@@ -67,8 +67,8 @@ fn mount_point_of(value: &str) -> &str {
 
 /// Returns the mount points in the given `docker run` arguments.
 pub(crate) fn mount_points_in_args(args: &[String]) -> Vec<PathBuf> {
-    let mount_point = |(at, arg): (usize, &String)| {
-        let (option, value) = arg.split_once('=').or_else(|| Some((arg, args.get(at + 1)?)))?;
+    let mount_point = |(index, arg): (usize, &String)| {
+        let (option, value) = arg.split_once('=').or_else(|| Some((arg, args.get(index + 1)?)))?;
         let mount_point = match option {
             "-v" | "--volume" => mount_point_of(value),
             "--tmpfs" => value.split(':').next()?,
@@ -86,14 +86,15 @@ pub(crate) fn mount_points_in_args(args: &[String]) -> Vec<PathBuf> {
 impl Volume {
     fn new(group: &GroupName, path: PathBuf, is_new_path: bool) -> Self {
         let text = path.to_string_lossy();
-        let plain =
+        let sanitize =
             |character: char| if character.is_ascii_alphanumeric() { character } else { '-' };
-        let shown = String::from_iter(text.chars().skip(1).take(SHOWN_CHARS).map(plain));
+        let path_part =
+            String::from_iter(text.chars().skip(1).take(PATH_CHARS_IN_NAME).map(sanitize));
         // The hash input is unambiguous: group names contain no slash, and every path starts with
         // one.
         let hash = blake3::hash(format!("{group}{text}").as_bytes()).to_hex();
         let name = format!(
-            "{}{shown}-{}",
+            "{}{path_part}-{}",
             name_prefix(group),
             hash.get(..HASH_DIGITS).unwrap_or_default()
         );
@@ -103,45 +104,50 @@ impl Volume {
 
 impl Volumes {
     /// Finds the volumes for the image in `tree`: each `VOLUME`, and each `persist` path relative
-    /// to its working directory. Skips the paths that are already `mounted` in another way. Blocks.
+    /// to its working directory. Skips the paths that are already `mount_points` in another way.
+    /// Does blocking I/O.
     pub(crate) fn for_image(
         group: &GroupName,
         tree: &Path,
         persist: &[PathBuf],
-        mounted: &[PathBuf],
+        mount_points: &[PathBuf],
     ) -> Result<Self, String> {
-        let places = ImageSettings::load(tree)?;
-        let declared = places.volumes();
-        if declared.len() > VOLUMES_MAX {
+        let image_settings = ImageSettings::load(tree)?;
+        let declared_volumes = image_settings.volumes();
+        if declared_volumes.len() > VOLUMES_MAX {
             return Err(format!(
                 "its image has {} volumes: at most {VOLUMES_MAX} are allowed",
-                declared.len()
+                declared_volumes.len()
             ));
         }
-        let named = persist.iter().map(|it| places.in_working_directory(it)).collect_set();
+        let persist_paths =
+            persist.iter().map(|it| image_settings.in_working_directory(it)).collect_set();
         // A volume nested in another one would hide the data that the outer one already has at that
         // path.
         let is_covered = |path: &PathBuf| {
-            declared.iter().chain(mounted).any(|it| path.starts_with(it))
-                || named.iter().any(|it| it != path && path.starts_with(it))
+            declared_volumes.iter().chain(mount_points).any(|it| path.starts_with(it))
+                || persist_paths.iter().any(|it| it != path && path.starts_with(it))
         };
-        let named = named.iter().filter(|it| !is_covered(it)).cloned().collect_set();
-        let found = match named.is_empty() {
+        let persist_paths =
+            persist_paths.iter().filter(|it| !is_covered(it)).cloned().collect_set();
+        let image_entries = match persist_paths.is_empty() {
             true => Default::default(),
-            false => files::list(tree, |it| named.contains(it))
+            false => files::list(tree, |it| persist_paths.contains(it))
                 .map_err(|error| format!("its image cannot be read: {error}"))?,
         };
         let mut volumes = Self::default();
-        for path in declared.iter().filter(|it| !mounted.contains(it)).chain(&named) {
-            let is_new_path = named.contains(path) && !found.contains_key(path);
-            let is_directory = found
+        for path in
+            declared_volumes.iter().filter(|it| !mount_points.contains(it)).chain(&persist_paths)
+        {
+            let is_new_path = persist_paths.contains(path) && !image_entries.contains_key(path);
+            let is_directory = image_entries
                 .get(path)
                 .map_or(!is_new_path || !looks_like_file(path), |it| *it == ImageEntry::Directory);
             // The engine would parse anything after a colon as mount options.
-            let is_plain = path.to_str().is_some_and(|text| {
+            let is_mountable_name = path.to_str().is_some_and(|text| {
                 !text.contains(|character: char| character == ':' || character.is_control())
             });
-            match is_directory && is_plain {
+            match is_directory && is_mountable_name {
                 true => volumes.kept.push(Volume::new(group, path.clone(), is_new_path)),
                 false => volumes.unsupported.push(path.clone()),
             }
@@ -153,15 +159,17 @@ impl Volumes {
         self.kept.iter().map(|volume| format!("--volume={}:{}", volume.name, volume.path.display()))
     }
 
-    /// Returns warnings about files that the service will not see once the image in `new` replaces
-    /// the image in `old`. `before` are the old image's volumes. Blocks.
+    /// Returns warnings about files that the service will not see once the image in `new_tree`
+    /// replaces the image in `old_tree`. `old_volumes` are the old image's volumes. Does blocking
+    /// I/O.
     pub(crate) fn upgrade_warnings(
         &self,
-        before: &Self,
-        (old, new): (&Path, &Path),
+        old_volumes: &Self,
+        (old_tree, new_tree): (&Path, &Path),
     ) -> Vec<String> {
-        let hidden = |Volume { name, path, .. }: &Volume| match files::changed_files(old, new, path)
-        {
+        let hidden_files_warning = |Volume { name, path, .. }: &Volume| match files::changed_files(
+            old_tree, new_tree, path,
+        ) {
             Ok(changed) if changed.is_empty() => None,
             Ok(changed) => Some(format!(
                 "the volume {name} hides files that this image has changed: {}. The service sees the old ones. Move such files out of {}",
@@ -172,15 +180,19 @@ impl Volumes {
                 "the volume {name} may hide files that this image has changed: {error}"
             )),
         };
-        let left = |Volume { name, path, .. }: &Volume| {
+        let dropped_volume_warning = |Volume { name, path, .. }: &Volume| {
             format!(
                 "this image has no volume at {}, so the service does not get what was written there last. That data stays in the volume {name}",
                 path.display()
             )
         };
-        let (staying, gone): (Vec<_>, Vec<_>) =
-            before.kept.iter().partition(|old| self.kept.iter().any(|it| it.path == old.path));
-        staying.into_iter().filter_map(hidden).chain(gone.into_iter().map(left)).collect()
+        let (retained_volumes, dropped_volumes): (Vec<_>, Vec<_>) =
+            old_volumes.kept.iter().partition(|old| self.kept.iter().any(|it| it.path == old.path));
+        retained_volumes
+            .into_iter()
+            .filter_map(hidden_files_warning)
+            .chain(dropped_volumes.into_iter().map(dropped_volume_warning))
+            .collect()
     }
 }
 

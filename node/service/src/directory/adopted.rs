@@ -1,5 +1,6 @@
 //! Takes over and hands back the directory of an adopted service. The directory holds the service's
-//! original files until the first deployment, and plain files again after `baton unadopt`.
+//! original files until the first deployment, then links to views (copies of releases), and holds
+//! plain files again after `baton unadopt`.
 
 use std::fs::Metadata;
 use std::io;
@@ -36,15 +37,15 @@ impl GroupDirectory {
     pub(crate) fn take_over(&self, change: Option<(&Path, &Path)>) -> io::Result<()> {
         let locked = self.lock()?;
         if let Some(trees) = change {
-            let mut moved = ArchivedFiles::new();
-            let done = locked.move_deleted_aside(
+            let mut archived_files = ArchivedFiles::new();
+            let result = locked.move_deleted_aside(
                 &locked.open_local_files()?,
                 Path::new(""),
                 trees,
-                &mut moved,
+                &mut archived_files,
             );
-            locked.report_archived(ArchiveKind::Displaced, &moved);
-            done?;
+            locked.report_archived(ArchiveKind::Displaced, &archived_files);
+            result?;
         }
         fs_step::write(&locked.views.join(ADOPTED_MARKER), b"")?;
         locked.views.sync()
@@ -53,38 +54,42 @@ impl GroupDirectory {
     /// Replaces each link with plain files, and removes the views. Readers never see a file
     /// missing.
     ///
-    /// `renew` receives the files from before the first view, and the owner for new files. It must
-    /// make them match the release in `tree`. That way, a file that no release changed gets back
-    /// its owner, mode and time. After an error, calling this again resumes the work.
+    /// `update_files` receives the files from before the first view, and the owner for new files.
+    /// It must make them match the release in `tree`. That way, a file that no release changed gets
+    /// back its owner, mode and time. After an error, calling this again resumes the work.
     pub fn unadopt(
         &self,
         tree: &Path,
-        renew: impl FnOnce(&Path, &Metadata) -> io::Result<()>,
+        update_files: impl FnOnce(&Path, &Metadata) -> io::Result<()>,
     ) -> io::Result<()> {
         let locked = self.lock()?;
         locked.views.remove_all(ADOPTED_MARKER)?;
-        let first = displaced_archive_numbers(&self.user_data).first().copied().unwrap_or(1);
-        let (plain, local) =
-            (locked.open_archive(ArchiveKind::Displaced, first)?, locked.open_local_files()?);
-        renew(&plain.path(), &local.path().metadata()?)?;
+        let first_archive =
+            displaced_archive_numbers(&self.user_data).first().copied().unwrap_or(1);
+        let (plain_dir, local_dir) = (
+            locked.open_archive(ArchiveKind::Displaced, first_archive)?,
+            locked.open_local_files()?,
+        );
+        update_files(&plain_dir.path(), &local_dir.path().metadata()?)?;
         locked.views.sync()?;
-        self.exchange_links(&local, &plain)?;
-        let _ =
-            fs_step::remove_dir(&locked.open_user_data()?.join(ArchiveKind::Displaced.name(first))); // only if it is empty
+        self.exchange_links(&local_dir, &plain_dir)?;
+        let _ = fs_step::remove_dir(
+            &locked.open_user_data()?.join(ArchiveKind::Displaced.name(first_archive)),
+        ); // only if it is empty
         locked.views.sync()?;
         locked.delete_all(Some(tree))
     }
 
-    /// Exchanges each link in `here` with the entry of its name in `plain`.
-    fn exchange_links(&self, here: &DirHandle, plain: &DirHandle) -> io::Result<()> {
-        for name in here.names()? {
-            let (entry_path, file) = (here.join(&name), plain.join(&name));
+    /// Exchanges each link in `dir` with the entry of its name in `plain_dir`.
+    fn exchange_links(&self, dir: &DirHandle, plain_dir: &DirHandle) -> io::Result<()> {
+        for name in dir.names()? {
+            let (entry_path, file) = (dir.join(&name), plain_dir.join(&name));
             if !self.is_view_link(&entry_path) {
                 // Such a directory is the parent of a path of `persist`.
-                if let (Ok(here), Ok(plain)) =
+                if let (Ok(dir), Ok(plain_dir)) =
                     (DirHandle::open(&entry_path), DirHandle::open(&file))
                 {
-                    self.exchange_links(&here, &plain)?;
+                    self.exchange_links(&dir, &plain_dir)?;
                     let _ = fs_step::remove_dir(&file);
                 }
             } else if file.symlink_metadata().is_ok() {
@@ -101,23 +106,23 @@ impl GroupDirectory {
 impl LockedDirectory<'_> {
     fn move_deleted_aside(
         &self,
-        here: &DirHandle,
+        dir: &DirHandle,
         parent: &Path,
-        trees @ (old, new): (&Path, &Path),
-        moved: &mut ArchivedFiles,
+        trees @ (old_tree, new_tree): (&Path, &Path),
+        archived_files: &mut ArchivedFiles,
     ) -> io::Result<()> {
-        let has = |tree: &Path, path: &Path| tree.join(path).symlink_metadata().is_ok();
-        for name in here.names()? {
+        let tree_has = |tree: &Path, path: &Path| tree.join(path).symlink_metadata().is_ok();
+        for name in dir.names()? {
             let path = parent.join(&name);
             if path == Path::new(SERVICE_FILE) || self.directory.persist.contains(&path) {
                 continue;
             }
             if self.directory.is_parent_of_persisted(&path) {
-                if let Ok(inner) = DirHandle::open(&here.join(&name)) {
-                    self.move_deleted_aside(&inner, &path, trees, moved)?;
+                if let Ok(subdir) = DirHandle::open(&dir.join(&name)) {
+                    self.move_deleted_aside(&subdir, &path, trees, archived_files)?;
                 }
-            } else if has(old, &path) && !has(new, &path) {
-                self.move_aside(here, &path, self.next_number()?, moved)?;
+            } else if tree_has(old_tree, &path) && !tree_has(new_tree, &path) {
+                self.move_aside(dir, &path, self.next_number()?, archived_files)?;
             }
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Checks whether anything blocks a switch to another view. The checks also run before a release
-//! starts.
+//! Checks whether anything blocks a switch to another view (the copy of a release that the group's
+//! directory shows). The checks also run before a release starts.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,19 +17,19 @@ impl GroupDirectory {
         &self,
         release: ReleaseId,
         tree: &Path,
-        linking: LinkMode,
+        link_mode: LinkMode,
     ) -> io::Result<()> {
         if self.is_serving(release) {
             return Ok(());
         }
         let locked = self.lock()?;
         locked.repair()?;
-        locked.check_switch(tree, linking)
+        locked.check_switch(tree, link_mode)
     }
 }
 
 impl LockedDirectory<'_> {
-    pub(super) fn check_switch(&self, tree: &Path, linking: LinkMode) -> io::Result<()> {
+    pub(super) fn check_switch(&self, tree: &Path, link_mode: LinkMode) -> io::Result<()> {
         if let Some(view) = self.current() {
             // `LockedDirectory::open` would also reject a mount on the view itself, but with a less
             // helpful message.
@@ -39,15 +39,15 @@ impl LockedDirectory<'_> {
         if self.directory.is_link() {
             return Ok(());
         }
-        let local = self.open_local_files()?;
-        let (mounts, path) = (local.mount_points()?, self.directory.path.display());
-        let is_separate_mount = !local.is_on_same_mount(&self.views)?;
-        if linking == LinkMode::Entries {
-            let moving = self.conflicting_entries(&local, Path::new(""), tree)?;
-            self.reject_mount(
-                mounts.iter().find(|mount| moving.iter().any(|top| mount.starts_with(top))),
-            )?;
-            return match moving.first().filter(|_| is_separate_mount) {
+        let local_dir = self.open_local_files()?;
+        let (mounts, path) = (local_dir.mount_points()?, self.directory.path.display());
+        let is_separate_mount = !local_dir.is_on_same_mount(&self.views)?;
+        if link_mode == LinkMode::Entries {
+            let displaced_paths = self.conflicting_entries(&local_dir, Path::new(""), tree)?;
+            self.reject_mount(mounts.iter().find(|mount| {
+                displaced_paths.iter().any(|displaced_path| mount.starts_with(displaced_path))
+            }))?;
+            return match displaced_paths.first().filter(|_| is_separate_mount) {
                 Some(file) => Err(io::Error::other(format!(
                     "the release has {}, too, and the one here cannot be kept beside {path}, which is a file system of its own. Move it away, or name a directory below the mount point in node.toml",
                     file.display()
@@ -61,9 +61,11 @@ impl LockedDirectory<'_> {
             ));
         }
         let is_persisted = |mount: &Path| {
-            self.directory.persist.iter().any(|persisted| mount.starts_with(persisted))
+            self.directory.persist.iter().any(|persisted_path| mount.starts_with(persisted_path))
         };
-        self.reject_mount(mounts.iter().find(|it| !is_persisted(it) && **it != Path::new("")))?;
+        self.reject_mount(
+            mounts.iter().find(|mount| !is_persisted(mount) && **mount != Path::new("")),
+        )?;
         self.check_exchange()
     }
 
@@ -78,41 +80,41 @@ impl LockedDirectory<'_> {
     /// Fails if the file system cannot atomically exchange the directory with a symlink.
     fn check_exchange(&self) -> io::Result<()> {
         self.views.remove_all(NEW)?;
-        let new = self.views.create_subdir(Path::new(NEW))?;
-        ["a", "b"].iter().try_for_each(|name| fs_step::write(&new.join(name), b""))?;
-        let tried = fs_step::exchange(&new.join("a"), &new.join("b"));
+        let test_dir = self.views.create_subdir(Path::new(NEW))?;
+        ["a", "b"].iter().try_for_each(|name| fs_step::write(&test_dir.join(name), b""))?;
+        let result = fs_step::exchange(&test_dir.join("a"), &test_dir.join("b"));
         self.views.remove_all(NEW)?;
-        tried.map_err(|error| {
+        result.map_err(|error| {
             io::Error::other(format!(
                 "its file system cannot exchange two names in one step ({error}), as is the case with NFS. Name a directory on a local disk in node.toml"
             ))
         })
     }
 
-    /// Returns the entries of `here` that the links for the release in `tree` would displace.
+    /// Returns the entries of `dir` that the links for the release in `tree` would displace.
     fn conflicting_entries(
         &self,
-        here: &DirHandle,
+        dir: &DirHandle,
         parent: &Path,
         tree: &Path,
     ) -> io::Result<Vec<PathBuf>> {
-        let (directory, mut found) = (self.directory, Vec::new());
-        for name in here.names()? {
-            let (entry_path, path) = (here.join(&name), parent.join(&name));
+        let (directory, mut conflicts) = (self.directory, Vec::new());
+        for name in dir.names()? {
+            let (entry_path, path) = (dir.join(&name), parent.join(&name));
             if directory.is_view_link(&entry_path) || directory.persist.contains(&path) {
                 continue;
             }
             if directory.is_parent_of_persisted(&path) || directory.contains_view_link(&entry_path)
             {
-                if let Ok(inner) = DirHandle::open(&entry_path) {
-                    found.extend(self.conflicting_entries(&inner, &path, tree)?);
+                if let Ok(subdir) = DirHandle::open(&entry_path) {
+                    conflicts.extend(self.conflicting_entries(&subdir, &path, tree)?);
                 }
             } else if tree.join(&path).symlink_metadata().is_ok()
                 && path != Path::new(baton_files::runnable::SERVICE_FILE)
             {
-                found.push(path);
+                conflicts.push(path);
             }
         }
-        Ok(found)
+        Ok(conflicts)
     }
 }

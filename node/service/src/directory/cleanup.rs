@@ -1,5 +1,6 @@
-//! Cleans up views that are out of service: archives the files that users wrote into them, and then
-//! deletes the oldest views.
+//! Cleans up views (copies of releases) that are out of service: archives the files that users
+//! wrote into them, and then deletes the oldest views. A view's record lists the entries that baton
+//! put there.
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
@@ -15,7 +16,7 @@ use super::record::{EntryContent, ViewRecord, read_uncached, record_key, walk};
 use super::switch::{LINKING_MARKER, VIEWS_KEPT};
 use super::user_data::{ArchiveKind, is_same_file};
 use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, database, fs_step};
-use baton_host::nginx::site_rules::FORMER_VIEW;
+use baton_host::nginx::site_rules::PREVIOUS_VIEW_LINK;
 use baton_host::store::sibling_tree;
 
 /// Delay before each attempt to delete old views, so that other work can take the lock, and the
@@ -39,12 +40,12 @@ pub(super) enum CleanupPhase {
 impl GroupDirectory {
     /// Deletes the oldest views on a background thread. After a crash, the next switch finishes the
     /// work.
-    pub(crate) fn delete_old_later(&self, tree: &Path) {
+    pub(crate) fn delete_old_views_later(&self, tree: &Path) {
         let (directory, tree) = (self.clone(), tree.to_owned());
         std::thread::spawn(move || {
             let is_done = (0..TRIES_MAX).any(|_| {
                 std::thread::sleep(RETRY_DELAY);
-                directory.delete_old(&tree)
+                directory.delete_old_views(&tree)
             });
             if !is_done {
                 tracing::warn!(
@@ -57,7 +58,7 @@ impl GroupDirectory {
 
     /// Deletes the oldest views. `tree` is the tree of any release of the service. Returns `false`
     /// if other work interrupted it.
-    pub(super) fn delete_old(&self, tree: &Path) -> bool {
+    pub(super) fn delete_old_views(&self, tree: &Path) -> bool {
         if self.current_release().is_some()
             && let Ok(locked) = self.lock_with(Priority::Background)
             && let Some(current) = locked.current()
@@ -71,26 +72,28 @@ impl GroupDirectory {
 
 impl LockedDirectory<'_> {
     /// Archives edits in the views that are out of service, and deletes the oldest views. The
-    /// latest view of the `next` release is kept, because the new view may need its files. A
+    /// latest view of the `next_view` release is kept, because the new view may need its files. A
     /// failure only adds a note, since it must not block a switch.
-    pub(super) fn clean_up(&self, next: View, tree: &Path, phase: CleanupPhase) {
-        let count = VIEWS_KEPT - usize::from(phase == CleanupPhase::BeforeSwitch);
+    pub(super) fn clean_up(&self, next_view: View, tree: &Path, phase: CleanupPhase) {
+        let views_to_keep = VIEWS_KEPT - usize::from(phase == CleanupPhase::BeforeSwitch);
         let views = self.list_views().unwrap_or_default();
-        let donor = views.iter().rfind(|it| it.release == next.release);
-        let (mut surplus, mut edited) = (views.len().saturating_sub(count), BTreeSet::new());
+        let reusable_view = views.iter().rfind(|it| it.release == next_view.release);
+        let (mut surplus_count, mut archived_edits) =
+            (views.len().saturating_sub(views_to_keep), BTreeSet::new());
         for view in views.iter().filter(|it| Some(**it) != self.current()) {
-            let should_delete = surplus > 0 && Some(view) != donor;
-            surplus -= usize::from(should_delete);
+            let should_delete = surplus_count > 0 && Some(view) != reusable_view;
+            surplus_count -= usize::from(should_delete);
             let should_check = match phase {
-                CleanupPhase::BeforeSwitch => should_delete || Some(view) == donor,
+                CleanupPhase::BeforeSwitch => should_delete || Some(view) == reusable_view,
                 CleanupPhase::AfterSwitch => true,
                 CleanupPhase::Background => should_delete,
             };
             if !should_check {
                 continue;
             }
-            let swept = self.archive_edits(*view, Some(tree), next.number, &mut edited);
-            let done = swept.and_then(|record| {
+            let archive_result =
+                self.archive_edits(*view, Some(tree), next_view.number, &mut archived_edits);
+            let result = archive_result.and_then(|record| {
                 match record.filter(|_| should_delete && phase != CleanupPhase::AfterSwitch) {
                     Some(record) => self.delete(*view, &record),
                     None => Ok(()),
@@ -99,15 +102,15 @@ impl LockedDirectory<'_> {
             if self.check_interrupted().is_err() {
                 break;
             }
-            self.warn_on_error(&format!("the earlier copy {} stays", view.number), done);
+            self.warn_on_error(&format!("the earlier copy {} stays", view.number), result);
         }
-        self.report_archived(ArchiveKind::Edited, &edited);
+        self.report_archived(ArchiveKind::Edited, &archived_edits);
         // While the current release is being published again, a task of the next release may be
         // using its `writable` directories.
-        if self.current().is_none_or(|it| it.release != next.release) {
+        if self.current().is_none_or(|it| it.release != next_view.release) {
             self.warn_on_error(
                 "the caches of an earlier release stay",
-                self.delete_writable(Some(next.release)),
+                self.delete_writable(Some(next_view.release)),
             );
         }
     }
@@ -115,18 +118,18 @@ impl LockedDirectory<'_> {
     /// Archives the edits in all views, and deletes the views directory. `tree` is the tree of any
     /// release of the service.
     pub(super) fn delete_all(&self, tree: Option<&Path>) -> io::Result<()> {
-        let (number, mut edited) = (self.next_number()?, BTreeSet::new());
-        [CURRENT, FORMER_VIEW, NEW, NEW_RECORD, LINKING_MARKER]
+        let (switch_number, mut archived_edits) = (self.next_number()?, BTreeSet::new());
+        [CURRENT, PREVIOUS_VIEW_LINK, NEW, NEW_RECORD, LINKING_MARKER]
             .iter()
             .try_for_each(|name| self.views.remove_all(name))?;
         for view in self.list_views()? {
-            let swept = self.archive_edits(view, tree, number, &mut edited);
-            let done = swept.and_then(|maybe_record| {
+            let archive_result = self.archive_edits(view, tree, switch_number, &mut archived_edits);
+            let result = archive_result.and_then(|maybe_record| {
                 maybe_record.map_or(Ok(()), |record| self.delete(view, &record))
             });
-            self.warn_on_error(&format!("the earlier copy {} stays", view.number), done);
+            self.warn_on_error(&format!("the earlier copy {} stays", view.number), result);
         }
-        self.report_archived(ArchiveKind::Edited, &edited);
+        self.report_archived(ArchiveKind::Edited, &archived_edits);
         self.warn_on_error("the caches of an earlier release stay", self.delete_writable(None));
         self.views.remove_all(LOCK)?;
         // Each directory is removed only if it is empty.
@@ -142,10 +145,10 @@ impl LockedDirectory<'_> {
         &self,
         view: View,
         tree: Option<&Path>,
-        number: u64,
-        edited: &mut BTreeSet<(PathBuf, PathBuf)>,
+        switch_number: u64,
+        archived_edits: &mut BTreeSet<(PathBuf, PathBuf)>,
     ) -> io::Result<Option<ViewRecord>> {
-        let top = self.open(view)?;
+        let view_root = self.open(view)?;
         let Some(mut record) = self.record(view).or_else(|| self.rebuild_record(view, tree?))
         else {
             tracing::warn!(
@@ -155,7 +158,7 @@ impl LockedDirectory<'_> {
             return Ok(None);
         };
         let mut has_changed = false;
-        walk(&top, Path::new(""), &mut |entry_path, path, metadata| {
+        walk(&view_root, Path::new(""), &mut |entry_path, path, metadata| {
             self.check_interrupted()?;
             let content = self.hashes.content_with_metadata(entry_path, metadata)?;
             if !self.is_deletable(&record, &path, &content) {
@@ -164,12 +167,18 @@ impl LockedDirectory<'_> {
                     || !is_same_file(entry_path, &self.directory.path.join(&path))
                 {
                     let put = |to: &Path| fs_step::hard_link(entry_path, to);
-                    edited.insert((
-                        self.archive(ArchiveKind::Edited, number, &path, put, Some(entry_path))?,
+                    archived_edits.insert((
+                        self.archive(
+                            ArchiveKind::Edited,
+                            switch_number,
+                            &path,
+                            put,
+                            Some(entry_path),
+                        )?,
                         path.clone(),
                     ));
                 }
-                record.kept.insert(record_key(&path), content);
+                record.archived_entries.insert(record_key(&path), content);
                 has_changed = true;
             }
             Ok(())
@@ -187,7 +196,7 @@ impl LockedDirectory<'_> {
         let tree = DirHandle::open(&sibling_tree(tree, view.release)?).ok()?;
         let mut record = ViewRecord::new(view.name(), self.open(view).ok()?.permissions().ok()?);
         let mut add = |entry_path: &Path, path: PathBuf, metadata: &Metadata| {
-            record.made.insert(
+            record.release_entries.insert(
                 record_key(&path),
                 self.hashes.content_with_metadata(entry_path, metadata)?,
             );
@@ -206,9 +215,9 @@ impl LockedDirectory<'_> {
 
     /// Returns whether a view has all files of its release. A deletion may have been interrupted.
     pub(super) fn is_complete(&self, view: View) -> bool {
-        let top = self.views.join(view.name());
-        let has = |path: &String| top.join(path).symlink_metadata().is_ok();
-        self.record(view).is_none_or(|record| record.made.keys().all(has))
+        let view_root = self.views.join(view.name());
+        let has = |path: &String| view_root.join(path).symlink_metadata().is_ok();
+        self.record(view).is_none_or(|record| record.release_entries.keys().all(has))
     }
 
     fn delete(&self, view: View, record: &ViewRecord) -> io::Result<()> {
@@ -225,16 +234,16 @@ impl LockedDirectory<'_> {
 
     fn delete_recorded_entries(
         &self,
-        here: &DirHandle,
+        dir: &DirHandle,
         parent: &Path,
         record: &ViewRecord,
     ) -> io::Result<()> {
-        for entry in here.entries()? {
+        for entry in dir.entries()? {
             self.check_interrupted()?;
             let (name, metadata) = (entry.file_name(), entry.metadata()?);
             let (entry_path, path) = (entry.path(), parent.join(&name));
             if metadata.is_dir() {
-                self.delete_recorded_entries(&here.open_subdir(Path::new(&name))?, &path, record)?;
+                self.delete_recorded_entries(&dir.open_subdir(Path::new(&name))?, &path, record)?;
                 fs_step::remove_dir(&entry_path)?;
                 continue;
             }
@@ -247,8 +256,8 @@ impl LockedDirectory<'_> {
             };
             if self.is_deletable(record, &path, &content) {
                 match metadata.is_file() {
-                    true => self.hashes.cache.unlink(here, name.as_ref(), || here.unlink(&name))?,
-                    false => here.unlink(&name)?,
+                    true => self.hashes.cache.unlink(dir, name.as_ref(), || dir.unlink(&name))?,
+                    false => dir.unlink(&name)?,
                 }
             }
         }
@@ -257,52 +266,57 @@ impl LockedDirectory<'_> {
 
     /// If a `persist` symlink in the current view was replaced with a file, makes that file the
     /// persistent one. `sed -i` and many editors replace symlinks this way.
-    pub(super) fn absorb_replaced_links(&self, number: u64) {
+    pub(super) fn absorb_replaced_links(&self, switch_number: u64) {
         // Skip databases: the new file would be paired with the old file's journal.
-        for persisted in
+        for persisted_path in
             self.directory.outermost_persist_paths().filter(|it| !database::is_database(it))
         {
             self.warn_on_error(
-                &format!("{} cannot stay as it is", persisted.display()),
-                self.absorb_replaced_link(persisted, number),
+                &format!("{} cannot stay as it is", persisted_path.display()),
+                self.absorb_replaced_link(persisted_path, switch_number),
             );
         }
     }
 
-    fn absorb_replaced_link(&self, persisted: &Path, number: u64) -> io::Result<()> {
+    fn absorb_replaced_link(&self, persisted_path: &Path, switch_number: u64) -> io::Result<()> {
         let Some(view) = self.current().filter(|_| self.directory.is_link()) else { return Ok(()) };
-        let (parent, name) =
-            (persisted.parent().unwrap_or(persisted), persisted.file_name().unwrap_or_default());
-        let (Ok(served), Ok(local)) =
+        let (parent, name) = (
+            persisted_path.parent().unwrap_or(persisted_path),
+            persisted_path.file_name().unwrap_or_default(),
+        );
+        let (Ok(served_dir), Ok(local_dir)) =
             (self.open(view)?.open_subdir(parent), self.open_local_files()?.open_subdir(parent))
         else {
             return Ok(());
         };
-        let (new, old) = (served.join(name), local.join(name));
+        let (new_file, old_file) = (served_dir.join(name), local_dir.join(name));
         let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_file());
         // The release may have the file, if the path is new in `persist`.
-        let was_link =
-            self.record(view).is_none_or(|it| !it.made.contains_key(&record_key(persisted)));
-        if !was_link || !is_file(&new) || !is_file(&old) {
+        let was_link = self
+            .record(view)
+            .is_none_or(|record| !record.release_entries.contains_key(&record_key(persisted_path)));
+        if !was_link || !is_file(&new_file) || !is_file(&old_file) {
             return Ok(());
         }
-        if !is_same_file(&new, &old) {
+        if !is_same_file(&new_file, &old_file) {
             // Both files stay reachable at every moment.
-            let swap =
-                |to: &Path| fs_step::hard_link(&new, to).and_then(|()| fs_step::exchange(to, &old));
-            let earlier =
-                self.archive(ArchiveKind::Edited, number, persisted, swap, None)?.join(persisted);
+            let swap = |to: &Path| {
+                fs_step::hard_link(&new_file, to).and_then(|()| fs_step::exchange(to, &old_file))
+            };
+            let archived_path = self
+                .archive(ArchiveKind::Edited, switch_number, persisted_path, swap, None)?
+                .join(persisted_path);
             self.note(format!(
                 "a file had replaced baton's link at {}, and stays in service. The earlier file is now {}",
-                self.directory.path.join(persisted).display(),
-                earlier.display()
+                self.directory.path.join(persisted_path).display(),
+                archived_path.display()
             ));
         }
         self.views.remove_all(NEW)?;
         fs_step::symlink(
-            self.directory.views.join(LOCAL_FILES).join(persisted),
+            self.directory.views.join(LOCAL_FILES).join(persisted_path),
             &self.views.join(NEW),
         )?;
-        fs_step::replace(&self.views.join(NEW), &new)
+        fs_step::replace(&self.views.join(NEW), &new_file)
     }
 }

@@ -1,5 +1,6 @@
-//! Copies the entries of a release into a new view. A file that an earlier view already has is
-//! hard-linked from there, and takes no extra space.
+//! Copies the entries of a release into a new view (the copy that other programs read). A file that
+//! an earlier view, the *donor*, already has is hard-linked from there, and takes no extra space.
+//! The new view may start from a *draft*: a partial copy that was made ahead of time.
 
 use std::cell::OnceCell;
 use std::ffi::OsString;
@@ -34,7 +35,7 @@ pub(super) struct CopiedEntries {
 /// Earlier view whose files can be hard-linked.
 struct DonorView {
     view: View,
-    top: DirHandle,
+    root: DirHandle,
     /// Loaded lazily, because the record of 100,000 files is 10 MB.
     record: OnceLock<Option<ViewRecord>>,
 }
@@ -43,24 +44,24 @@ struct ViewCopier<'a> {
     locked: &'a LockedDirectory<'a>,
     tree: &'a Path,
     /// Files that the directory currently serves.
-    served: DirHandle,
+    served_dir: DirHandle,
     /// Record of the served files, if they are a view.
     served_record: Option<ViewRecord>,
     /// Earlier views, the best first.
     donors: Vec<DonorView>,
-    excluded: Vec<PathBuf>,
+    excluded_paths: Vec<PathBuf>,
     /// Root of the new view. Other users cannot enter it until it gets its final permissions, so
     /// plain paths are safe here.
-    top: PathBuf,
+    root: PathBuf,
     should_yield: &'a (dyn Fn() -> bool + Sync),
 }
 
 /// One directory of the new view, with its counterparts in the other views. The donors' directories
 /// are opened lazily.
 struct TargetDir<'a> {
-    new: DirHandle,
+    handle: DirHandle,
     path: &'a Path,
-    served: Option<DirHandle>,
+    served_dir: Option<DirHandle>,
     donors: Vec<(&'a DonorView, OnceCell<Option<DirHandle>>)>,
 }
 
@@ -81,51 +82,51 @@ impl LockedDirectory<'_> {
         &self,
         release: ReleaseId,
         tree: &Path,
-        linking: LinkMode,
+        link_mode: LinkMode,
         should_yield: &(dyn Fn() -> bool + Sync),
     ) -> io::Result<CopiedEntries> {
         // Prefer the current view, because its files already have the right modification time.
-        let (mut earlier, current) = (self.list_views()?, self.current());
-        earlier.sort_by_key(|it| Some(*it) == current);
+        let (mut earlier_views, current_view) = (self.list_views()?, self.current());
+        earlier_views.sort_by_key(|it| Some(*it) == current_view);
         let donor =
-            |view| Some(DonorView { view, top: self.open(view).ok()?, record: OnceLock::new() });
-        let persisted = self.directory.persist.iter().cloned();
-        let copying = ViewCopier {
+            |view| Some(DonorView { view, root: self.open(view).ok()?, record: OnceLock::new() });
+        let persisted_paths = self.directory.persist.iter().cloned();
+        let copier = ViewCopier {
             locked: self,
             tree,
-            served: self.open_served()?,
-            served_record: current.and_then(|it| self.record(it)),
-            donors: earlier.into_iter().rev().filter_map(donor).collect(),
-            excluded: persisted
-                .chain(self.linked_writable(release, linking))
+            served_dir: self.open_served()?,
+            served_record: current_view.and_then(|it| self.record(it)),
+            donors: earlier_views.into_iter().rev().filter_map(donor).collect(),
+            excluded_paths: persisted_paths
+                .chain(self.linked_writable(release, link_mode))
                 .chain([SERVICE_FILE.into()])
                 .collect(),
-            top: self.views.join(NEW),
+            root: self.views.join(NEW),
             should_yield,
         };
-        if !copying.top.exists() {
-            fs_step::create_dir(&copying.top, 0o700)?;
+        if !copier.root.exists() {
+            fs_step::create_dir(&copier.root, 0o700)?;
         }
         let is_large = self
             .directory
             .manifest
             .as_ref()
             .is_some_and(|manifest| manifest.entries().len() >= PARALLEL_ENTRIES_MIN);
-        let (mut all, mut level) = (CopiedEntries::default(), vec![PathBuf::new()]);
-        while !level.is_empty() {
-            let copy = |path: &PathBuf| copying.copy_dir(path);
-            let folders = match is_large {
-                true => parallel::map_items(&level, copy)?,
-                false => level.iter().map(copy).collect::<io::Result<_>>()?,
+        let (mut all_entries, mut pending_dirs) = (CopiedEntries::default(), vec![PathBuf::new()]);
+        while !pending_dirs.is_empty() {
+            let copy = |path: &PathBuf| copier.copy_dir(path);
+            let results = match is_large {
+                true => parallel::map_items(&pending_dirs, copy)?,
+                false => pending_dirs.iter().map(copy).collect::<io::Result<_>>()?,
             };
-            level.clear();
-            for folder in folders {
-                level.extend(folder.directories.iter().map(|(path, _)| path.clone()));
-                all.directories.extend(folder.directories);
-                all.files.extend(folder.files);
+            pending_dirs.clear();
+            for dir_entries in results {
+                pending_dirs.extend(dir_entries.directories.iter().map(|(path, _)| path.clone()));
+                all_entries.directories.extend(dir_entries.directories);
+                all_entries.files.extend(dir_entries.files);
             }
         }
-        Ok(all)
+        Ok(all_entries)
     }
 }
 
@@ -133,9 +134,11 @@ impl ViewCopier<'_> {
     /// Copies the entries of one directory, without recursing.
     fn copy_dir(&self, path: &Path) -> io::Result<CopiedEntries> {
         let donors = self.donors.iter().map(|it| (it, OnceCell::new())).collect();
-        let new = DirHandle::open(&self.top.join(path))?;
-        let (mut drafted, mut copied) = (new.names()?.collect_set(), CopiedEntries::default());
-        let folder = TargetDir { new, path, served: self.served.open_subdir(path).ok(), donors };
+        let handle = DirHandle::open(&self.root.join(path))?;
+        let (mut drafted_names, mut copied) =
+            (handle.names()?.collect_set(), CopiedEntries::default());
+        let target_dir =
+            TargetDir { handle, path, served_dir: self.served_dir.open_subdir(path).ok(), donors };
         for entry in fs::read_dir(self.tree.join(path))? {
             if (self.should_yield)() {
                 return Ok(CopiedEntries::default());
@@ -143,25 +146,25 @@ impl ViewCopier<'_> {
             let entry = entry?;
             let (name, metadata) = (entry.file_name(), entry.metadata()?);
             let path = path.join(&name);
-            if !self.excluded.contains(&path) {
-                let is_drafted = drafted.remove(&name);
+            if !self.excluded_paths.contains(&path) {
+                let is_drafted = drafted_names.remove(&name);
                 let original = ReleaseEntry { entry, name, path, metadata, is_drafted };
-                self.copy_entry(&folder, original, &mut copied)?;
+                self.copy_entry(&target_dir, original, &mut copied)?;
             }
         }
-        drafted.iter().try_for_each(|name| folder.new.remove_all(name))?;
+        drafted_names.iter().try_for_each(|name| target_dir.handle.remove_all(name))?;
         Ok(copied)
     }
 
     fn copy_entry(
         &self,
-        folder: &TargetDir<'_>,
+        target_dir: &TargetDir<'_>,
         original: ReleaseEntry,
         copied: &mut CopiedEntries,
     ) -> io::Result<()> {
-        let entry_path = || folder.new.join(&original.name);
+        let entry_path = || target_dir.handle.join(&original.name);
         if original.metadata.is_dir() {
-            if self.reuse_drafted(folder, &original, None)?.is_none() {
+            if self.reuse_drafted(target_dir, &original, None)?.is_none() {
                 fs_step::create_dir(&entry_path(), 0o700)?;
             }
             copied.directories.push((
@@ -171,19 +174,19 @@ impl ViewCopier<'_> {
             return Ok(());
         }
         let content = self.content(&original)?;
-        let date = |added: Metadata| {
-            let served = folder.served.as_ref().map(|it| it.join(&original.name));
-            self.locked.set_mtime((&entry_path(), &added), &content, served)
+        let update_mtime = |metadata: Metadata| {
+            let served_path = target_dir.served_dir.as_ref().map(|it| it.join(&original.name));
+            self.locked.set_mtime((&entry_path(), &metadata), &content, served_path)
         };
         match (
-            self.reuse_drafted(folder, &original, Some(&content))?,
+            self.reuse_drafted(target_dir, &original, Some(&content))?,
             original.metadata.is_symlink(),
         ) {
             (Some(_), true) => {}
             (None, true) => fs_step::symlink(fs::read_link(original.entry.path())?, &entry_path())?,
-            (Some(drafted), false) => date(drafted)?,
-            (None, false) if self.link_served(folder, &original, &content)? => {}
-            (None, false) => date(self.add_file(folder, &original, &content)?)?,
+            (Some(metadata), false) => update_mtime(metadata)?,
+            (None, false) if self.link_served(target_dir, &original, &content)? => {}
+            (None, false) => update_mtime(self.add_file(target_dir, &original, &content)?)?,
         }
         copied.files.push((record_key(&original.path), content));
         Ok(())
@@ -193,36 +196,39 @@ impl ViewCopier<'_> {
     /// that does not match.
     fn reuse_drafted(
         &self,
-        folder: &TargetDir<'_>,
+        target_dir: &TargetDir<'_>,
         original: &ReleaseEntry,
         content: Option<&EntryContent>,
     ) -> io::Result<Option<Metadata>> {
         if !original.is_drafted {
             return Ok(None);
         }
-        let kept =
-            self.metadata_if_equal(&folder.new.join(&original.name), &original.metadata, content)?;
-        if kept.is_none() {
-            folder.new.remove_all(&original.name)?;
+        let matching_metadata = self.metadata_if_equal(
+            &target_dir.handle.join(&original.name),
+            &original.metadata,
+            content,
+        )?;
+        if matching_metadata.is_none() {
+            target_dir.handle.remove_all(&original.name)?;
         }
-        Ok(kept)
+        Ok(matching_metadata)
     }
 
     /// Returns the content of a release entry. A single-chunk file is not read, because its hash is
     /// the chunk's hash.
     fn content(
         &self,
-        ReleaseEntry { entry, path, metadata: facts, .. }: &ReleaseEntry,
+        ReleaseEntry { entry, path, metadata, .. }: &ReleaseEntry,
     ) -> io::Result<EntryContent> {
         let manifest = self.locked.directory.manifest.as_ref();
         match manifest.and_then(|it| it.get(path.to_str()?)).map(|it| it.kind.chunks()) {
-            Some([chunk]) if facts.is_file() && facts.len() == u64::from(chunk.len) => {
+            Some([chunk]) if metadata.is_file() && metadata.len() == u64::from(chunk.len) => {
                 Ok(EntryContent::File(chunk.hash.0.into()))
             }
-            Some(chunks @ [_, _, ..]) if facts.is_file() => {
-                self.locked.directory.draft.whole_hashes().content(chunks, &entry.path())
+            Some(chunks @ [_, _, ..]) if metadata.is_file() => {
+                self.locked.directory.draft.whole_file_hashes().content(chunks, &entry.path())
             }
-            _ => self.locked.hashes.content_with_metadata(&entry.path(), facts),
+            _ => self.locked.hashes.content_with_metadata(&entry.path(), metadata),
         }
     }
 
@@ -234,31 +240,32 @@ impl ViewCopier<'_> {
         original: &Metadata,
         content: Option<&EntryContent>,
     ) -> io::Result<Option<Metadata>> {
-        let found = entry_path.symlink_metadata()?;
+        let metadata = entry_path.symlink_metadata()?;
         let is_same = match content {
             Some(content) => {
-                owner_mode_size(&found) == owner_mode_size(original)
-                    && self.locked.hashes.content_with_metadata(entry_path, &found)? == *content
+                owner_mode_size(&metadata) == owner_mode_size(original)
+                    && self.locked.hashes.content_with_metadata(entry_path, &metadata)? == *content
             }
-            None => found.is_dir(),
+            None => metadata.is_dir(),
         };
-        Ok(is_same.then_some(found))
+        Ok(is_same.then_some(metadata))
     }
 
     /// Hard-links the currently served file if it equals `original`, which also preserves its
     /// modification time. This fast path spares unchanged files the search in [`Self::add_file`].
     fn link_served(
         &self,
-        folder: &TargetDir<'_>,
+        target_dir: &TargetDir<'_>,
         original: &ReleaseEntry,
         content: &EntryContent,
     ) -> io::Result<bool> {
-        let (TargetDir { new, served, .. }, ReleaseEntry { name, path, .. }) = (folder, original);
+        let (TargetDir { handle: new, served_dir: served, .. }, ReleaseEntry { name, path, .. }) =
+            (target_dir, original);
         let Some(served) = served else { return Ok(false) };
-        let is_made =
+        let is_from_release =
             self.served_record.as_ref().is_some_and(|it| it.is_from_release(path, content));
         let mut is_linked = false;
-        if is_made {
+        if is_from_release {
             let link = || new.link_from(served, name).map(|()| is_linked = true);
             let _ = self.locked.hashes.cache.link(served, name.as_ref(), link);
         }
@@ -268,9 +275,9 @@ impl ViewCopier<'_> {
         // Check the new link, not its source, because the view's owner could replace the source in
         // between.
         let is_same = new.open_file(name).and_then(|file| {
-            let found = file.metadata()?;
-            Ok(owner_mode_size(&found) == owner_mode_size(&original.metadata)
-                && self.locked.hashes.content_of_open_file(file, &found)? == *content)
+            let metadata = file.metadata()?;
+            Ok(owner_mode_size(&metadata) == owner_mode_size(&original.metadata)
+                && self.locked.hashes.content_of_open_file(file, &metadata)? == *content)
         });
         match is_same {
             Ok(true) => Ok(true),
@@ -281,36 +288,38 @@ impl ViewCopier<'_> {
     /// Hard-links or copies a file of the release, and returns the new entry's metadata.
     fn add_file(
         &self,
-        folder: &TargetDir<'_>,
+        target_dir: &TargetDir<'_>,
         original: &ReleaseEntry,
         content: &EntryContent,
     ) -> io::Result<Metadata> {
-        let (found, to) = (&original.metadata, &folder.new.join(&original.name));
-        for donor in self.donors_of(folder, original, content) {
+        let (original_metadata, to) = (&original.metadata, &target_dir.handle.join(&original.name));
+        for donor in self.donors_of(target_dir, original, content) {
             // The donor file may have been replaced since it was checked.
             if fs_step::hard_link(&donor, to).is_ok() {
-                match self.metadata_if_equal(to, found, Some(content))? {
-                    Some(linked) => return Ok(linked),
+                match self.metadata_if_equal(to, original_metadata, Some(content))? {
+                    Some(metadata) => return Ok(metadata),
                     None => fs_step::remove_file(to)?,
                 }
             }
         }
         fs_step::copy(&original.entry.path(), to)?;
-        lchown(to, Some(found.uid()), Some(found.gid()))?;
+        lchown(to, Some(original_metadata.uid()), Some(original_metadata.gid()))?;
         to.symlink_metadata()
     }
 
     /// Returns the files of earlier views that have this content.
     fn donors_of(
         &self,
-        folder: &TargetDir<'_>,
-        ReleaseEntry { name, path, metadata: facts, .. }: &ReleaseEntry,
+        target_dir: &TargetDir<'_>,
+        ReleaseEntry { name, path, metadata, .. }: &ReleaseEntry,
         content: &EntryContent,
     ) -> impl Iterator<Item = PathBuf> {
-        folder.donors.iter().filter_map(move |(donor, opened)| {
-            let entry_path =
-                opened.get_or_init(|| donor.top.open_subdir(folder.path).ok()).as_ref()?.join(name);
-            self.metadata_if_equal(&entry_path, facts, Some(content)).ok()??;
+        target_dir.donors.iter().filter_map(move |(donor, dir_handle)| {
+            let entry_path = dir_handle
+                .get_or_init(|| donor.root.open_subdir(target_dir.path).ok())
+                .as_ref()?
+                .join(name);
+            self.metadata_if_equal(&entry_path, metadata, Some(content)).ok()??;
             // A file edited by hand may happen to equal the release. It must not share its inode
             // with a view that can be written again.
             let record = donor.record.get_or_init(|| self.locked.record(donor.view));

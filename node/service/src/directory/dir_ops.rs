@@ -13,14 +13,14 @@ use rustix::process::geteuid;
 
 use super::fs_step;
 
-/// Operations that modify the contents of an [`DirHandle`].
+/// Operations that modify the contents of a [`DirHandle`].
 pub(crate) trait DirOps: Sized {
     /// Like [`DirHandle::open_checked`], but creates missing directories. They are world-readable,
     /// whatever the daemon's umask is.
     fn open_or_create(path: &Path) -> io::Result<Self>;
 
     /// Like [`Self::open_or_create`], relative to this directory.
-    fn follow_or_create(&self, below: &Path) -> io::Result<Self>;
+    fn follow_or_create(&self, relative_path: &Path) -> io::Result<Self>;
 
     /// Like [`DirHandle::open_subdir`], but creates missing directories.
     fn create_subdir(&self, path: &Path) -> io::Result<Self>;
@@ -35,7 +35,7 @@ pub(crate) trait DirOps: Sized {
     /// Removes an entry that is not a directory.
     fn unlink(&self, name: &OsStr) -> io::Result<()>;
 
-    fn set_permissions(&self, limits: DirPermissions) -> io::Result<()>;
+    fn set_permissions(&self, permissions: DirPermissions) -> io::Result<()>;
 
     /// Recursively removes an entry that the daemon created, if it exists. Fails at a mount point.
     fn remove_all(&self, name: impl AsRef<Path>) -> io::Result<()>;
@@ -49,8 +49,8 @@ impl DirOps for DirHandle {
         Self::root()?.follow_or_create(path)
     }
 
-    fn follow_or_create(&self, below: &Path) -> io::Result<Self> {
-        self.open_relative(below, |it| make_directory(it, 0o755))
+    fn follow_or_create(&self, relative_path: &Path) -> io::Result<Self> {
+        self.open_relative(relative_path, |it| make_directory(it, 0o755))
     }
 
     fn create_subdir(&self, path: &Path) -> io::Result<Self> {
@@ -65,8 +65,8 @@ impl DirOps for DirHandle {
         let path = self.join(full_path.file_name().unwrap_or_default());
         make_directory(&path, mode)?;
         let handle = Self::open(&path)?;
-        let (found, full_path) = (handle.permissions()?, full_path.display());
-        if found.user != geteuid().as_raw() || found.mode & 0o022 != 0 {
+        let (permissions, full_path) = (handle.permissions()?, full_path.display());
+        if permissions.user != geteuid().as_raw() || permissions.mode & 0o022 != 0 {
             return Err(io::Error::other(format!(
                 "other users can write into {full_path}: chown --no-dereference root {full_path} && chmod {mode:o} {full_path}"
             )));
@@ -79,18 +79,18 @@ impl DirOps for DirHandle {
         Ok(unlinkat(self.file(), name, AtFlags::empty())?)
     }
 
-    fn set_permissions(&self, limits: DirPermissions) -> io::Result<()> {
+    fn set_permissions(&self, permissions: DirPermissions) -> io::Result<()> {
         fs_step::fault_point()?;
-        fchown(self.file(), Some(limits.user), Some(limits.group))?;
-        self.file().set_permissions(Permissions::from_mode(limits.mode))
+        fchown(self.file(), Some(permissions.user), Some(permissions.group))?;
+        self.file().set_permissions(Permissions::from_mode(permissions.mode))
     }
 
     fn remove_all(&self, name: impl AsRef<Path>) -> io::Result<()> {
         let path = self.join(&name);
         match path.symlink_metadata() {
-            Ok(found) if found.is_dir() => {
-                let inner = self.open_subdir(name.as_ref())?;
-                inner.names()?.iter().try_for_each(|name| inner.remove_all(name))?;
+            Ok(metadata) if metadata.is_dir() => {
+                let subdir = self.open_subdir(name.as_ref())?;
+                subdir.names()?.iter().try_for_each(|name| subdir.remove_all(name))?;
                 fs_step::remove_dir(&path)
             }
             Ok(_) => fs_step::remove_file(&path),

@@ -1,5 +1,5 @@
-//! Builds the next view ahead of time, while other servers are being deployed, so that the switch
-//! has little left to do.
+//! Builds the next view (the copy of a release that other programs read) ahead of time, while other
+//! servers are being deployed, so that the switch to it has little left to do.
 //!
 //! A *draft* is the unfinished view `new`. The switch compares each of its entries with the release
 //! again, and reads only the files whose ctime changed. So a stale, incomplete or missing draft
@@ -27,9 +27,9 @@ struct DraftState {
     release: Mutex<Option<ReleaseId>>,
     /// Hashes of the files in all views, kept across switches.
     hash_cache: OnceLock<Arc<HashCache>>,
-    whole_hashes: FileHashCache,
+    whole_file_hashes: FileHashCache,
     /// Number of threads that wait for the directory's lock.
-    waiting: AtomicUsize,
+    waiter_count: AtomicUsize,
 }
 
 impl ViewDraft {
@@ -41,20 +41,20 @@ impl ViewDraft {
         Arc::clone(self.0.hash_cache.get_or_init(|| HashCache::for_directory(&views.path()).into()))
     }
 
-    pub(super) fn whole_hashes(&self) -> &FileHashCache {
-        &self.0.whole_hashes
+    pub(super) fn whole_file_hashes(&self) -> &FileHashCache {
+        &self.0.whole_file_hashes
     }
 
     pub(super) fn has_waiters(&self) -> bool {
-        self.0.waiting.load(Ordering::Relaxed) > 0
+        self.0.waiter_count.load(Ordering::Relaxed) > 0
     }
 
     /// Runs `wait` while asking background work (drafting, deleting old views) to release the
     /// directory's lock. A crashed service may need the directory to restart.
     pub(super) fn with_priority<T>(&self, wait: impl FnOnce() -> T) -> T {
-        self.0.waiting.fetch_add(1, Ordering::Relaxed);
+        self.0.waiter_count.fetch_add(1, Ordering::Relaxed);
         let result = wait();
-        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.0.waiter_count.fetch_sub(1, Ordering::Relaxed);
         result
     }
 }
@@ -65,7 +65,7 @@ impl GroupDirectory {
         &self,
         release: ReleaseId,
         tree: &Path,
-        linking: LinkMode,
+        link_mode: LinkMode,
     ) -> io::Result<()> {
         let locked = self.lock()?;
         if locked.current().is_none_or(|it| it.release == release) || !locked.has_disk_space() {
@@ -73,7 +73,7 @@ impl GroupDirectory {
         }
         locked.resume_draft(release)?;
         let has_waiters = || self.draft.has_waiters();
-        if let Err(error) = locked.copy_release(release, tree, linking, &has_waiters) {
+        if let Err(error) = locked.copy_release(release, tree, link_mode, &has_waiters) {
             return locked.views.remove_all(NEW).and(Err(error));
         }
         self.draft.replace(Some(release));
@@ -87,8 +87,8 @@ impl GroupDirectory {
 impl LockedDirectory<'_> {
     /// Keeps the draft if it belongs to `release`. Otherwise removes whatever is at `new`.
     pub(super) fn resume_draft(&self, release: ReleaseId) -> io::Result<()> {
-        let is_there = self.views.join(NEW).symlink_metadata().is_ok_and(|it| it.is_dir());
-        let is_drafted = self.directory.draft.replace(None) == Some(release) && is_there;
+        let draft_exists = self.views.join(NEW).symlink_metadata().is_ok_and(|it| it.is_dir());
+        let is_drafted = self.directory.draft.replace(None) == Some(release) && draft_exists;
         if is_drafted { Ok(()) } else { self.views.remove_all(NEW) }
     }
 }

@@ -1,5 +1,6 @@
 //! Implements `LinkMode::Entries`, for releases that run a process: each entry of the directory is
-//! a symlink. All of them go through the link `current`, so they switch at once.
+//! a symlink into the view (the copy of the release in service). All of them go through the link
+//! `current`, so they switch at once.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -26,13 +27,17 @@ impl LockedDirectory<'_> {
     /// Gives the directory a link for each entry of the view in service.
     pub(super) fn link_entries(&self, is_switch: bool) -> io::Result<()> {
         let Some(view) = self.current() else { return Ok(()) };
-        let desired =
+        let desired_links =
             if is_switch { DesiredLinks::All(view.number) } else { DesiredLinks::Missing };
-        let mut moved = ArchivedFiles::new();
-        let linked =
-            self.update_links(&self.open_local_files()?, Path::new(""), desired, &mut moved);
-        self.report_archived(ArchiveKind::Displaced, &moved);
-        linked
+        let mut archived_files = ArchivedFiles::new();
+        let result = self.update_links(
+            &self.open_local_files()?,
+            Path::new(""),
+            desired_links,
+            &mut archived_files,
+        );
+        self.report_archived(ArchiveKind::Displaced, &archived_files);
+        result
     }
 
     /// Removes all links into the view.
@@ -45,27 +50,27 @@ impl LockedDirectory<'_> {
         )
     }
 
-    /// Removes a view link at `persisted` or at one of its ancestors. Otherwise the persistent file
-    /// would be created inside a view, and deleted with it.
-    pub(super) fn unlink_ancestor(&self, persisted: &Path) -> io::Result<()> {
-        let mut here = self.open_local_files()?;
-        for name in persisted {
-            if self.directory.is_view_link(&here.join(name)) {
-                return fs_step::remove_file(&here.join(name));
+    /// Removes a view link at `persisted_path` or at one of its ancestors. Otherwise the persistent
+    /// file would be created inside a view, and deleted with it.
+    pub(super) fn unlink_ancestor(&self, persisted_path: &Path) -> io::Result<()> {
+        let mut dir = self.open_local_files()?;
+        for name in persisted_path {
+            if self.directory.is_view_link(&dir.join(name)) {
+                return fs_step::remove_file(&dir.join(name));
             }
-            let Ok(inner) = DirHandle::open(&here.join(name)) else { break };
-            here = inner;
+            let Ok(subdir) = DirHandle::open(&dir.join(name)) else { break };
+            dir = subdir;
         }
         Ok(())
     }
 
-    /// Updates the links in `here`, whose path relative to the directory is `parent`.
+    /// Updates the links in `dir`, whose path relative to the directory is `parent`.
     fn update_links(
         &self,
-        here: &DirHandle,
+        dir: &DirHandle,
         parent: &Path,
-        desired: DesiredLinks,
-        moved: &mut ArchivedFiles,
+        desired_links: DesiredLinks,
+        archived_files: &mut ArchivedFiles,
     ) -> io::Result<()> {
         let directory = self.directory;
         let view = directory.views.join(CURRENT).join(parent);
@@ -75,10 +80,10 @@ impl LockedDirectory<'_> {
             directory.persist.contains(&parent.join(name))
                 || fs::read_link(view.join(name)).is_ok_and(|target| target.is_absolute())
         };
-        for name in here.names()? {
-            let (entry_path, path) = (here.join(&name), parent.join(&name));
+        for name in dir.names()? {
+            let (entry_path, path) = (dir.join(&name), parent.join(&name));
             let is_desired =
-                desired != DesiredLinks::None && view.join(&name).symlink_metadata().is_ok();
+                desired_links != DesiredLinks::None && view.join(&name).symlink_metadata().is_ok();
             if directory.is_view_link(&entry_path) {
                 if !is_desired {
                     fs_step::remove_file(&entry_path)?;
@@ -91,19 +96,26 @@ impl LockedDirectory<'_> {
                 // Do not follow an admin's symlink, such as one to shared uploads: nothing behind
                 // it belongs to this release.
                 if entry_path.symlink_metadata()?.is_dir() {
-                    self.update_links(&DirHandle::open(&entry_path)?, &path, desired, moved)?;
+                    self.update_links(
+                        &DirHandle::open(&entry_path)?,
+                        &path,
+                        desired_links,
+                        archived_files,
+                    )?;
                 }
-            } else if let (DesiredLinks::All(number), true) = (desired, is_desired) {
-                self.move_aside(here, &path, number, moved)?;
+            } else if let (DesiredLinks::All(number), true) = (desired_links, is_desired) {
+                self.move_aside(dir, &path, number, archived_files)?;
             }
         }
         // The release may lack a directory that holds persistent files.
-        for entry in
-            fs::read_dir(&view).into_iter().flatten().filter(|_| desired != DesiredLinks::None)
+        for entry in fs::read_dir(&view)
+            .into_iter()
+            .flatten()
+            .filter(|_| desired_links != DesiredLinks::None)
         {
             let name = entry?.file_name();
-            if !is_persisted(&name) && here.join(&name).symlink_metadata().is_err() {
-                fs_step::symlink(view.join(&name), &here.join(&name))?;
+            if !is_persisted(&name) && dir.join(&name).symlink_metadata().is_err() {
+                fs_step::symlink(view.join(&name), &dir.join(&name))?;
             }
         }
         Ok(())

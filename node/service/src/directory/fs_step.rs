@@ -49,7 +49,7 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         // NFS does not support rename flags.
         Err(Errno::INVAL) if to.symlink_metadata().is_err() => fs::rename(from, to),
-        renamed => Ok(renamed?),
+        result => Ok(result?),
     }
 }
 

@@ -1,5 +1,8 @@
 //! A group's directory, locked and opened for changes. All paths are resolved through directory
 //! handles, so that other users cannot redirect root's writes.
+//!
+//! A view is a copy of a release that the directory can show. Its record lists the entries that
+//! baton put there.
 
 use std::fs;
 use std::io;
@@ -137,12 +140,12 @@ impl LockedDirectory<'_> {
 
     /// Replaces a view's record. It lists the release's files, so only the daemon may read it.
     pub(super) fn write_record(&self, view: View, record: &ViewRecord) -> io::Result<()> {
-        let (new, bytes) = (self.views.join(NEW_RECORD), serde_json::to_vec(record)?);
+        let (temporary_path, bytes) = (self.views.join(NEW_RECORD), serde_json::to_vec(record)?);
         fs_step::fault_point()?;
         self.views.remove_all(NEW_RECORD)?;
-        let mut file = FileAccess::Private.create_new_file(&new)?;
+        let mut file = FileAccess::Private.create_new_file(&temporary_path)?;
         file.write_all(&bytes).and_then(|()| file.sync_all())?;
-        fs_step::replace(&new, &self.views.join(view.record_name()))
+        fs_step::replace(&temporary_path, &self.views.join(view.record_name()))
     }
 
     pub(super) fn note(&self, note: String) {
@@ -150,9 +153,9 @@ impl LockedDirectory<'_> {
     }
 
     /// Adds a note if a step failed that the switch can do without.
-    pub(super) fn warn_on_error(&self, what: &str, result: io::Result<()>) {
+    pub(super) fn warn_on_error(&self, consequence: &str, result: io::Result<()>) {
         if let Err(error) = result {
-            self.note(format!("{}: {what}: {error}", self.directory.path.display()));
+            self.note(format!("{}: {consequence}: {error}", self.directory.path.display()));
         }
     }
 }

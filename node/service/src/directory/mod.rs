@@ -166,16 +166,16 @@ impl GroupDirectory {
 
     /// Returns the directory that holds the local files.
     pub(crate) fn local_files(&self) -> PathBuf {
-        let aside = self.views.join(LOCAL_FILES);
-        let is_link_deleted = self.path.symlink_metadata().is_err() && aside.exists();
-        if self.is_link() || is_link_deleted { aside } else { self.path.clone() }
+        let relocated_path = self.views.join(LOCAL_FILES);
+        let is_link_deleted = self.path.symlink_metadata().is_err() && relocated_path.exists();
+        if self.is_link() || is_link_deleted { relocated_path } else { self.path.clone() }
     }
 
     /// Returns whether a `persist` path exists on this server, even if somebody deleted the views.
-    pub(crate) fn has_persisted(&self, persisted: &Path) -> bool {
+    pub(crate) fn has_persisted(&self, persisted_path: &Path) -> bool {
         [self.local_files(), self.user_data.join(user_data::FILES)]
             .iter()
-            .any(|it| it.join(persisted).exists())
+            .any(|it| it.join(persisted_path).exists())
     }
 
     /// Returns the user data directory, such as `/srv/shop.baton-data`.
@@ -186,12 +186,13 @@ impl GroupDirectory {
     /// Returns the directories that a backup needs: the ones with `persist` paths or other user
     /// files.
     pub fn data_paths(&self) -> Vec<PathBuf> {
-        let real = |path: &Path| path.canonicalize().ok();
-        let home = real(&self.user_data);
-        let local = real(&self.local_files()).filter(|local| {
-            !self.persist.is_empty() && home.as_ref().is_none_or(|home| !local.starts_with(home))
+        let real_path = |path: &Path| path.canonicalize().ok();
+        let user_data_dir = real_path(&self.user_data);
+        let local_dir = real_path(&self.local_files()).filter(|path| {
+            !self.persist.is_empty()
+                && user_data_dir.as_ref().is_none_or(|user_data| !path.starts_with(user_data))
         });
-        local.into_iter().chain(home).collect()
+        local_dir.into_iter().chain(user_data_dir).collect()
     }
 
     pub fn current_release(&self) -> Option<ReleaseId> {
@@ -205,14 +206,18 @@ impl GroupDirectory {
 
     /// Returns the `persist` paths that are not inside another one.
     fn outermost_persist_paths(&self) -> impl Iterator<Item = &PathBuf> {
-        let is_inner = |persisted: &Path| {
-            self.persist.iter().any(|it| it != persisted && persisted.starts_with(it))
+        let is_inner = |persisted_path: &Path| {
+            self.persist.iter().any(|other_path| {
+                other_path != persisted_path && persisted_path.starts_with(other_path)
+            })
         };
-        self.persist.iter().filter(move |persisted| !is_inner(persisted))
+        self.persist.iter().filter(move |persisted_path| !is_inner(persisted_path))
     }
 
     fn is_parent_of_persisted(&self, path: &Path) -> bool {
-        self.persist.iter().any(|persisted| persisted != path && persisted.starts_with(path))
+        self.persist
+            .iter()
+            .any(|persisted_path| persisted_path != path && persisted_path.starts_with(path))
     }
 
     /// Returns a function for `map_err` that prefixes the error with the directory's path.

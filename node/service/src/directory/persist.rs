@@ -1,5 +1,6 @@
 //! The `persist` setting: paths, such as uploads or databases, that belong to the server and appear
-//! in every release.
+//! in every release. They are stored among the *local files*, outside the views (the copies of
+//! releases).
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -48,44 +49,49 @@ pub fn reported_paths(unit: &UnitConfig) -> Vec<String> {
 /// another one gets no mount, because the service could replace it with a symlink.
 pub fn bind_mount_lines(unit: &UnitConfig) -> String {
     let directory = GroupDirectory::new(&unit.directory, &unit.persist);
-    let local = directory.local_files();
-    let line = |from: &Path, at: &Path| match from == at {
+    let local_dir = directory.local_files();
+    let line = |from: &Path, mount_point: &Path| match from == mount_point {
         true => format!("BindPaths={}\n", from.display()),
-        false => format!("BindPaths={}:{}\n", from.display(), at.display()),
+        false => format!("BindPaths={}:{}\n", from.display(), mount_point.display()),
     };
-    let mount = |persisted: &Path| line(&local.join(persisted), &unit.directory.join(persisted));
-    let lines = |persisted: &PathBuf| match directory.databases().any(|it| it == persisted) {
-        false => mount(persisted),
-        true if directory.has_own_directory(persisted) => mount(&database::directory_of(persisted)),
-        // Uninstalling the package reads these lines to learn which paths to spare, so the database
-        // gets its own line too.
-        true => mount(persisted) + &line(&local, Path::new(DATABASE_MOUNT)),
+    let mount = |persisted_path: &Path| {
+        line(&local_dir.join(persisted_path), &unit.directory.join(persisted_path))
     };
+    let lines =
+        |persisted_path: &PathBuf| match directory.databases().any(|it| it == persisted_path) {
+            false => mount(persisted_path),
+            true if directory.has_own_directory(persisted_path) => {
+                mount(&database::directory_of(persisted_path))
+            }
+            // Uninstalling the package reads these lines to learn which paths to spare, so the
+            // database gets its own line too.
+            true => mount(persisted_path) + &line(&local_dir, Path::new(DATABASE_MOUNT)),
+        };
     directory.outermost_persist_paths().map(lines).collect()
 }
 
 /// Returns the entries that a release needs at the `persist` paths, so that a unit can
 /// [mount](bind_mount_lines) them.
 pub fn mount_points(directory: &GroupDirectory) -> Result<Vec<(PathBuf, Placeholder)>, String> {
-    let mut places = Vec::new();
-    for persisted in directory.outermost_persist_paths() {
+    let mut placeholders = Vec::new();
+    for persisted_path in directory.outermost_persist_paths() {
         // systemd would mount any symlink's target, even one that the link's owner cannot access.
-        let is_directory = check(directory, persisted)?;
-        DirHandle::metadata_checked(&directory.local_files().join(persisted))
+        let is_directory = check(directory, persisted_path)?;
+        DirHandle::metadata_checked(&directory.local_files().join(persisted_path))
             .map_err(directory.error_context())?;
         // SQLite follows a link, and makes its journal beside the real file.
-        let place = match is_directory {
+        let placeholder = match is_directory {
             true => Placeholder::Directory,
-            false if !is_database(persisted) => Placeholder::File,
-            false if directory.has_own_directory(persisted) => {
-                places.push((database::directory_of(persisted), Placeholder::Directory));
-                Placeholder::Link(database::link_target(persisted))
+            false if !is_database(persisted_path) => Placeholder::File,
+            false if directory.has_own_directory(persisted_path) => {
+                placeholders.push((database::directory_of(persisted_path), Placeholder::Directory));
+                Placeholder::Link(database::link_target(persisted_path))
             }
-            false => Placeholder::Link(Path::new(DATABASE_MOUNT).join(persisted)),
+            false => Placeholder::Link(Path::new(DATABASE_MOUNT).join(persisted_path)),
         };
-        places.push((persisted.clone(), place));
+        placeholders.push((persisted_path.clone(), placeholder));
     }
-    Ok(places)
+    Ok(placeholders)
 }
 
 /// Creates each missing `persist` path, owned by `owner`. Its initial contents are the files that
@@ -100,77 +106,80 @@ pub(crate) fn create_missing(
     if directory.has_views() {
         directory.lock().and_then(|locked| locked.repair()).map_err(directory.error_context())?;
     }
-    let provided = directory.persist.iter().try_for_each(|persisted| {
-        let provided = create_if_missing(directory, persisted, tree, manifest, owner);
-        provided.map_err(|error| {
-            format!("{}: {error}", directory.local_files().join(persisted).display())
+    let result = directory.persist.iter().try_for_each(|persisted_path| {
+        let result = create_if_missing(directory, persisted_path, tree, manifest, owner);
+        result.map_err(|error| {
+            format!("{}: {error}", directory.local_files().join(persisted_path).display())
         })
     });
     // A new path may have replaced a link while the previous release is still serving.
     if directory.current_release().is_some() && directory.local_files() == directory.path {
         directory.ensure_links(LinkMode::Entries).map_err(directory.error_context())?;
     }
-    provided
+    result
 }
 
 fn create_if_missing(
     directory: &GroupDirectory,
-    persisted: &Path,
+    persisted_path: &Path,
     tree: &Path,
     manifest: &Manifest,
     owner: Option<Owner>,
 ) -> io::Result<()> {
-    let (local, name) = (directory.local_files(), persisted.file_name().unwrap_or_default());
+    let (local_dir, name) =
+        (directory.local_files(), persisted_path.file_name().unwrap_or_default());
     let locked = directory.has_views().then(|| directory.lock()).transpose()?;
-    locked.iter().try_for_each(|locked| locked.unlink_ancestor(persisted))?;
+    locked.iter().try_for_each(|locked| locked.unlink_ancestor(persisted_path))?;
     // The service can plant a symlink in any directory that it can write to.
-    let parent = DirHandle::open_or_create(&local)?
-        .follow_or_create(persisted.parent().unwrap_or(persisted))?;
-    let is_there = || parent.join(name).symlink_metadata().is_ok();
-    let is_outermost = directory.outermost_persist_paths().any(|it| it == persisted);
-    if is_there()
-        || locked.map_or(Ok(false), |locked| locked.restore_displaced(persisted, &parent))?
+    let parent = DirHandle::open_or_create(&local_dir)?
+        .follow_or_create(persisted_path.parent().unwrap_or(persisted_path))?;
+    let exists = || parent.join(name).symlink_metadata().is_ok();
+    let is_outermost = directory.outermost_persist_paths().any(|it| it == persisted_path);
+    if exists()
+        || locked.map_or(Ok(false), |locked| locked.restore_displaced(persisted_path, &parent))?
     {
         return Ok(());
     }
-    if is_database(persisted) && parent.join(database::link_target(persisted)).is_file() {
-        return fs_step::symlink(database::link_target(persisted), &parent.join(name));
+    if is_database(persisted_path) && parent.join(database::link_target(persisted_path)).is_file() {
+        return fs_step::symlink(database::link_target(persisted_path), &parent.join(name));
     }
     // Never copy a symlink from the release: it would stay on the server forever, and decide what
     // is mounted.
-    let entry = persisted.to_str().and_then(|persisted| manifest.get(persisted));
+    let entry = persisted_path.to_str().and_then(|persisted_path| manifest.get(persisted_path));
     let is_in_release =
         entry.is_some_and(|release_entry| !matches!(release_entry.kind, EntryKind::Symlink { .. }));
-    if is_in_release || !name.to_string_lossy().contains('.') || is_database(persisted) {
+    if is_in_release || !name.to_string_lossy().contains('.') || is_database(persisted_path) {
         create(
             (&parent, name),
-            persisted,
+            persisted_path,
             tree,
             if is_in_release { manifest.entries() } else { &[] },
             owner,
         )?;
     }
-    if is_outermost && is_database(persisted) && parent.join(name).is_file() {
-        database::move_to_own_directory(&parent, persisted, true)?;
+    if is_outermost && is_database(persisted_path) && parent.join(name).is_file() {
+        database::move_to_own_directory(&parent, persisted_path, true)?;
     }
     Ok(())
 }
 
-/// Atomically creates `name` in `parent`, from the release's entries below `persisted`.
+/// Atomically creates `name` in `parent`, from the release's entries below `persisted_path`.
 pub(super) fn create(
     (parent, name): (&DirHandle, &OsStr),
-    persisted: &Path,
+    persisted_path: &Path,
     tree: &Path,
     entries: &[ManifestEntry],
     owner: Option<Owner>,
 ) -> io::Result<()> {
     parent.remove_all(STAGING)?;
     let staging = parent.protected_subdir(Path::new(STAGING), 0o700)?;
-    let top = staging.join("files");
-    let mut made = Vec::new();
+    let staged_path = staging.join("files");
+    let mut created_paths = Vec::new();
     for entry in entries {
-        let Ok(below) = Path::new(entry.path.as_str()).strip_prefix(persisted) else { continue };
-        let to: PathBuf = top.iter().chain(below).collect();
+        let Ok(relative_path) = Path::new(entry.path.as_str()).strip_prefix(persisted_path) else {
+            continue;
+        };
+        let to: PathBuf = staged_path.iter().chain(relative_path).collect();
         match &entry.kind {
             EntryKind::Dir { mode } => make_directory(&to, mode & 0o755 | 0o700)?,
             EntryKind::Symlink { target } => fs_step::symlink(target, &to)?,
@@ -179,71 +188,75 @@ pub(super) fn create(
                 fs::set_permissions(&to, Permissions::from_mode(mode & 0o755 | 0o200))?;
             }
         }
-        made.push(to);
+        created_paths.push(to);
     }
-    if made.is_empty() {
-        match is_database(persisted) {
+    if created_paths.is_empty() {
+        match is_database(persisted_path) {
             // An empty file is an empty database.
-            true => drop(FileAccess::Private.create_new_file(&top)?),
-            false => make_directory(&top, 0o755)?,
+            true => drop(FileAccess::Private.create_new_file(&staged_path)?),
+            false => make_directory(&staged_path, 0o755)?,
         }
-        made.push(top.clone());
+        created_paths.push(staged_path.clone());
     }
     if let Some(Owner { user, group }) = owner {
-        made.iter().rev().try_for_each(|path| lchown(path, Some(user), Some(group)))?;
+        created_paths.iter().rev().try_for_each(|path| lchown(path, Some(user), Some(group)))?;
     }
     staging.sync()?;
-    fs_step::rename(&top, &parent.join(name))?;
+    fs_step::rename(&staged_path, &parent.join(name))?;
     fs_step::remove_dir(&parent.join(STAGING))
 }
 
 /// Fails if a `persist` path is missing on the server. Otherwise returns whether it is a directory.
-pub fn check(directory: &GroupDirectory, persisted: &Path) -> Result<bool, String> {
-    let local = directory.local_files();
-    let path = local.canonicalize().unwrap_or(local).join(persisted);
-    let missing =
+pub fn check(directory: &GroupDirectory, persisted_path: &Path) -> Result<bool, String> {
+    let local_dir = directory.local_files();
+    let path = local_dir.canonicalize().unwrap_or(local_dir).join(persisted_path);
+    let missing_error =
         |error| format!("{}, which `persist` in node.toml names: {error}", path.display());
-    path.metadata().map(|found| found.is_dir()).map_err(missing)
+    path.metadata().map(|metadata| metadata.is_dir()).map_err(missing_error)
 }
 
 /// Returns the release's `files` that the service will not see on this server, because a `persist`
 /// path hides them.
 pub fn hidden_files(unit: &UnitConfig, files: impl Iterator<Item = PathBuf>) -> Vec<PathBuf> {
-    let local = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
+    let local_dir = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
     let covers = |file: &PathBuf| {
-        unit.persist
-            .iter()
-            .any(|persisted| file.starts_with(persisted) && local.join(persisted).exists())
+        unit.persist.iter().any(|persisted_path| {
+            file.starts_with(persisted_path) && local_dir.join(persisted_path).exists()
+        })
     };
-    files.filter(|file| covers(file) && local.join(file).symlink_metadata().is_err()).collect()
+    files.filter(|file| covers(file) && local_dir.join(file).symlink_metadata().is_err()).collect()
 }
 
 /// Returns the files below `persist` paths that the release in `tree` adds or changes, and that
-/// differ from the server's copies. Blocks.
+/// differ from the server's copies. Does blocking I/O.
 pub(crate) fn hidden_changes(
     unit: &UnitConfig,
-    [old, new]: [&Manifest; 2],
+    [old_manifest, new_manifest]: [&Manifest; 2],
     tree: &Path,
 ) -> Vec<PathBuf> {
-    let local = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
+    let local_dir = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
     let is_hidden = |entry: &&ManifestEntry| {
         let path = Path::new(entry.path.as_str());
         matches!(entry.kind, EntryKind::File { .. })
-            && unit
-                .persist
-                .iter()
-                .any(|persisted| path.starts_with(persisted) && local.join(persisted).exists())
-            && old.get(entry.path.as_str()) != Some(entry)
-            && !have_same_bytes(&local.join(path), &tree.join(path))
+            && unit.persist.iter().any(|persisted_path| {
+                path.starts_with(persisted_path) && local_dir.join(persisted_path).exists()
+            })
+            && old_manifest.get(entry.path.as_str()) != Some(entry)
+            && !is_identical_file(&local_dir.join(path), &tree.join(path))
     };
-    new.entries().iter().filter(is_hidden).map(|entry| PathBuf::from(entry.path.as_str())).collect()
+    new_manifest
+        .entries()
+        .iter()
+        .filter(is_hidden)
+        .map(|entry| PathBuf::from(entry.path.as_str()))
+        .collect()
 }
 
-/// The service may have put a symlink or a pipe at `local`, so this reads only a regular file of
-/// the expected size.
-fn have_same_bytes(local: &Path, released: &Path) -> bool {
+/// The service may have put a symlink or a pipe at `local_dir`, so this reads only a regular file
+/// of the expected size.
+fn is_identical_file(local_dir: &Path, release_file: &Path) -> bool {
     let size = |path: &Path| {
-        path.symlink_metadata().ok().filter(fs::Metadata::is_file).map(|found| found.len())
+        path.symlink_metadata().ok().filter(fs::Metadata::is_file).map(|metadata| metadata.len())
     };
     let hash = |path: &Path| {
         let flags = rustix::fs::OFlags::NOFOLLOW
@@ -252,23 +265,24 @@ fn have_same_bytes(local: &Path, released: &Path) -> bool {
         let file = fs::File::from(rustix::fs::open(path, flags, rustix::fs::Mode::empty()).ok()?);
         Some(
             blake3::Hasher::new()
-                .update_reader(io::Read::take(file, size(released)?))
+                .update_reader(io::Read::take(file, size(release_file)?))
                 .ok()?
                 .finalize(),
         )
     };
-    size(local) == size(released) && hash(local).is_some_and(|found| Some(found) == hash(released))
+    size(local_dir) == size(release_file)
+        && hash(local_dir).is_some_and(|local_hash| Some(local_hash) == hash(release_file))
 }
 
 /// Returns advice on how to make the release's `files` visible that `persist` hides.
 pub fn unhide_hint(group: &GroupName, config: &GroupConfig, files: &[PathBuf]) -> String {
-    let hiding = config
+    let hiding_paths = config
         .unit
         .persist
         .iter()
-        .filter(|persisted| files.iter().any(|file| file.starts_with(persisted)));
+        .filter(|persisted_path| files.iter().any(|file| file.starts_with(persisted_path)));
     let (set_on_group, set_on_server): (Vec<_>, Vec<_>) =
-        hiding.partition(|persisted| config.group_persist.contains(persisted));
+        hiding_paths.partition(|persisted_path| config.mesh_persist_paths.contains(persisted_path));
     let list = |paths: &[&PathBuf]| {
         Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(",")
     };

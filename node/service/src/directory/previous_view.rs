@@ -1,9 +1,9 @@
-//! Keeps a link to the previous view for a short time after a switch. baton's nginx site uses it to
-//! serve the files of pages that are still loading.
+//! Keeps a link to the previous view (the copy of the release that was in service) for a short time
+//! after a switch. baton's nginx site uses it to serve the files of pages that are still loading.
 
 use std::io;
 
-use baton_host::nginx::site_rules::FORMER_VIEW;
+use baton_host::nginx::site_rules::PREVIOUS_VIEW_LINK;
 use baton_rollout::agent::upstream_selection::FILES_LINGER_DURATION;
 
 use super::dir_ops::DirOps as _;
@@ -14,16 +14,16 @@ impl GroupDirectory {
     /// [`Self::unlink_previous_view_later`].
     pub(crate) fn link_previous_view(&self) -> io::Result<()> {
         let locked = self.lock()?;
-        locked.views.remove_all(FORMER_VIEW)?;
-        locked
-            .current()
-            .map_or(Ok(()), |view| fs_step::symlink(view.name(), &locked.views.join(FORMER_VIEW)))
+        locked.views.remove_all(PREVIOUS_VIEW_LINK)?;
+        locked.current().map_or(Ok(()), |view| {
+            fs_step::symlink(view.name(), &locked.views.join(PREVIOUS_VIEW_LINK))
+        })
     }
 
     /// Removes the link, including one left by a crash.
     pub(crate) fn unlink_previous_view(&self) -> io::Result<()> {
-        match self.views.join(FORMER_VIEW).is_symlink() {
-            true => self.lock()?.views.remove_all(FORMER_VIEW),
+        match self.views.join(PREVIOUS_VIEW_LINK).is_symlink() {
+            true => self.lock()?.views.remove_all(PREVIOUS_VIEW_LINK),
             false => Ok(()),
         }
     }

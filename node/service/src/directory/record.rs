@@ -1,5 +1,5 @@
-//! Records which files baton put into a view, with their hashes. Any other file in a view is user
-//! data, and must not be lost.
+//! Records which files baton put into a view (a copy of a release), with their hashes. Any other
+//! file in a view is user data, and must not be lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, Metadata};
@@ -37,12 +37,15 @@ pub(super) enum EntryContent {
 mod hexadecimal {
     use serde::de::{Deserialize as _, Deserializer, Error as _};
 
-    pub fn serialize<S: serde::Serializer>(hash: &blake3::Hash, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&hash.to_hex())
+    pub fn serialize<S: serde::Serializer>(
+        hash: &blake3::Hash,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&hash.to_hex())
     }
 
-    pub fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<blake3::Hash, D::Error> {
-        blake3::Hash::from_hex(<&str>::deserialize(from)?).map_err(D::Error::custom)
+    pub fn deserialize<'a, D: Deserializer<'a>>(deserializer: D) -> Result<blake3::Hash, D::Error> {
+        blake3::Hash::from_hex(<&str>::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
@@ -52,11 +55,14 @@ pub(super) struct ViewRecord {
     /// Name of the view. An older baton may have given its number to another one.
     pub(super) view: String,
     /// Owner and mode of the view when baton last checked.
-    pub(super) limits: DirPermissions,
+    #[serde(rename = "limits")]
+    pub(super) permissions: DirPermissions,
     /// Entries that baton copied from the release.
-    pub(super) made: BTreeMap<String, EntryContent>,
+    #[serde(rename = "made")]
+    pub(super) release_entries: BTreeMap<String, EntryContent>,
     /// Entries that users wrote, and that are already hard-linked into the user data directory.
-    pub(super) kept: BTreeMap<String, EntryContent>,
+    #[serde(rename = "kept")]
+    pub(super) archived_entries: BTreeMap<String, EntryContent>,
 }
 
 /// The lossy conversion is safe, because all paths in a release are UTF-8.
@@ -65,17 +71,22 @@ pub(super) fn record_key(path: &Path) -> String {
 }
 
 impl ViewRecord {
-    pub(super) fn new(view: String, limits: DirPermissions) -> Self {
-        Self { view, limits, made: BTreeMap::new(), kept: BTreeMap::new() }
+    pub(super) fn new(view: String, permissions: DirPermissions) -> Self {
+        Self {
+            view,
+            permissions,
+            release_entries: BTreeMap::new(),
+            archived_entries: BTreeMap::new(),
+        }
     }
 
     pub(super) fn contains(&self, path: &Path, content: &EntryContent) -> bool {
         self.is_from_release(path, content)
-            || self.kept.get(&*path.to_string_lossy()) == Some(content)
+            || self.archived_entries.get(&*path.to_string_lossy()) == Some(content)
     }
 
     pub(super) fn is_from_release(&self, path: &Path, content: &EntryContent) -> bool {
-        self.made.get(&*path.to_string_lossy()) == Some(content)
+        self.release_entries.get(&*path.to_string_lossy()) == Some(content)
     }
 }
 
@@ -156,8 +167,8 @@ pub(super) struct FileHashCache(Mutex<HashMap<blake3::Hash, blake3::Hash>>);
 impl FileHashCache {
     /// Returns the content of a file in the store that should consist of `chunks`.
     pub(super) fn content(&self, chunks: &[ChunkRef], path: &Path) -> io::Result<EntryContent> {
-        let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(hash) = all().get(&digest(chunks)) {
+        let lock_hashes = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(hash) = lock_hashes().get(&digest(chunks)) {
             return Ok(EntryContent::File(*hash));
         }
         let mut hasher = blake3::Hasher::new();
@@ -167,11 +178,11 @@ impl FileHashCache {
         else {
             return read_uncached(path);
         };
-        let mut all = all();
-        if all.len() >= WHOLE_HASHES_MAX {
-            all.clear();
+        let mut hashes = lock_hashes();
+        if hashes.len() >= WHOLE_HASHES_MAX {
+            hashes.clear();
         }
-        Ok(EntryContent::File(*all.entry(digest).or_insert(hasher.finalize())))
+        Ok(EntryContent::File(*hashes.entry(digest).or_insert(hasher.finalize())))
     }
 }
 
@@ -207,17 +218,17 @@ fn hash(file: File, len: u64) -> io::Result<blake3::Hash> {
 }
 
 /// Calls `visit` with the path to open, the relative path and the metadata of each non-directory
-/// entry below `here`. Follows no symlinks, and fails at a mount point.
+/// entry below `dir`. Follows no symlinks, and fails at a mount point.
 pub(super) fn walk(
-    here: &DirHandle,
+    dir: &DirHandle,
     parent: &Path,
     visit: &mut impl FnMut(&Path, PathBuf, &Metadata) -> io::Result<()>,
 ) -> io::Result<()> {
-    for entry in here.entries()? {
+    for entry in dir.entries()? {
         let (name, metadata) = (entry.file_name(), entry.metadata()?);
         let path = parent.join(&name);
         match metadata.is_dir() {
-            true => walk(&here.open_subdir(Path::new(&name))?, &path, visit)?,
+            true => walk(&dir.open_subdir(Path::new(&name))?, &path, visit)?,
             false => visit(&entry.path(), path, &metadata)?,
         }
     }

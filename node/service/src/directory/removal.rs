@@ -1,5 +1,6 @@
 //! Turns a managed directory back into a plain one, with either the files from before baton or the
-//! current release.
+//! current release. A managed directory links to a view (a copy of a release), and its local files
+//! are those that belong to the server.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -51,16 +52,16 @@ impl GroupDirectory {
         let locked = self.lock()?;
         locked.repair()?;
         let Some(view) = locked.current().filter(|_| self.is_link()) else { return Ok(()) };
-        let (number, mut moved) = (locked.next_number()?, ArchivedFiles::new());
+        let (number, mut archived_files) = (locked.next_number()?, ArchivedFiles::new());
         locked.absorb_replaced_links(number);
-        let filled = locked.link_into_local_files(
+        let result = locked.link_into_local_files(
             (&locked.open(view)?, Some(view.release)),
             &locked.open_local_files()?,
             (Path::new(""), number),
-            &mut moved,
+            &mut archived_files,
         );
-        locked.report_archived(ArchiveKind::Displaced, &moved);
-        filled?;
+        locked.report_archived(ArchiveKind::Displaced, &archived_files);
+        result?;
         locked.views.sync()?;
         locked.undo_link()
     }
@@ -77,42 +78,47 @@ impl LockedDirectory<'_> {
     fn link_into_local_files(
         &self,
         (view, release): (&DirHandle, Option<ReleaseId>),
-        local: &DirHandle,
+        local_dir: &DirHandle,
         (parent, number): (&Path, u64),
-        moved: &mut ArchivedFiles,
+        archived_files: &mut ArchivedFiles,
     ) -> io::Result<()> {
         for name in view.names()? {
-            let (from, to, path) = (view.join(&name), local.join(&name), parent.join(&name));
+            let (from, to, path) = (view.join(&name), local_dir.join(&name), parent.join(&name));
             let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
             let is_local_link = matches!(self.hashes.content(&from)?, EntryContent::Link(target) if Path::new(&target).starts_with(&self.directory.views));
-            let inner = match is_directory(&from) {
+            let source_dir = match is_directory(&from) {
                 true => Some((view.open_subdir(Path::new(&name))?, release)),
                 false => release
                     .and_then(|it| self.open_backing_dir(&from, it, &path))
                     .map(|it| (it, None)),
             };
-            if (is_local_link && inner.is_none())
+            if (is_local_link && source_dir.is_none())
                 || self.directory.persist.contains(&path)
                 || is_same_file(&from, &to)
             {
                 continue;
             }
-            if to.symlink_metadata().is_ok() && !(inner.is_some() && is_directory(&to)) {
+            if to.symlink_metadata().is_ok() && !(source_dir.is_some() && is_directory(&to)) {
                 if self.directory.is_parent_of_persisted(&path) {
                     return Err(io::Error::other(format!(
                         "{} is a link on the way to a path of `persist`, and the release has files there. Make it a directory",
                         path.display()
                     )));
                 }
-                self.move_aside(local, &path, number, moved)?;
+                self.move_aside(local_dir, &path, number, archived_files)?;
             }
-            if let Some((view, release)) = inner {
+            if let Some((view, release)) = source_dir {
                 let is_new = !is_directory(&to);
-                let local = local.create_subdir(Path::new(&name))?;
+                let local_dir = local_dir.create_subdir(Path::new(&name))?;
                 if is_new {
-                    local.set_permissions(view.permissions()?)?;
+                    local_dir.set_permissions(view.permissions()?)?;
                 }
-                self.link_into_local_files((&view, release), &local, (&path, number), moved)?;
+                self.link_into_local_files(
+                    (&view, release),
+                    &local_dir,
+                    (&path, number),
+                    archived_files,
+                )?;
             } else {
                 fs_step::hard_link(&from, &to)?;
             }
@@ -121,24 +127,24 @@ impl LockedDirectory<'_> {
     }
 }
 
-/// Moves each entry of `archive` to `here`, without overwriting anything.
-fn move_back(archive: &DirHandle, here: &DirHandle) -> io::Result<()> {
+/// Moves each entry of `archive` to `dir`, without overwriting anything.
+fn move_back(archive: &DirHandle, dir: &DirHandle) -> io::Result<()> {
     for name in archive.names()? {
-        let (file, destination) = (archive.join(&name), here.join(&name));
+        let (file, destination) = (archive.join(&name), dir.join(&name));
         match fs_step::rename(&file, &destination) {
             // The parent of a `persist` path exists on both sides. An entry on another file system
             // stays where it is.
             Err(error)
                 if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::CrossesDevices) =>
             {
-                if let (Ok(archive), Ok(here)) =
+                if let (Ok(archive), Ok(dir)) =
                     (DirHandle::open(&file), DirHandle::open(&destination))
                 {
-                    move_back(&archive, &here)?;
+                    move_back(&archive, &dir)?;
                     let _ = fs_step::remove_dir(&file);
                 }
             }
-            moved => moved?,
+            result => result?,
         }
     }
     Ok(())

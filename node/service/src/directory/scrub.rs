@@ -1,5 +1,6 @@
-//! Scrubs the current view for corrupt files. Each view hard-links the previous view's unchanged
-//! files without reading them, so a corrupt file would otherwise stay forever.
+//! Scrubs the current view (the copy of the release in service) for corrupt files. Each view
+//! hard-links the previous view's unchanged files without reading them, so a corrupt file would
+//! otherwise stay forever.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -20,9 +21,9 @@ impl GroupDirectory {
     /// switch replaces them. Calls `pace` with the size of each read. Takes no lock, so it never
     /// delays a switch.
     pub(crate) fn scrub(&self, pace: &mut dyn FnMut(u64)) -> io::Result<ModifiedFiles> {
-        let current = self.views.join(CURRENT);
-        let name = fs::read_link(&current).unwrap_or_default();
-        let mut differences = ModifiedFiles::behind_link(self.path.clone(), current, &name);
+        let current_link = self.views.join(CURRENT);
+        let name = fs::read_link(&current_link).unwrap_or_default();
+        let mut differences = ModifiedFiles::behind_link(self.path.clone(), current_link, &name);
         let Some(view) = name.to_str().and_then(View::parse) else { return Ok(differences) };
         let views = DirHandle::open_checked(&self.views)?;
         let (tree, cache) = (views.open_subdir(&name)?, self.draft.hash_cache(&views));
@@ -30,10 +31,12 @@ impl GroupDirectory {
         let mut hash = |path: &Path| {
             let parent = tree.open_subdir(path.parent()?).ok()?;
             let file = parent.open_file(path.file_name()?).ok()?;
-            let found = file.metadata().ok().filter(|found| found.is_file())?;
-            cache.read((&found).into(), || read(&file, found.len(), pace)).ok()
+            let metadata = file.metadata().ok().filter(|metadata| metadata.is_file())?;
+            cache.read((&metadata).into(), || read(&file, metadata.len(), pace)).ok()
         };
-        for (path, content) in view.record(&views).into_iter().flat_map(|record| record.made) {
+        for (path, content) in
+            view.record(&views).into_iter().flat_map(|record| record.release_entries)
+        {
             let path = Path::new(&path);
             // A file hidden by a mount is never served.
             if mounts.iter().any(|mount| path.starts_with(mount)) {

@@ -20,19 +20,19 @@ pub(super) const LINKING_MARKER: &str = "linking";
 
 impl GroupDirectory {
     /// Makes the release in `tree` the current view, atomically and durably. Call
-    /// [`Self::delete_old_later`] afterwards.
+    /// [`Self::delete_old_views_later`] afterwards.
     pub(crate) fn publish(
         &self,
         release: ReleaseId,
         tree: &Path,
-        linking: LinkMode,
+        link_mode: LinkMode,
     ) -> io::Result<()> {
         let locked = self.lock()?;
         locked.repair()?;
-        if let Err(blocker) = locked.check_switch(tree, linking) {
+        if let Err(blocker) = locked.check_switch(tree, link_mode) {
             // Rolling back after a blocked switch must succeed.
             let is_current = locked.current().is_some_and(|it| it.release == release);
-            return if is_current { locked.ensure_links(linking) } else { Err(blocker) };
+            return if is_current { locked.ensure_links(link_mode) } else { Err(blocker) };
         }
         let view = View { number: locked.next_number()?, release };
         locked.warn_on_error(
@@ -43,13 +43,13 @@ impl GroupDirectory {
         if !locked.has_disk_space() {
             locked.clean_up(view, tree, CleanupPhase::BeforeSwitch);
         }
-        let target = match locked.make_view(view, tree, linking) {
+        let target = match locked.make_view(view, tree, link_mode) {
             Ok(()) => view,
             Err(error) => locked.fall_back_to_earlier_view(release, error)?,
         };
         fs_step::write(&locked.views.join(LINKING_MARKER), b"")?;
         locked.set_current(target)?;
-        locked.ensure_links(linking)?;
+        locked.ensure_links(link_mode)?;
         locked.views.sync()?;
         locked.warn_on_error(
             "users' files stay in the hidden directory",
@@ -60,10 +60,10 @@ impl GroupDirectory {
     }
 
     /// Completes a switch that a crash may have interrupted.
-    pub(crate) fn ensure_links(&self, linking: LinkMode) -> io::Result<()> {
+    pub(crate) fn ensure_links(&self, link_mode: LinkMode) -> io::Result<()> {
         let locked = self.lock()?;
         locked.repair()?;
-        locked.ensure_links(linking)
+        locked.ensure_links(link_mode)
     }
 
     /// Returns whether the current view belongs to `release`, and still exists.
@@ -74,8 +74,8 @@ impl GroupDirectory {
 
 impl LockedDirectory<'_> {
     /// Creates any missing links from the directory to the current view.
-    pub(super) fn ensure_links(&self, linking: LinkMode) -> io::Result<()> {
-        match linking {
+    pub(super) fn ensure_links(&self, link_mode: LinkMode) -> io::Result<()> {
+        match link_mode {
             LinkMode::Whole => self.replace_with_link()?,
             LinkMode::Entries => self.link_entries(self.views.join(LINKING_MARKER).exists())?,
         }
@@ -98,15 +98,16 @@ impl LockedDirectory<'_> {
     }
 
     fn set_current(&self, view: View) -> io::Result<()> {
-        let (new, spare) = (self.views.join(NEW), self.views.join(view.link_name()));
+        let (new_link, spare_link) = (self.views.join(NEW), self.views.join(view.link_name()));
         self.views.remove_all(NEW)?;
         // A new symlink this long needs a disk block. A hard link to the spare symlink needs none,
         // so it works on a full disk.
-        let is_spare = fs::read_link(&spare).is_ok_and(|it| it == Path::new(&view.name()));
-        if !is_spare || fs_step::hard_link(&spare, &new).is_err() {
-            fs_step::symlink(view.name(), &new)?;
+        let has_spare_link =
+            fs::read_link(&spare_link).is_ok_and(|it| it == Path::new(&view.name()));
+        if !has_spare_link || fs_step::hard_link(&spare_link, &new_link).is_err() {
+            fs_step::symlink(view.name(), &new_link)?;
         }
-        fs_step::replace(&new, &self.views.join(CURRENT))?;
+        fs_step::replace(&new_link, &self.views.join(CURRENT))?;
         // A rename does nothing if both names refer to the same inode.
         self.views.remove_all(NEW)
     }

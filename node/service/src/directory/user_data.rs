@@ -2,7 +2,8 @@
 //! directory, for the files that baton cannot recreate.
 //!
 //! It holds the `persist` paths in `files`, and numbered *archives*: `before-N` for files that a
-//! release displaced, and `edited-N` for files that somebody wrote into a view.
+//! release displaced, and `edited-N` for files that somebody wrote into a view (the copy of a
+//! release that the directory shows).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -79,14 +80,15 @@ impl LockedDirectory<'_> {
     }
 
     /// Finds the first archive from `number` on in which `path` is free, calls `put` with the
-    /// destination, and returns the archive. Skips `put` if the file `same` is already there.
+    /// destination, and returns the archive. Skips `put` if the file `source_file` is already
+    /// there.
     pub(super) fn archive(
         &self,
         kind: ArchiveKind,
         number: u64,
         path: &Path,
         put: impl Fn(&Path) -> io::Result<()>,
-        same: Option<&Path>,
+        source_file: Option<&Path>,
     ) -> io::Result<PathBuf> {
         for number in number..number + TRIES_MAX {
             let parent =
@@ -98,7 +100,7 @@ impl LockedDirectory<'_> {
             let to = parent.join(path.file_name().unwrap_or_default());
             match to.symlink_metadata() {
                 Err(_) => put(&to)?,
-                Ok(_) if same.is_some_and(|it| is_same_file(it, &to)) => {}
+                Ok(_) if source_file.is_some_and(|it| is_same_file(it, &to)) => {}
                 Ok(_) => continue,
             }
             return Ok(self.directory.user_data.join(kind.name(number)));
@@ -106,52 +108,54 @@ impl LockedDirectory<'_> {
         Err(io::Error::other(format!("{} has no free place", self.directory.user_data.display())))
     }
 
-    /// Moves an entry of `here` into a `before-N` archive. `path` is the entry's path relative to
+    /// Moves an entry of `dir` into a `before-N` archive. `path` is the entry's path relative to
     /// the group's directory.
     pub(super) fn move_aside(
         &self,
-        here: &DirHandle,
+        dir: &DirHandle,
         path: &Path,
         number: u64,
-        moved: &mut ArchivedFiles,
+        archived_files: &mut ArchivedFiles,
     ) -> io::Result<()> {
         let name = Path::new(path.file_name().unwrap_or_default());
-        if here.mount_points()?.iter().any(|it| it.starts_with(name)) {
+        if dir.mount_points()?.iter().any(|it| it.starts_with(name)) {
             return Err(io::Error::other(format!("{} holds a mount point", path.display())));
         }
-        let put = |to: &Path| match fs_step::rename(&here.join(name), to) {
+        let put = |to: &Path| match fs_step::rename(&dir.join(name), to) {
             // overlayfs cannot rename a directory of its lower layer, such as one from the image of
             // the server.
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {
-                self.move_by_copy(here, name, to)
+                self.move_by_copy(dir, name, to)
             }
-            renamed => renamed,
+            result => result,
         };
-        moved.insert((
+        archived_files.insert((
             self.archive(ArchiveKind::Displaced, number, path, put, None)?,
             path.to_owned(),
         ));
         Ok(())
     }
 
-    fn move_by_copy(&self, here: &DirHandle, name: &Path, to: &Path) -> io::Result<()> {
+    fn move_by_copy(&self, dir: &DirHandle, name: &Path, to: &Path) -> io::Result<()> {
         let user_data = self.open_user_data()?;
         let staging = Path::new(".baton-new");
         user_data.remove_all(staging)?;
-        let private = user_data.protected_subdir(&self.directory.user_data.join(staging), 0o700)?;
+        let staging_dir =
+            user_data.protected_subdir(&self.directory.user_data.join(staging), 0o700)?;
         // `cp` does not inherit the daemon's directory handles, so it reaches them through
         // `/proc/<pid>`.
-        let daemon = Path::new("/proc").join(std::process::id().to_string());
-        let outside = |path: PathBuf| daemon.join(path.strip_prefix("/proc/self").unwrap_or(&path));
-        let paths = [here.join(name), private.join(name)].map(outside);
+        let daemon_proc_dir = Path::new("/proc").join(std::process::id().to_string());
+        let path_for_child =
+            |path: PathBuf| daemon_proc_dir.join(path.strip_prefix("/proc/self").unwrap_or(&path));
+        let paths = [dir.join(name), staging_dir.join(name)].map(path_for_child);
         let output = Command::new("cp").arg("-aT").args(paths).output()?;
         if !output.status.success() {
             return Err(io::Error::other(
                 String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             ));
         }
-        let is_copied = |location: &Path, path: PathBuf| match read_uncached(location)?
-            == read_uncached(&private.join(&path))?
+        let verify_copy = |location: &Path, path: PathBuf| match read_uncached(location)?
+            == read_uncached(&staging_dir.join(&path))?
         {
             true => Ok(()),
             false => Err(io::Error::other(format!(
@@ -159,14 +163,16 @@ impl LockedDirectory<'_> {
                 path.display()
             ))),
         };
-        match here.open_subdir(name) {
-            Ok(inner) => walk(&inner, name, &mut |location, path, _| is_copied(location, path))?,
-            Err(_) => is_copied(&here.join(name), name.to_owned())?,
+        match dir.open_subdir(name) {
+            Ok(subdir) => {
+                walk(&subdir, name, &mut |location, path, _| verify_copy(location, path))?
+            }
+            Err(_) => verify_copy(&dir.join(name), name.to_owned())?,
         }
-        fs_step::rename(&private.join(name), to)?;
+        fs_step::rename(&staging_dir.join(name), to)?;
         user_data.sync()?;
         user_data.remove_all(staging)?;
-        here.remove_all(name)
+        dir.remove_all(name)
     }
 
     /// Tells the admin which files were archived, and where.
@@ -191,13 +197,15 @@ impl LockedDirectory<'_> {
     /// earlier. Returns whether it did.
     pub(super) fn restore_displaced(
         &self,
-        persisted: &Path,
+        persisted_path: &Path,
         parent: &DirHandle,
     ) -> io::Result<bool> {
-        let name = persisted.file_name().unwrap_or_default();
+        let name = persisted_path.file_name().unwrap_or_default();
         for number in displaced_archive_numbers(&self.directory.user_data).into_iter().rev() {
             let archive_dir = self.open_archive(ArchiveKind::Displaced, number)?;
-            let Ok(from) = archive_dir.open_subdir(persisted.parent().unwrap_or(persisted)) else {
+            let Ok(from) =
+                archive_dir.open_subdir(persisted_path.parent().unwrap_or(persisted_path))
+            else {
                 continue;
             };
             if from.join(name).symlink_metadata().is_ok() {
@@ -206,7 +214,8 @@ impl LockedDirectory<'_> {
                 let names = from.names()?.into_iter().rev();
                 for name in names.filter(|entry| {
                     entry == name
-                        || (database::is_database(persisted) && database::belongs_to(entry, name))
+                        || (database::is_database(persisted_path)
+                            && database::belongs_to(entry, name))
                 }) {
                     fs_step::rename(&from.join(&name), &parent.join(&name))?;
                 }
@@ -214,7 +223,7 @@ impl LockedDirectory<'_> {
                     self.directory.user_data.join(ArchiveKind::Displaced.name(number));
                 self.note(format!(
                     "{} is back in service, from {}",
-                    persisted.display(),
+                    persisted_path.display(),
                     archive_dir.display()
                 ));
                 return Ok(true);
@@ -227,58 +236,61 @@ impl LockedDirectory<'_> {
     /// paths stay reachable at their old location, which older versions of baton and task units
     /// use.
     pub(super) fn move_to_user_data(&self, number: u64) -> io::Result<()> {
-        for earlier in displaced_archive_numbers(&self.views.path()) {
+        for archive_number in displaced_archive_numbers(&self.views.path()) {
             let user_data = self.open_user_data()?;
-            let mut free = (earlier..earlier + TRIES_MAX).map(|it| ArchiveKind::Displaced.name(it));
-            let to =
-                free.find(|it| !user_data.join(it).exists()).ok_or(ErrorKind::AlreadyExists)?;
+            let mut candidate_names = (archive_number..archive_number + TRIES_MAX)
+                .map(|it| ArchiveKind::Displaced.name(it));
+            let to = candidate_names
+                .find(|it| !user_data.join(it).exists())
+                .ok_or(ErrorKind::AlreadyExists)?;
             fs_step::rename(
-                &self.views.join(ArchiveKind::Displaced.name(earlier)),
+                &self.views.join(ArchiveKind::Displaced.name(archive_number)),
                 &user_data.join(to),
             )?;
         }
-        let local = self.views.join(LOCAL_FILES);
+        let local_dir = self.views.join(LOCAL_FILES);
         // A symlink there is either baton's, or belongs to a tool that manages its files itself.
-        if !self.directory.is_link() || local.is_symlink() {
+        if !self.directory.is_link() || local_dir.is_symlink() {
             return Ok(());
         }
-        let (mut moved, needed) = (ArchivedFiles::new(), self.persisted_paths_and_targets()?);
-        let stripped = self.archive_unneeded(
-            &DirHandle::open(&local)?,
+        let (mut archived_files, needed_paths) =
+            (ArchivedFiles::new(), self.persisted_paths_and_targets()?);
+        let result = self.archive_unneeded(
+            &DirHandle::open(&local_dir)?,
             Path::new(""),
-            (&needed, number),
-            &mut moved,
+            (&needed_paths, number),
+            &mut archived_files,
         );
-        self.report_archived(ArchiveKind::Displaced, &moved);
-        stripped?;
+        self.report_archived(ArchiveKind::Displaced, &archived_files);
+        result?;
         let (user_data, files) = (self.open_user_data()?, self.directory.user_data.join(FILES));
         if !self.directory.is_user_data_link(&user_data.join(FILES)) {
             fs_step::symlink(&files, &user_data.join(FILES))?;
         }
-        fs_step::exchange(&local, &user_data.join(FILES))?;
+        fs_step::exchange(&local_dir, &user_data.join(FILES))?;
         user_data.sync()?;
         self.report_moved(&files);
         Ok(())
     }
 
     fn report_moved(&self, files: &Path) {
-        let GroupDirectory { path, user_data: home, persist, .. } = self.directory;
+        let GroupDirectory { path, user_data, persist, .. } = self.directory;
         if !persist.is_empty() {
             self.note(format!(
                 "the paths of `persist` are now in {}, and {} has only links to them. Let your backups follow: they need {}",
                 files.display(),
                 path.display(),
-                home.display()
+                user_data.display()
             ));
         }
-        let uses_script_dir = |persisted: &&PathBuf| {
-            let is_script = persisted.extension().is_some_and(|it| it == "php");
+        let uses_script_dir = |persisted_path: &&PathBuf| {
+            let is_script = persisted_path.extension().is_some_and(|it| it == "php");
             let is_small = || {
-                DirHandle::metadata_checked(&files.join(persisted))
+                DirHandle::metadata_checked(&files.join(persisted_path))
                     .is_ok_and(|it| it.is_file() && it.len() < 1 << 20)
             };
-            let text =
-                (is_script && is_small()).then(|| fs::read_to_string(files.join(persisted)).ok());
+            let text = (is_script && is_small())
+                .then(|| fs::read_to_string(files.join(persisted_path)).ok());
             // WordPress has set ABSPATH before it reads its settings, which then skip that line.
             let mentions_script_dir = |line: &str| {
                 (line.contains("__DIR__") || line.contains("__FILE__")) && !line.contains("ABSPATH")
@@ -297,39 +309,44 @@ impl LockedDirectory<'_> {
 
     /// Returns the `persist` paths, plus their symlink targets within the local files.
     fn persisted_paths_and_targets(&self) -> io::Result<Vec<PathBuf>> {
-        let (local, persist) = (self.open_local_files()?.real_path()?, &self.directory.persist);
-        let ancestors = persist
-            .iter()
-            .flat_map(|persisted| persisted.ancestors().map(move |it| (it, persisted)));
-        let target = |(ancestor, persisted): (&Path, &PathBuf)| {
-            let real = local.join(ancestor).canonicalize().ok()?;
-            Some(real.strip_prefix(&local).ok()?.join(persisted.strip_prefix(ancestor).ok()?))
+        let (local_dir, persist) = (self.open_local_files()?.real_path()?, &self.directory.persist);
+        let ancestors = persist.iter().flat_map(|persisted_path| {
+            persisted_path.ancestors().map(move |it| (it, persisted_path))
+        });
+        let target = |(ancestor, persisted_path): (&Path, &PathBuf)| {
+            let real_path = local_dir.join(ancestor).canonicalize().ok()?;
+            Some(
+                real_path
+                    .strip_prefix(&local_dir)
+                    .ok()?
+                    .join(persisted_path.strip_prefix(ancestor).ok()?),
+            )
         };
         Ok(ancestors.filter_map(target).chain(persist.iter().cloned()).collect())
     }
 
-    /// Archives everything in the original directory that is not `needed`, so that a persistent
-    /// script cannot find the old site's code next to it.
+    /// Archives everything in the original directory that is not `needed_paths`, so that a
+    /// persistent script cannot find the old site's code next to it.
     fn archive_unneeded(
         &self,
-        here: &DirHandle,
+        dir: &DirHandle,
         parent: &Path,
-        (needed, number): (&[PathBuf], u64),
-        moved: &mut ArchivedFiles,
+        (needed_paths, number): (&[PathBuf], u64),
+        archived_files: &mut ArchivedFiles,
     ) -> io::Result<()> {
-        for name in here.names()? {
+        for name in dir.names()? {
             let path = parent.join(&name);
             let is_needed = |needed_path: &PathBuf| {
                 needed_path.parent() == Some(parent)
                     && database::belongs_to(&name, needed_path.file_name().unwrap_or_default())
             };
-            if needed.iter().any(is_needed) {
+            if needed_paths.iter().any(is_needed) {
                 continue;
             }
-            if !needed.iter().any(|it| it.starts_with(&path)) {
-                self.move_aside(here, &path, number, moved)?;
-            } else if let Ok(inner) = here.open_subdir(Path::new(&name)) {
-                self.archive_unneeded(&inner, &path, (needed, number), moved)?;
+            if !needed_paths.iter().any(|it| it.starts_with(&path)) {
+                self.move_aside(dir, &path, number, archived_files)?;
+            } else if let Ok(subdir) = dir.open_subdir(Path::new(&name)) {
+                self.archive_unneeded(&subdir, &path, (needed_paths, number), archived_files)?;
             }
         }
         Ok(())
@@ -338,9 +355,10 @@ impl LockedDirectory<'_> {
     /// Moves the `persist` paths from the user data directory back to the views directory. From
     /// there they can replace the group directory's symlink.
     pub(super) fn move_from_user_data(&self) -> io::Result<()> {
-        let (local, files) = (self.views.join(LOCAL_FILES), self.directory.user_data.join(FILES));
-        if self.directory.is_user_data_link(&local) {
-            fs_step::exchange(&local, &self.open_user_data()?.join(FILES))?;
+        let (local_dir, files) =
+            (self.views.join(LOCAL_FILES), self.directory.user_data.join(FILES));
+        if self.directory.is_user_data_link(&local_dir) {
+            fs_step::exchange(&local_dir, &self.open_user_data()?.join(FILES))?;
         }
         if self.directory.is_user_data_link(&files) {
             fs_step::remove_file(&self.open_user_data()?.join(FILES))

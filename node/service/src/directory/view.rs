@@ -28,13 +28,13 @@ const VIEW_BYTES_MIN: u64 = 256 * 1024 * 1024;
 impl LockedDirectory<'_> {
     /// Builds and syncs a view of the files in `tree`. After a failure, the partial view is
     /// removed.
-    pub(super) fn make_view(&self, view: View, tree: &Path, linking: LinkMode) -> io::Result<()> {
+    pub(super) fn make_view(&self, view: View, tree: &Path, link_mode: LinkMode) -> io::Result<()> {
         self.resume_draft(view.release)?;
-        let made = self.fill(view, tree, linking);
-        if made.is_err() {
+        let result = self.fill_view(view, tree, link_mode);
+        if result.is_err() {
             self.warn_on_error("a part of a copy stays", self.views.remove_all(NEW));
         }
-        made
+        result
     }
 
     /// Opens the directory whose files are currently served.
@@ -44,64 +44,71 @@ impl LockedDirectory<'_> {
 
     /// Returns the `writable` paths that are symlinks in a view. For a process, they are mounted
     /// instead.
-    pub(super) fn linked_writable(&self, release: ReleaseId, linking: LinkMode) -> Vec<PathBuf> {
-        if linking == LinkMode::Whole { self.writable_paths(release) } else { Vec::new() }
+    pub(super) fn linked_writable(&self, release: ReleaseId, link_mode: LinkMode) -> Vec<PathBuf> {
+        if link_mode == LinkMode::Whole { self.writable_paths(release) } else { Vec::new() }
     }
 
-    fn fill(&self, view: View, tree: &Path, linking: LinkMode) -> io::Result<()> {
-        let (directory, served, top) = (self.directory, self.open_served()?, self.views.join(NEW));
-        let limits = match directory.is_link() && self.current().is_some() {
-            true => served.permissions()?,
+    fn fill_view(&self, view: View, tree: &Path, link_mode: LinkMode) -> io::Result<()> {
+        let (directory, served_dir, view_root) =
+            (self.directory, self.open_served()?, self.views.join(NEW));
+        let permissions = match directory.is_link() && self.current().is_some() {
+            true => served_dir.permissions()?,
             false => self.open_local_files()?.permissions()?.read_only(),
         };
-        let CopiedEntries { directories, files: made } =
-            self.copy_release(view.release, tree, linking, &|| false)?;
+        let CopiedEntries { directories, files: release_entries } =
+            self.copy_release(view.release, tree, link_mode, &|| false)?;
         let mut record = ViewRecord {
-            made: made.into_iter().collect_map(),
-            ..ViewRecord::new(view.name(), limits)
+            release_entries: release_entries.into_iter().collect_map(),
+            ..ViewRecord::new(view.name(), permissions)
         };
-        let local = match linking {
+        let local_dir = match link_mode {
             LinkMode::Whole => directory.views.join(LOCAL_FILES),
             LinkMode::Entries => directory.path.clone(),
         };
-        let new = DirHandle::open(&top)?;
-        for persisted in directory.outermost_persist_paths() {
-            let parent = new.follow_or_create(persisted.parent().unwrap_or(persisted))?;
+        let new_view = DirHandle::open(&view_root)?;
+        for persisted_path in directory.outermost_persist_paths() {
+            let parent =
+                new_view.follow_or_create(persisted_path.parent().unwrap_or(persisted_path))?;
             fs_step::symlink(
-                local.join(persisted),
-                &parent.join(persisted.file_name().unwrap_or_default()),
+                local_dir.join(persisted_path),
+                &parent.join(persisted_path.file_name().unwrap_or_default()),
             )?;
         }
-        for path in &self.linked_writable(view.release, linking) {
+        for path in &self.linked_writable(view.release, link_mode) {
             let location = writable::backing_dir(&directory.writable_root(view.release), path);
-            let parent = new.follow_or_create(path.parent().unwrap_or(path))?;
+            let parent = new_view.follow_or_create(path.parent().unwrap_or(path))?;
             fs_step::symlink(&location, &parent.join(path.file_name().unwrap_or_default()))?;
-            record.made.insert(record_key(path), EntryContent::Link(record_key(&location)));
+            record
+                .release_entries
+                .insert(record_key(path), EntryContent::Link(record_key(&location)));
         }
         if self.current().is_none() {
-            let added = self.add_earlier_assets(&served, &new, &mut record);
-            self.warn_on_error("open pages may lack their static files", added);
+            let result = self.add_earlier_assets(&served_dir, &new_view, &mut record);
+            self.warn_on_error("open pages may lack their static files", result);
         }
-        for (path, limits) in directories.iter().rev() {
+        for (path, permissions) in directories.iter().rev() {
             // The view's root is still private, so nobody can have planted a symlink on this path.
-            DirHandle::open(&top.join(path))?.set_permissions(*limits)?;
+            DirHandle::open(&view_root.join(path))?.set_permissions(*permissions)?;
         }
-        new.set_permissions(limits)?;
+        new_view.set_permissions(permissions)?;
         // Without a record, the view would look like one from an older baton.
         self.write_record(view, &record)?;
         self.views.remove_all(view.link_name())?;
         fs_step::symlink(view.name(), &self.views.join(view.link_name()))?;
-        new.sync()?;
-        fs_step::rename(&top, &self.views.join(view.name()))
+        new_view.sync()?;
+        fs_step::rename(&view_root, &self.views.join(view.name()))
     }
 
     /// Returns whether the disk certainly fits another view, and leaves as much again for the
     /// service.
     pub(super) fn has_disk_space(&self) -> bool {
-        let both = self.directory.manifest.as_ref().zip(statvfs(self.views.path()).ok());
-        both.is_some_and(|(manifest, disk)| {
+        let manifest_and_disk =
+            self.directory.manifest.as_ref().zip(statvfs(self.views.path()).ok());
+        manifest_and_disk.is_some_and(|(manifest, disk)| {
             let entries = manifest.entries().len() as u64;
             let bytes = manifest.size_bytes().saturating_add(entries * disk.f_frsize);
+            // Only half of the free bytes and inodes may be used. `f_files` is 0 on a file system
+            // without an inode limit.
             disk.f_bavail.saturating_mul(disk.f_frsize) / 2 > bytes.max(VIEW_BYTES_MIN)
                 && (disk.f_files == 0 || disk.f_favail / 2 > entries)
         })
@@ -112,33 +119,36 @@ impl LockedDirectory<'_> {
     /// be unprotected.
     fn add_earlier_assets(
         &self,
-        served: &DirHandle,
-        new: &DirHandle,
+        served_dir: &DirHandle,
+        new_view: &DirHandle,
         record: &mut ViewRecord,
     ) -> io::Result<()> {
-        for top in &self.directory.assets {
-            let Ok(earlier) = served.open_subdir(top) else { continue };
-            walk(&earlier, top, &mut |location, path, metadata| {
+        for asset_dir in &self.directory.assets {
+            let Ok(old_assets) = served_dir.open_subdir(asset_dir) else { continue };
+            walk(&old_assets, asset_dir, &mut |location, path, metadata| {
                 let is_closed = |ancestor: &Path| {
                     let is_open = |dir: DirHandle| {
                         dir.permissions().is_ok_and(|it| it.mode & 0o005 == 0o005)
                             && dir.join(".htaccess").symlink_metadata().is_err()
                     };
-                    !served.open_subdir(ancestor).is_ok_and(is_open)
+                    !served_dir.open_subdir(ancestor).is_ok_and(is_open)
                 };
-                let is_guarded = path.ancestors().skip(1).take_while(|it| it != top).any(is_closed);
-                if is_guarded || !path.strip_prefix(top).is_ok_and(is_static) || !metadata.is_file()
+                let is_guarded =
+                    path.ancestors().skip(1).take_while(|it| it != asset_dir).any(is_closed);
+                if is_guarded
+                    || !path.strip_prefix(asset_dir).is_ok_and(is_static)
+                    || !metadata.is_file()
                 {
                     return Ok(());
                 }
                 // The release has a non-directory on this path, or the path is in `persist`.
-                let Ok(parent) = new.create_subdir(path.parent().unwrap_or(top)) else {
+                let Ok(parent) = new_view.create_subdir(path.parent().unwrap_or(asset_dir)) else {
                     return Ok(());
                 };
                 let to = parent.join(path.file_name().unwrap_or_default());
                 if to.symlink_metadata().is_err() {
                     copy_with_metadata(location, &to).inspect_err(|_| _ = fs::remove_file(&to))?;
-                    record.made.insert(record_key(&path), self.hashes.content(&to)?);
+                    record.release_entries.insert(record_key(&path), self.hashes.content(&to)?);
                 }
                 Ok(())
             })?;
@@ -146,23 +156,23 @@ impl LockedDirectory<'_> {
         Ok(())
     }
 
-    /// Gives a file the modification time of `served` if the content is the same, and a later time
-    /// otherwise.
+    /// Gives a file the modification time of `served_path` if the content is the same, and a later
+    /// time otherwise.
     pub(super) fn set_mtime(
         &self,
         (file, metadata): (&Path, &Metadata),
         content: &EntryContent,
-        served: Option<PathBuf>,
+        served_path: Option<PathBuf>,
     ) -> io::Result<()> {
-        let served = served.and_then(|path| {
+        let served_time_and_match = served_path.and_then(|path| {
             let entry = path.symlink_metadata().ok()?;
             let is_same = (entry.dev(), entry.ino()) == (metadata.dev(), metadata.ino())
                 || self.hashes.content_with_metadata(&path, &entry).is_ok_and(|it| it == *content);
-            let shown = if entry.is_symlink() { path.metadata().ok()? } else { entry };
-            Some((shown.modified().ok()?, is_same))
+            let target_metadata = if entry.is_symlink() { path.metadata().ok()? } else { entry };
+            Some((target_metadata.modified().ok()?, is_same))
         });
         let now = SystemTime::now();
-        let time = match served {
+        let time = match served_time_and_match {
             Some((time, true)) => time,
             // HTTP dates have a resolution of one second.
             Some((time, false)) => {
@@ -179,15 +189,15 @@ impl LockedDirectory<'_> {
 
     /// Gives the files of an earlier view the times that a new copy would have.
     pub(super) fn refresh_mtimes(&self, view: View) -> io::Result<()> {
-        let Some(served) = self.current().filter(|it| *it != view) else { return Ok(()) };
-        let served = self.open(served)?;
+        let Some(current_view) = self.current().filter(|it| *it != view) else { return Ok(()) };
+        let served_dir = self.open(current_view)?;
         walk(&self.open(view)?, Path::new(""), &mut |location, path, metadata| {
             let content @ EntryContent::File(_) =
                 self.hashes.content_with_metadata(location, metadata)?
             else {
                 return Ok(());
             };
-            let parent = served.open_subdir(path.parent().unwrap_or(&path)).ok();
+            let parent = served_dir.open_subdir(path.parent().unwrap_or(&path)).ok();
             let name = path.file_name().unwrap_or_default();
             self.set_mtime((location, metadata), &content, parent.as_ref().map(|it| it.join(name)))
         })

@@ -31,14 +31,14 @@ pub(crate) fn backing_dir(root: &Path, path: &Path) -> PathBuf {
 }
 
 /// Creates each backing directory that is missing or not owned by `owner`. A cache may hold the
-/// application's secrets, so other users get at most the access that `directory` gives them, and
-/// none if it is `None`.
+/// application's secrets, so other users get at most the access that `directory_permissions` gives
+/// them, and none if it is `None`.
 pub(crate) fn create_backing_dirs(
     root: &Path,
     paths: &[PathBuf],
     (tree, manifest): (&Path, &Manifest),
     owner: Option<Owner>,
-    directory: Option<DirPermissions>,
+    directory_permissions: Option<DirPermissions>,
 ) -> io::Result<()> {
     let root =
         DirHandle::open_checked(root.parent().unwrap_or(root))?.protected_subdir(root, 0o755)?;
@@ -65,14 +65,14 @@ pub(crate) fn create_backing_dirs(
             root.remove_all(&name)?;
             persist::create((&root, name.as_os_str()), path, tree, manifest.entries(), owner)?;
         }
-        let made = root.open_subdir(&name)?;
-        let current = made.permissions()?;
-        let (group, others) =
-            directory.map_or((current.group, 0o070), |it| (it.group, it.mode & 0o055));
-        made.set_permissions(DirPermissions {
+        let backing_handle = root.open_subdir(&name)?;
+        let permissions = backing_handle.permissions()?;
+        let (group, allowed_bits) = directory_permissions
+            .map_or((permissions.group, 0o070), |it| (it.group, it.mode & 0o055));
+        backing_handle.set_permissions(DirPermissions {
             group,
-            mode: current.mode & (0o700 | others),
-            ..current
+            mode: permissions.mode & (0o700 | allowed_bits),
+            ..permissions
         })?;
     }
     Ok(())
@@ -94,10 +94,9 @@ impl LockedDirectory<'_> {
         let paths = names.map(|name| PathBuf::from(name.replace(SLASH, "/")));
         // A path may have been added to `persist` since its backing directory was created.
         let is_persisted = |path: &Path| {
-            self.directory
-                .persist
-                .iter()
-                .any(|persisted| path.starts_with(persisted) || persisted.starts_with(path))
+            self.directory.persist.iter().any(|persisted_path| {
+                path.starts_with(persisted_path) || persisted_path.starts_with(path)
+            })
         };
         paths.filter(|path| !is_persisted(path)).collect()
     }
@@ -111,16 +110,19 @@ impl LockedDirectory<'_> {
         path: &Path,
     ) -> Option<DirHandle> {
         let target = backing_dir(&self.directory.writable_root(release), path);
-        let below = target.strip_prefix(&self.directory.views).ok()?;
-        (std::fs::read_link(link).ok()? == target).then(|| self.views.open_subdir(below).ok())?
+        let relative_path = target.strip_prefix(&self.directory.views).ok()?;
+        (std::fs::read_link(link).ok()? == target)
+            .then(|| self.views.open_subdir(relative_path).ok())?
     }
 
-    /// Deletes the backing directories of every release that has no view, except for `next`.
-    pub(super) fn delete_writable(&self, next: Option<ReleaseId>) -> io::Result<()> {
-        let needed: Vec<_> = self.list_views()?.iter().map(|it| it.release).chain(next).collect();
+    /// Deletes the backing directories of every release that has no view, except for
+    /// `next_release`.
+    pub(super) fn delete_writable(&self, next_release: Option<ReleaseId>) -> io::Result<()> {
+        let needed_releases: Vec<_> =
+            self.list_views()?.iter().map(|it| it.release).chain(next_release).collect();
         for name in self.views.names()? {
             let release = name.to_str().and_then(|it| it.strip_prefix(PREFIX)?.parse().ok());
-            if release.is_some_and(|it| !needed.contains(&it)) {
+            if release.is_some_and(|it| !needed_releases.contains(&it)) {
                 self.views.remove_all(name)?;
             }
         }

@@ -48,21 +48,23 @@ impl ParsedVariables {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
         let (mut parsed, mut rest, mut line) = (Self::default(), text.as_str(), 1);
         while !rest.is_empty() {
-            let (first, mut next) = rest.split_once('\n').unwrap_or((rest, ""));
-            if !first.trim().is_empty() && !first.trim_start().starts_with('#') {
-                let (name, _) = first
+            let (first_line, mut next_lines) = rest.split_once('\n').unwrap_or((rest, ""));
+            if !first_line.trim().is_empty() && !first_line.trim_start().starts_with('#') {
+                let (name, _) = first_line
                     .split_once('=')
                     .ok_or_else(|| format!("line {line} is not NAME=value"))?;
                 let raw = rest.get(name.len() + 1..).unwrap_or_default();
                 let (name, value) = (without_export(name.trim()), parse_value(raw));
-                let (value, after) = value.map_err(|reason| format!("line {line}: {reason}"))?;
+                let (value, remaining_lines) =
+                    value.map_err(|reason| format!("line {line}: {reason}"))?;
                 let is_literal = raw.trim_start().starts_with('\'')
-                    || (first.contains("\\${") && !value.contains("\\${"));
+                    || (first_line.contains("\\${") && !value.contains("\\${"));
                 if value.contains("${") && !is_literal {
                     parsed
                         .warnings
                         .push(format!("line {line}: ${{…}} in {name} stays as it is written"));
-                } else if !is_literal && !first.contains("\\$") && parsed.has_reference(&value) {
+                } else if !is_literal && !first_line.contains("\\$") && parsed.has_reference(&value)
+                {
                     parsed
                         .warnings
                         .push(format!("line {line}: $… in {name} stays as it is written"));
@@ -71,10 +73,11 @@ impl ParsedVariables {
                     parsed.warnings.push(format!("line {line}: the backticks around {name} count as quotes, and no command is run"));
                 }
                 parsed.add(line, name, value)?;
-                next = after;
+                next_lines = remaining_lines;
             }
-            line += rest.get(..rest.len() - next.len()).unwrap_or_default().matches('\n').count();
-            rest = next;
+            line +=
+                rest.get(..rest.len() - next_lines.len()).unwrap_or_default().matches('\n').count();
+            rest = next_lines;
         }
         Ok(parsed)
     }
@@ -111,12 +114,14 @@ impl ParsedVariables {
 /// Parses the value at the start of `raw`, and returns it with the remaining lines.
 fn parse_value(raw: &str) -> Result<(String, &str), &'static str> {
     let start = raw.trim_start_matches(|it: char| it.is_whitespace() && it != '\n');
-    let Some(quote) = start.chars().next().filter(|first| matches!(first, '"' | '\'' | '`')) else {
-        let (text, after) = raw.split_once('\n').unwrap_or((raw, ""));
+    let Some(quote) =
+        start.chars().next().filter(|character| matches!(character, '"' | '\'' | '`'))
+    else {
+        let (text, remaining_lines) = raw.split_once('\n').unwrap_or((raw, ""));
         let comment = [" #", "\t#"].iter().filter_map(|it| text.find(it)).min();
         return Ok((
             text.get(..comment.unwrap_or(text.len())).unwrap_or(text).trim().to_owned(),
-            after,
+            remaining_lines,
         ));
     };
     let (mut text, mut chars) = (String::new(), start.get(1..).unwrap_or_default().chars());
@@ -133,9 +138,10 @@ fn parse_value(raw: &str) -> Result<(String, &str), &'static str> {
             character => text.push(character),
         }
     }
-    let (end, after) = chars.as_str().split_once('\n').unwrap_or((chars.as_str(), ""));
-    let is_whole = end.trim().is_empty() || end.trim_start().starts_with('#');
-    is_whole.then_some((text, after)).ok_or("text follows the closing quote")
+    let (line_tail, remaining_lines) =
+        chars.as_str().split_once('\n').unwrap_or((chars.as_str(), ""));
+    let ends_at_quote = line_tail.trim().is_empty() || line_tail.trim_start().starts_with('#');
+    ends_at_quote.then_some((text, remaining_lines)).ok_or("text follows the closing quote")
 }
 
 #[cfg(test)]

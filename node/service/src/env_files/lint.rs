@@ -63,14 +63,17 @@ impl LintKind {
         } else {
             ""
         };
-        let start = if self.is_fatal(consumer) { ", so the service cannot start" } else { "" };
+        let fatal_suffix =
+            if self.is_fatal(consumer) { ", so the service cannot start" } else { "" };
         match self {
             Self::Prefix => format!(
                 "begins with `export` or a byte order mark, which {name} does not know. It counts from the next deployment or `baton restart` on"
             ),
-            Self::NotUtf8 => format!("is not in UTF-8{start}. Save the file in that encoding"),
+            Self::NotUtf8 => {
+                format!("is not in UTF-8{fatal_suffix}. Save the file in that encoding")
+            }
             Self::SpaceInName => format!(
-                "has a space before any =, or is part of a value of several lines{start}. {name} reads only lines NAME=value"
+                "has a space before any =, or is part of a value of several lines{fatal_suffix}. {name} reads only lines NAME=value"
             ),
             Self::InvalidName => format!(
                 "is dropped: {name} takes only names of letters, digits and _, with no digit first"
@@ -107,58 +110,56 @@ impl LintKind {
 
 /// Returns the most serious lint of each line, and a separate one for a prefix.
 pub fn lint_file(text: &str, consumer: EnvFileConsumer) -> Vec<Lint> {
-    let odd = |line, name: &str, value: &str, kinds: [Option<LintKind>; 2]| {
+    let make_lints = |line, name: &str, value: &str, kinds: [Option<LintKind>; 2]| {
         // The last line of a key in Base64 looks like a name with an empty value.
-        let is_shown = looks_like_name(name)
+        let may_show_name = looks_like_name(name)
             && name.len() <= 128
             && !value.trim_matches(['=', '"', '\'', ' ']).is_empty();
-        let name = is_shown.then(|| name.to_owned());
+        let name = may_show_name.then(|| name.to_owned());
         kinds.into_iter().flatten().map(move |kind| Lint { line, name: name.clone(), kind })
     };
     if consumer == EnvFileConsumer::Systemd {
-        let of_entry = |entry: &EnvEntry<'_>| {
+        let lint_entry = |entry: &EnvEntry<'_>| {
             let prefix = (entry.has_prefix && entry.value.is_some() && is_valid_name(entry.name))
                 .then_some(LintKind::Prefix);
-            let written = entry.value.as_ref().map_or("", |it| it.raw);
-            odd(entry.line, entry.name, written, [prefix, lint_for_systemd(entry)])
+            let raw_value = entry.value.as_ref().map_or("", |it| it.raw);
+            make_lints(entry.line, entry.name, raw_value, [prefix, lint_for_systemd(entry)])
         };
-        return parse_entries(text).iter().flat_map(of_entry).collect();
+        return parse_entries(text).iter().flat_map(lint_entry).collect();
     }
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim_start));
-    let of_line = |(line, whole): (usize, &str)| {
-        let text = without_export(whole);
+    let lint_line = |(line, full_line): (usize, &str)| {
+        let text = without_export(full_line);
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
-        odd(
+        make_lints(
             line,
             name.trim(),
             value,
-            [(text != whole).then_some(LintKind::Prefix), lint_for_engines(text)],
+            [(text != full_line).then_some(LintKind::Prefix), lint_for_engines(text)],
         )
     };
-    lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#')).flat_map(of_line).collect()
+    lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#')).flat_map(lint_line).collect()
 }
 
 fn lint_for_systemd(EnvEntry { name, value, .. }: &EnvEntry<'_>) -> Option<LintKind> {
-    let Some(EnvValue { raw: written, unquoted_tail: plain, has_open_quote: is_open, text }) =
-        value
-    else {
+    let Some(EnvValue { raw: raw_value, unquoted_tail, has_open_quote, text }) = value else {
         return Some(LintKind::NoAssignment);
     };
-    let quoted = written.strip_suffix(plain).unwrap_or_default().trim_start();
+    let quoted_part = raw_value.strip_suffix(unquoted_tail).unwrap_or_default().trim_start();
     let in_double_quotes =
-        if quoted.starts_with('"') { quoted.replace("\\\\", "") } else { String::new() };
-    let begins_with_comment = plain.starts_with('#') && plain != written;
+        if quoted_part.starts_with('"') { quoted_part.replace("\\\\", "") } else { String::new() };
+    let begins_with_comment = unquoted_tail.starts_with('#') && unquoted_tail != raw_value;
     first_match([
         (name.contains(is_escaped_byte) || text.contains(is_escaped_byte), LintKind::NotUtf8),
         (!is_valid_name(name), LintKind::InvalidName),
-        (*is_open, LintKind::OpenQuote),
-        (begins_with_comment || has_comment(plain), LintKind::InlineComment),
-        (!quoted.is_empty() && !plain.is_empty(), LintKind::TextAfterQuote),
-        (plain.contains("\\\n"), LintKind::LineContinuation),
-        (plain.contains('\\'), LintKind::Backslash),
+        (*has_open_quote, LintKind::OpenQuote),
+        (begins_with_comment || has_comment(unquoted_tail), LintKind::InlineComment),
+        (!quoted_part.is_empty() && !unquoted_tail.is_empty(), LintKind::TextAfterQuote),
+        (unquoted_tail.contains("\\\n"), LintKind::LineContinuation),
+        (unquoted_tail.contains('\\'), LintKind::Backslash),
         (in_double_quotes.contains("\\n"), LintKind::EscapedNewline),
         (
-            has_reference(plain) || has_reference(&in_double_quotes.replace("\\$", "")),
+            has_reference(unquoted_tail) || has_reference(&in_double_quotes.replace("\\$", "")),
             LintKind::VariableReference,
         ),
     ])

@@ -56,7 +56,7 @@ pub struct EnvFile<'a> {
 impl EnvFile<'_> {
     /// Returns the problems, the worst first. They name variables, but never quote a value.
     pub(crate) fn problems(&self) -> Vec<VariablesProblem> {
-        let Self { title, consumer: reader, .. } = *self;
+        let Self { title, consumer, .. } = *self;
         let text = match read(self.path) {
             Ok(text) => text,
             Err(error) => {
@@ -67,46 +67,46 @@ impl EnvFile<'_> {
                 }];
             }
         };
-        let (prefixed, others): (Vec<_>, Vec<_>) =
-            lint_file(&text, reader).into_iter().partition(|it| it.kind == LintKind::Prefix);
-        let location = |odd_line: &Lint| {
+        let (prefix_lints, other_lints): (Vec<_>, Vec<_>) =
+            lint_file(&text, consumer).into_iter().partition(|it| it.kind == LintKind::Prefix);
+        let location = |lint: &Lint| {
             format!(
                 "line {}{}",
-                odd_line.line,
-                odd_line.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default()
+                lint.line,
+                lint.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default()
             )
         };
-        let problem = |odd_line: &Lint| {
-            let gravity = match odd_line.kind {
-                oddity if oddity.is_fatal(reader) => VariablesSeverity::Fatal,
+        let problem = |lint: &Lint| {
+            let severity = match lint.kind {
+                kind if kind.is_fatal(consumer) => VariablesSeverity::Fatal,
                 LintKind::InvalidName => VariablesSeverity::Lost,
                 _ => VariablesSeverity::Unclear,
             };
             VariablesProblem {
-                gravity,
-                text: format!("{title}, {} {}", location(odd_line), odd_line.kind.describe(reader)),
+                gravity: severity,
+                text: format!("{title}, {} {}", location(lint), lint.kind.describe(consumer)),
             }
         };
-        let mut problems: Vec<_> = others.iter().map(problem).collect();
+        let mut problems: Vec<_> = other_lints.iter().map(problem).collect();
         problems.sort_by_key(|it| it.gravity);
         if problems.len() > LISTED_MAX {
             let text =
                 format!("{title} has {} more such lines", problems.drain(LISTED_MAX..).len());
             problems.push(VariablesProblem { gravity: VariablesSeverity::Unclear, text });
         }
-        if !prefixed.is_empty() && !self.strips_exports {
+        if !prefix_lints.is_empty() && !self.strips_exports {
             let locations =
-                Vec::from_iter(prefixed.iter().take(LISTED_MAX).map(location)).join(", ");
-            let more = prefixed
+                Vec::from_iter(prefix_lints.iter().take(LISTED_MAX).map(location)).join(", ");
+            let more_suffix = prefix_lints
                 .len()
                 .checked_sub(LISTED_MAX)
                 .filter(|it| *it > 0)
                 .map(|it| format!(" and {it} more"));
-            let each = if prefixed.len() > 1 { ": each" } else { "" };
+            let each_suffix = if prefix_lints.len() > 1 { ": each" } else { "" };
             let text = format!(
-                "{title}, {locations}{}{each} {}",
-                more.unwrap_or_default(),
-                LintKind::Prefix.describe(reader)
+                "{title}, {locations}{}{each_suffix} {}",
+                more_suffix.unwrap_or_default(),
+                LintKind::Prefix.describe(consumer)
             );
             problems.push(VariablesProblem { gravity: VariablesSeverity::Unclear, text });
         }

@@ -45,25 +45,25 @@ pub struct EnvValue<'a> {
 
 pub fn parse_entries(text: &str) -> Vec<EnvEntry<'_>> {
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let (has_mark, mut line, mut found) = (rest.len() < text.len(), 1, Vec::new());
+    let (has_bom, mut line, mut entries) = (rest.len() < text.len(), 1, Vec::new());
     while !rest.is_empty() {
         let start = rest.trim_start_matches(BLANKS);
         let is_comment = start.starts_with(['#', ';']);
         let end = start
             .find(|character| LINE_ENDS.contains(&character) || (character == '=' && !is_comment));
-        let (key, after) = start.split_at(end.unwrap_or(start.len()));
-        let value = after.strip_prefix('=').map(parse_value);
-        let after =
-            after.get(value.as_ref().map_or(0, |it| it.raw.len() + 1)..).unwrap_or_default();
+        let (key, after_key) = start.split_at(end.unwrap_or(start.len()));
+        let value = after_key.strip_prefix('=').map(parse_value);
+        let after_value =
+            after_key.get(value.as_ref().map_or(0, |it| it.raw.len() + 1)..).unwrap_or_default();
         if !is_comment && (!key.is_empty() || value.is_some()) {
             let name = without_export(key.trim_end_matches(BLANKS));
-            let has_prefix = name != key.trim_end_matches(BLANKS) || (has_mark && line == 1);
-            found.push(EnvEntry { line, name, has_prefix, value });
+            let has_prefix = name != key.trim_end_matches(BLANKS) || (has_bom && line == 1);
+            entries.push(EnvEntry { line, name, has_prefix, value });
         }
-        let (done, next) = rest.split_at(rest.len() - after.len().saturating_sub(1));
-        (line, rest) = (line + done.matches('\n').count(), next);
+        let (consumed, next) = rest.split_at(rest.len() - after_value.len().saturating_sub(1));
+        (line, rest) = (line + consumed.matches('\n').count(), next);
     }
-    found
+    entries
 }
 
 /// Strips a leading `export` keyword.
@@ -74,34 +74,34 @@ pub fn without_export(text: &str) -> &str {
 
 /// Returns whether systemd passes on a variable of this name.
 pub fn is_valid_name(name: &str) -> bool {
-    let is_letter = |it: char| it.is_ascii_alphanumeric() || it == '_';
-    name.starts_with(|it: char| !it.is_ascii_digit()) && name.chars().all(is_letter)
+    let is_name_char = |it: char| it.is_ascii_alphanumeric() || it == '_';
+    name.starts_with(|it: char| !it.is_ascii_digit()) && name.chars().all(is_name_char)
 }
 
 pub fn looks_like_name(name: &str) -> bool {
-    let is_letter =
+    let is_name_char =
         |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '.' | ':');
-    !name.is_empty() && name.chars().all(is_letter)
+    !name.is_empty() && name.chars().all(is_name_char)
 }
 
 /// Parses the value at the start of `rest`.
 fn parse_value(rest: &str) -> EnvValue<'_> {
-    let (mut text, mut quote, mut plain_from) = (String::new(), None, None);
-    let (mut chars, mut end, mut kept) = (rest.char_indices(), rest.len(), 0);
-    while let Some((at, character)) = chars.next() {
+    let (mut text, mut quote, mut unquoted_start) = (String::new(), None, None);
+    let (mut chars, mut end, mut trimmed_len) = (rest.char_indices(), rest.len(), 0);
+    while let Some((index, character)) = chars.next() {
         match (quote, character) {
             (None, '\n' | '\r') => {
-                end = at;
+                end = index;
                 break;
             }
             (None, ' ' | '\t') => {
-                text.extend(plain_from.map(|_| character));
+                text.extend(unquoted_start.map(|_| character));
                 continue;
             }
-            (None, '"' | '\'') if plain_from.is_none() => quote = Some(character),
+            (None, '"' | '\'') if unquoted_start.is_none() => quote = Some(character),
             (Some(open), _) if character == open => quote = None,
             (None, '\\') => {
-                plain_from.get_or_insert(at);
+                unquoted_start.get_or_insert(index);
                 text.extend(
                     chars.next().map(|(_, next)| next).filter(|it| !LINE_ENDS.contains(it)),
                 );
@@ -112,18 +112,18 @@ fn parse_value(rest: &str) -> EnvValue<'_> {
                 Some((_, next)) => text.extend([character, next]),
             },
             (None, _) => {
-                plain_from.get_or_insert(at);
+                unquoted_start.get_or_insert(index);
                 text.push(character);
             }
             (Some(_), _) => text.push(character),
         }
-        kept = text.len();
+        trimmed_len = text.len();
     }
-    text.truncate(kept);
+    text.truncate(trimmed_len);
     let (raw, _) = rest.split_at(end);
     EnvValue {
         raw,
-        unquoted_tail: raw.split_at(plain_from.unwrap_or(end)).1,
+        unquoted_tail: raw.split_at(unquoted_start.unwrap_or(end)).1,
         has_open_quote: quote.is_some(),
         text,
     }
@@ -132,20 +132,21 @@ fn parse_value(rest: &str) -> EnvValue<'_> {
 /// Returns the name and value of each assignment, once for each way in which systemd, an engine or
 /// a library might parse it.
 pub fn interpretations(text: &str) -> Vec<(String, String)> {
-    let named = parse_entries(text).into_iter().filter(|entry| looks_like_name(entry.name));
-    let mut found: Vec<_> =
-        named.filter_map(|entry| Some((entry.name.to_owned(), entry.value?.text))).collect();
+    let named_entries = parse_entries(text).into_iter().filter(|entry| looks_like_name(entry.name));
+    let mut assignments: Vec<_> = named_entries
+        .filter_map(|entry| Some((entry.name.to_owned(), entry.value?.text)))
+        .collect();
     for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
         let name = without_export(name.trim_start_matches('\u{feff}').trim());
         let without_comment = value.split(" #").next().unwrap_or(value);
         let unquoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_owned();
         let forms = [value.to_owned(), unquoted(value), unquoted(without_comment)];
-        found.extend(
+        assignments.extend(
             forms
                 .into_iter()
                 .filter(|_| looks_like_name(name))
                 .map(|value| (name.to_owned(), value)),
         );
     }
-    found
+    assignments
 }

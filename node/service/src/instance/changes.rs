@@ -26,14 +26,14 @@ impl<S: Supervisor> InstanceTask<S> {
         let files = self.supervisor.settings_files().await?;
         // A process keeps the values that it started with, even after their files have changed.
         self.context.launcher.secrets.add_files(files.variables.clone());
-        let run = &self.running.as_ref()?.spec.run;
+        let run = &self.running_launch.as_ref()?.spec.run;
         Some(SettingsHashes::compute(&self.context.settings_key, run, &files))
     }
 
     /// Records the current settings as those that the service started with.
     pub(super) async fn record_settings(&mut self) {
-        (self.started_with, self.changed) = (self.current_settings().await, None);
-        let Some(settings) = &self.started_with else { return };
+        (self.settings_at_start, self.changed_settings) = (self.current_settings().await, None);
+        let Some(settings) = &self.settings_at_start else { return };
         if let Err(error) = settings.store(&self.settings_file()) {
             tracing::warn!(group = %self.context.group, %error, "a changed configuration will not be seen");
         }
@@ -42,19 +42,23 @@ impl<S: Supervisor> InstanceTask<S> {
     /// Reports which settings have changed since the service was started.
     pub(super) async fn compare_settings(&mut self) {
         // A busy systemd may not have responded at the start.
-        let Some(before) = self.started_with.clone() else { return self.record_settings().await };
+        let Some(settings_at_start) = self.settings_at_start.clone() else {
+            return self.record_settings().await;
+        };
         let Some(settings) = self.current_settings().await else { return };
-        let lacks_proxy = match &self.running {
+        let lacks_proxy = match &self.running_launch {
             Some(running) => {
                 self.context.launcher.has_untrusted_balancer(&self.context.dir, running).await
             }
             None => false,
         };
-        let changed =
-            trusted_proxies::join_changed_settings(lacks_proxy, settings.changed_since(&before));
-        if changed != self.changed {
-            self.changed.clone_from(&changed);
-            self.report(ServiceEvent::Outdated(changed)).await;
+        let changed_names = trusted_proxies::join_changed_settings(
+            lacks_proxy,
+            settings.changed_since(&settings_at_start),
+        );
+        if changed_names != self.changed_settings {
+            self.changed_settings.clone_from(&changed_names);
+            self.report(ServiceEvent::Outdated(changed_names)).await;
         }
     }
 
@@ -106,7 +110,7 @@ impl<S: Supervisor> InstanceTask<S> {
         let is_shown = |launch: &&Launch| {
             launcher.config.site.is_some() && launcher.directory().is_serving(launch.release)
         };
-        if let Some(launch) = self.running.as_ref().filter(is_shown)
+        if let Some(launch) = self.running_launch.as_ref().filter(is_shown)
             && let Err(error) = launcher.sync_site(&self.context.dir, launch).await
         {
             tracing::warn!(group = %self.context.group, error, "the site in nginx is not up to date");
@@ -123,7 +127,9 @@ impl<S: Supervisor> InstanceTask<S> {
 
     /// Reports whether a second instance would lack memory.
     pub(super) async fn check_memory(&self) {
-        let Some(running) = self.context.launcher.config.second.and(self.running.as_ref()) else {
+        let Some(running) =
+            self.context.launcher.config.second_slot.and(self.running_launch.as_ref())
+        else {
             return;
         };
         let process = match &running.container {

@@ -1,5 +1,9 @@
 //! The async task of one instance, which is the service in one slot of a group. It executes the
 //! node's actions through the supervisor, probes the service, and reports events back to the node.
+//!
+//! A service has a second slot if an old and a new release may run side by side. A view is the copy
+//! of a release that the group's directory shows, and a visit is baton's own test requests to the
+//! service's pages.
 
 mod activity;
 mod changes;
@@ -64,27 +68,27 @@ pub struct InstanceContext {
 struct InstanceTask<S> {
     context: InstanceContext,
     supervisor: S,
-    running: Option<Launch>,
+    running_launch: Option<Launch>,
     /// Settings that the service was started with; `None` if they could not be read yet.
-    started_with: Option<SettingsHashes>,
+    settings_at_start: Option<SettingsHashes>,
     /// Names of the changed settings that were reported last.
-    changed: Option<String>,
+    changed_settings: Option<String>,
     /// Names of the group's settings that were last reported as overridden.
     overrides: Vec<String>,
     /// Revision of the group's settings that was reported last.
     revision: RevisionId,
     /// How the process has exited since the service was last ready. This is more informative than
     /// the failing probes.
-    crash: Option<String>,
+    crash_reason: Option<String>,
     /// Whether the service has been ready since the daemon last started it.
     was_ready_since_start: bool,
     /// Last reported value.
     is_unadopt_interrupted: bool,
     warm_up: WarmUp,
-    port: PortCheck,
+    port_check: PortCheck,
     started_at: Instant,
     /// Tracks the service's connections; `None` while they are not counted.
-    arrivals: Option<DrainActivity>,
+    drain_activity: Option<DrainActivity>,
     is_probing: bool,
     prober: crate::probe::domain::DomainProber,
     /// Whether the service has passed a probe since the daemon started, or since it was last out of
@@ -97,7 +101,7 @@ struct InstanceTask<S> {
     /// release specifies.
     awaiting_ready_since: Option<Instant>,
     /// Last instruction for the balancer.
-    balance: Option<BalancerInstruction>,
+    balancer_instruction: Option<BalancerInstruction>,
     weight: Weight,
     /// Whether this is the only slot, or the active one of two.
     is_active: bool,
@@ -132,32 +136,32 @@ async fn run<S: Supervisor>(
     supervisor: S,
     mut actions: mpsc::UnboundedReceiver<ServiceAction>,
 ) {
-    let (probed, mut results) = mpsc::channel(1);
+    let (result_sender, mut results) = mpsc::channel(1);
     let mut service = InstanceTask {
-        is_active: context.launcher.config.second.is_none(),
+        is_active: context.launcher.config.second_slot.is_none(),
         context,
         supervisor,
-        running: None,
-        started_with: None,
-        changed: None,
+        running_launch: None,
+        settings_at_start: None,
+        changed_settings: None,
         overrides: Vec::new(),
         revision: RevisionId::default(),
-        crash: None,
+        crash_reason: None,
         was_ready_since_start: true,
         is_unadopt_interrupted: false,
         warm_up: WarmUp::default(),
-        port: PortCheck::default(),
+        port_check: PortCheck::default(),
         started_at: Instant::now(),
-        arrivals: None,
+        drain_activity: None,
         is_probing: false,
         prober: Default::default(),
         was_ready: false,
         is_checked_as_whole: false,
         next_probe_at: Instant::now(),
         awaiting_ready_since: None,
-        balance: None,
+        balancer_instruction: None,
         weight: Weight::FULL,
-        probe_results: probed,
+        probe_results: result_sender,
     };
     let (events, shutdown) =
         (service.context.events.clone(), service.context.shutdown.requested.clone());
@@ -166,10 +170,10 @@ async fn run<S: Supervisor>(
         () = events.closed() => return,
         () = shutdown.cancelled() => return,
     }
-    let mut counts = interval(CONNECTION_COUNT_INTERVAL);
-    counts.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut comparisons = interval(SETTINGS_CHECK_INTERVAL);
-    comparisons.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut count_timer = interval(CONNECTION_COUNT_INTERVAL);
+    count_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut settings_timer = interval(SETTINGS_CHECK_INTERVAL);
+    settings_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut settings_changes = service.context.launcher.mesh_settings.subscribe();
     loop {
         service.publish_release();
@@ -184,9 +188,9 @@ async fn run<S: Supervisor>(
             () = sleep_until(service.next_probe_at) => {
                 service.next_probe_at = Instant::now() + service.start_probe();
             }
-            _ = counts.tick(), if service.arrivals.is_some() => service.count_connections().await,
+            _ = count_timer.tick(), if service.drain_activity.is_some() => service.count_connections().await,
             Ok(()) = settings_changes.changed() => { service.compare_settings().await; service.sync_site().await; }
-            _ = comparisons.tick() => { service.compare_settings().await; service.check_overrides().await; service.check_memory().await; service.check_unadopt().await; service.sync_site().await; }
+            _ = settings_timer.tick() => { service.compare_settings().await; service.check_overrides().await; service.check_memory().await; service.check_unadopt().await; service.sync_site().await; }
         }
     }
 }
@@ -222,8 +226,8 @@ impl<S: Supervisor> InstanceTask<S> {
         };
         if let ServiceEvent::Found { running: Some(release) } = event {
             self.record_running(release);
-            self.started_with = SettingsHashes::load(&self.settings_file());
-            if self.started_with.is_none() {
+            self.settings_at_start = SettingsHashes::load(&self.settings_file());
+            if self.settings_at_start.is_none() {
                 self.record_settings().await;
             }
         }
@@ -232,11 +236,11 @@ impl<S: Supervisor> InstanceTask<S> {
 
     /// Records a process of `release` that the daemon has not started itself.
     fn record_running(&mut self, release: ReleaseId) {
-        if !self.port.is_due() {
-            self.port = PortCheck::WarnOnly;
+        if !self.port_check.is_due() {
+            self.port_check = PortCheck::WarnOnly;
         }
         match self.context.launcher.load_for(release, self.audience()) {
-            Ok(launch) => self.running = Some(launch),
+            Ok(launch) => self.running_launch = Some(launch),
             Err(error) => {
                 tracing::error!(group = %self.context.group, %error, "the running release cannot be read")
             }
@@ -247,26 +251,26 @@ impl<S: Supervisor> InstanceTask<S> {
         match action {
             ServiceAction::Start { release } | ServiceAction::Prepare { release } => {
                 let revision = self.context.launcher.mesh_settings.for_release(release).id;
-                let started = match self.invalidate_revision(revision) {
+                let result = match self.invalidate_revision(revision) {
                     Ok(()) if action == (ServiceAction::Start { release }) => {
                         self.start_release(release, Audience::Users).await
                     }
                     Ok(()) => self.prepare(release).await,
-                    failed => failed,
+                    error => error,
                 };
-                self.commit_revision(release, revision, started.is_ok()).await;
-                self.report_start(release, started).await;
+                self.commit_revision(release, revision, result.is_ok()).await;
+                self.report_start(release, result).await;
             }
             ServiceAction::Stop => self.stop().await,
             ServiceAction::Retire => self.retire().await,
             ServiceAction::ShareAssets { old, new } => self.share_assets(old, new).await,
-            ServiceAction::CopyAhead { release } => self.copy_ahead(release),
-            ServiceAction::Balance(balance) => {
+            ServiceAction::CopyAhead { release } => self.prepare_in_background(release),
+            ServiceAction::Balance(instruction) => {
                 // Maintenance may have restarted the service since its last probe.
-                if self.balance == Some(BalancerInstruction::Out) {
+                if self.balancer_instruction == Some(BalancerInstruction::Out) {
                     (self.was_ready, self.next_probe_at) = (false, Instant::now());
                 }
-                self.balance = Some(balance);
+                self.balancer_instruction = Some(instruction);
                 self.become_current().await;
                 self.publish_state();
             }
@@ -278,46 +282,50 @@ impl<S: Supervisor> InstanceTask<S> {
                 self.is_active = is_active;
                 self.become_current().await;
             }
-            ServiceAction::Visit(order) => self.start_visit(order),
+            ServiceAction::Visit(request) => self.start_visit(request),
             ServiceAction::RunHook(hook) => self.start_hook(hook.into()),
-            ServiceAction::WatchConnections(on) => self.arrivals = on.then(DrainActivity::default),
+            ServiceAction::WatchConnections(is_enabled) => {
+                self.drain_activity = is_enabled.then(DrainActivity::default)
+            }
         }
     }
 
     /// Runs a hook in the background, so that probing continues.
     fn start_hook(&self, hook: Hook) {
-        let run = self.context.hooks.run(hook, self.running.as_ref());
+        let run = self.context.hooks.run(hook, self.running_launch.as_ref());
         self.report_when_done(async { ServiceEvent::HookEnded(run.await) });
     }
 
-    async fn share_assets(&self, old: ReleaseId, new: ReleaseId) {
-        let shared = self.with_store(move |store| store.share_assets(old, new));
+    async fn share_assets(&self, old_release: ReleaseId, new_release: ReleaseId) {
+        let share_task = self.with_store(move |store| store.share_assets(old_release, new_release));
         // A view is a copy, so it gets the new files only when it is rebuilt. No switch may happen
         // in between.
         if let Some(running) =
-            self.running.as_ref().filter(|_| self.context.launcher.directory().has_views())
+            self.running_launch.as_ref().filter(|_| self.context.launcher.directory().has_views())
         {
-            let shared = match shared.await {
-                Ok(grown) if grown.contains(&running.release) && self.is_active => {
-                    self.show(running, true).await
+            let result = match share_task.await {
+                Ok(extended_releases)
+                    if extended_releases.contains(&running.release) && self.is_active =>
+                {
+                    self.show_release(running, true).await
                 }
-                shared => shared.map(drop),
+                result => result.map(drop),
             };
-            return self.report(ServiceEvent::AssetsShared(new, shared)).await;
+            return self.report(ServiceEvent::AssetsShared(new_release, result)).await;
         }
-        self.report_when_done(
-            async move { ServiceEvent::AssetsShared(new, shared.await.map(drop)) },
-        );
+        self.report_when_done(async move {
+            ServiceEvent::AssetsShared(new_release, share_task.await.map(drop))
+        });
     }
 
     /// Drafts the view of a release in the background, so that probing continues.
-    fn copy_ahead(&self, release: ReleaseId) {
+    fn prepare_in_background(&self, release: ReleaseId) {
         if UnadoptMarker::exists(&self.context.dir) {
             return;
         }
         let launcher = self.context.launcher.clone();
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = launcher.copy_ahead(release) {
+            if let Err(error) = launcher.prepare_release(release) {
                 tracing::warn!(group = %launcher.group, error, "the release is not copied ahead, so its start takes longer");
             }
         });
@@ -337,22 +345,24 @@ impl<S: Supervisor> InstanceTask<S> {
         F: FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
     {
         let store = Arc::clone(&self.context.launcher.store);
-        let changed = tokio::task::spawn_blocking(move || change(&store));
-        async { changed.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string()) }
+        let task = tokio::task::spawn_blocking(move || change(&store));
+        async { task.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string()) }
     }
 
     fn is_in_use(&self) -> bool {
-        self.is_active && self.balance == Some(BalancerInstruction::Up)
+        self.is_active && self.balancer_instruction == Some(BalancerInstruction::Up)
     }
 
     /// Points the group's directory and link at the release of this slot, if the slot is in use.
     async fn become_current(&self) {
-        let Some(running) = self.running.as_ref().filter(|_| self.is_in_use()) else { return };
-        if let Err(error) = self.show(running, false).await {
+        let Some(running) = self.running_launch.as_ref().filter(|_| self.is_in_use()) else {
+            return;
+        };
+        if let Err(error) = self.show_release(running, false).await {
             tracing::error!(group = %self.context.group, error, "the group's directory does not show the release in service");
         }
         // With a single slot, the slot's link is the group's link.
-        if self.context.launcher.config.second.is_none() {
+        if self.context.launcher.config.second_slot.is_none() {
             return;
         }
         let (group, release) = (self.context.group.clone(), running.release);
@@ -365,14 +375,14 @@ impl<S: Supervisor> InstanceTask<S> {
 
     /// Shows a release at the group's directory. With `force`, rebuilds the view even if it already
     /// shows that release.
-    async fn show(&self, launch: &Launch, force: bool) -> Result<(), String> {
+    async fn show_release(&self, launch: &Launch, force: bool) -> Result<(), String> {
         let work = self.context.launcher.show_release_task(launch, force);
         let Some(work) = work.filter(|_| !UnadoptMarker::exists(&self.context.dir)) else {
             return Ok(());
         };
-        let shown = tokio::task::spawn_blocking(work).await.map_err(|it| it.to_string())?;
+        let result = tokio::task::spawn_blocking(work).await.map_err(|it| it.to_string())?;
         self.report_notes().await;
-        shown
+        result
     }
 
     async fn report_notes(&self) {
@@ -381,10 +391,10 @@ impl<S: Supervisor> InstanceTask<S> {
         }
     }
 
-    async fn report_start(&mut self, release: ReleaseId, started: Result<(), String>) {
+    async fn report_start(&mut self, release: ReleaseId, result: Result<(), String>) {
         self.check_overrides().await;
         self.report_notes().await;
-        self.report(match started {
+        self.report(match result {
             Ok(()) => ServiceEvent::Started { release },
             Err(reason) => ServiceEvent::StartFailed { release, reason },
         })
@@ -413,13 +423,13 @@ impl<S: Supervisor> InstanceTask<S> {
         let launcher = self.context.launcher.clone();
         let launch =
             blocking(move || launcher.validate_and_claim(&launch).map(|()| launch)).await?;
-        self.port = self.port_check_at_start()?;
+        self.port_check = self.port_check_at_start()?;
         self.context.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         self.context.launcher.warn_of_data_risks(&launch).await;
         self.context.launcher.provision_volumes(&launch, VolumeUser::Service).await?;
         self.context.launcher.record_proxies(&self.context.dir, &launch).await?;
         let proxies = self.context.launcher.proxies_variable(&self.context.dir, &launch);
-        let link = self.context.launcher.link();
+        let link = self.context.launcher.link_name();
         self.update_mtimes(&launch).await;
         self.with_store(move |store| store.set_current(&link, release)).await?;
         failpoint::reach(Failpoint::CurrentMoved);
@@ -432,7 +442,7 @@ impl<S: Supervisor> InstanceTask<S> {
             env: proxies.into_iter().chain(launch.spec.run.env.clone()).collect_map(),
         };
         let Launcher { config, slot, .. } = &self.context.launcher;
-        let other_slot = config.second.map(|_| config.slot_unit(slot.other()).name);
+        let other_slot = config.second_slot.map(|_| config.slot_unit(slot.other()).name);
         if boot::is_held_back(&config.slot_unit(*slot).name) {
             // With this file and without the boot marker, the next daemon would conclude that an
             // admin has stopped the unit.
@@ -440,22 +450,23 @@ impl<S: Supervisor> InstanceTask<S> {
         }
         boot::unblock_group(&self.context.group, other_slot.as_deref());
         self.context.launcher.delete_stale_socket(&launch).await;
-        let started = self.supervisor.start(&start, audience).await;
+        let result = self.supervisor.start(&start, audience).await;
         match audience {
-            Audience::Probes => self.warm_up.started_trial(self.awake_time()),
-            Audience::Users => self.warm_up.started_for_users(self.awake_time()),
+            Audience::Probes => self.warm_up.on_trial_started(self.awake_time()),
+            Audience::Users => self.warm_up.on_started_for_users(self.awake_time()),
         }
-        started?;
+        result?;
         // With a single slot, the server is drained at this point. A release of files was already
         // shown by its start.
-        if self.context.launcher.config.second.is_none() && launch.kind.has_process() {
-            self.show(&launch, true).await?;
+        if self.context.launcher.config.second_slot.is_none() && launch.kind.has_process() {
+            self.show_release(&launch, true).await?;
         }
         // If the release has no real probe, an early probe would report a process as ready that is
         // about to fail.
         let has_real_probe =
             !launch.kind.has_process() || launch.spec.ready.probe != ReadinessProbe::Nothing(());
-        (self.running, self.crash, self.was_ready_since_start) = (Some(launch), None, false);
+        (self.running_launch, self.crash_reason, self.was_ready_since_start) =
+            (Some(launch), None, false);
         self.record_settings().await;
         self.become_current().await;
         failpoint::reach(Failpoint::Started);
@@ -474,19 +485,21 @@ impl<S: Supervisor> InstanceTask<S> {
         if !launch.kind.has_process() || launch.container.is_some() {
             return;
         }
-        let (group, next) = (self.context.group.clone(), launch.release);
-        let dated = self.with_store(move |store| match store.current(group.as_str())? {
-            Some(served) if served != next => store.advance_mtimes(served, next),
+        let (group, next_release) = (self.context.group.clone(), launch.release);
+        let update = self.with_store(move |store| match store.current(group.as_str())? {
+            Some(served_release) if served_release != next_release => {
+                store.advance_mtimes(served_release, next_release)
+            }
             _ => Ok(()),
         });
-        if let Err(error) = dated.await {
+        if let Err(error) = update.await {
             tracing::warn!(group = %self.context.group, error, "browsers may keep files of the previous release");
         }
     }
 
     async fn stop(&mut self) {
-        let by_default = ProcessSpec::for_custom_unit();
-        let run = self.running.as_ref().map_or(&by_default, |running| &running.spec.run);
+        let default_spec = ProcessSpec::for_custom_unit();
+        let run = self.running_launch.as_ref().map_or(&default_spec, |running| &running.spec.run);
         failpoint::reach(Failpoint::Drained);
         let reason = self.supervisor.stop(run).await;
         failpoint::reach(Failpoint::Stopped);
@@ -495,15 +508,15 @@ impl<S: Supervisor> InstanceTask<S> {
 
     async fn retire(&mut self) {
         let run = self
-            .running
+            .running_launch
             .take()
             .map_or_else(ProcessSpec::for_custom_unit, |running| running.spec.run);
         failpoint::reach(Failpoint::Drained);
         self.supervisor.retire(&run).await;
         failpoint::reach(Failpoint::Stopped);
-        self.balance = None;
-        self.warm_up.retired();
-        let link = self.context.launcher.link();
+        self.balancer_instruction = None;
+        self.warm_up.on_retired();
+        let link = self.context.launcher.link_name();
         if let Err(error) = self.with_store(move |store| store.remove_current(&link)).await {
             tracing::warn!(group = %self.context.group, error, "the release of a retired instance stays on the disk");
         }
@@ -511,7 +524,7 @@ impl<S: Supervisor> InstanceTask<S> {
     }
 
     async fn report_exit(&mut self, reason: String) {
-        self.running = None;
+        self.running_launch = None;
         self.report(ServiceEvent::Exited { reason }).await;
     }
 
@@ -531,10 +544,10 @@ impl<S: Supervisor> InstanceTask<S> {
                 self.report_exit(reason).await
             }
             ProcessState::Restarting(reason) => {
-                self.crash = Some(reason.clone());
+                self.crash_reason = Some(reason.clone());
                 self.report(ServiceEvent::Ending { reason }).await;
                 // The restarts would fail forever if the image has been pruned.
-                if let Some(running) = &self.running
+                if let Some(running) = &self.running_launch
                     && let Err(error) = running.load_image().await
                 {
                     tracing::warn!(group = %self.context.group, error, "the image cannot be loaded again");
@@ -542,11 +555,11 @@ impl<S: Supervisor> InstanceTask<S> {
             }
             ProcessState::Crashed(reason) => self.report(ServiceEvent::Crashed { reason }).await,
             ProcessState::GivenUp(reason) => {
-                self.running = None;
+                self.running_launch = None;
                 self.report(ServiceEvent::GivenUp { reason }).await;
             }
             ProcessState::StoppedByAdmin(reason) => {
-                self.running = None;
+                self.running_launch = None;
                 self.report(ServiceEvent::SwitchedOff { reason }).await;
             }
         }
@@ -581,7 +594,7 @@ mod tests {
             vars: BTreeMap::new(),
             unit,
             hooks: Default::default(),
-            second: None,
+            second_slot: None,
             workers: Vec::new(),
             together: Vec::new(),
             show_release: false,
@@ -592,8 +605,8 @@ mod tests {
             site: None,
             has_custom_directory: true,
             takes_group_env: false,
-            overridden: Vec::new(),
-            group_persist: Vec::new(),
+            overridden_keys: Vec::new(),
+            mesh_persist_paths: Vec::new(),
             former_directory: None,
         };
         let launcher = Launcher {
@@ -603,11 +616,11 @@ mod tests {
             config,
             store: Arc::new(Store::open(&dir.path().join("data")).unwrap()),
             secrets: Default::default(),
-            sharing: Default::default(),
+            path_overlaps: Default::default(),
             notes: Default::default(),
-            draft: Default::default(),
+            view_draft: Default::default(),
             mesh_settings: Default::default(),
-            limits: Default::default(),
+            worker_limits: Default::default(),
         };
         let context = InstanceContext {
             group: group.clone(),

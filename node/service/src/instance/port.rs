@@ -39,7 +39,8 @@ impl<S: Supervisor> InstanceTask<S> {
 
     /// Decides whether a successful probe counts.
     pub(super) async fn check_port(&mut self) -> Result<(), String> {
-        let Some(running) = self.running.as_ref().filter(|_| self.port.is_due()) else {
+        let Some(running) = self.running_launch.as_ref().filter(|_| self.port_check.is_due())
+        else {
             return Ok(());
         };
         let launcher = &self.context.launcher;
@@ -51,35 +52,38 @@ impl<S: Supervisor> InstanceTask<S> {
         else {
             return Ok(());
         };
-        let main = match &running.container {
+        let main_pid = match &running.container {
             Some(container) => container.pid().await,
             None => self.supervisor.main_pid(),
         };
-        let processes = main.map(|main| match launcher.kind.start_method() {
+        let processes = main_pid.map(|main| match launcher.kind.start_method() {
             StartMethod::Shim => ServiceProcesses::Shim(main),
-            StartMethod::GeneratedUnit | StartMethod::DropIn => {
-                ServiceProcesses::Units { main, others: launcher.config.unit_names() }
-            }
+            StartMethod::GeneratedUnit | StartMethod::DropIn => ServiceProcesses::Units {
+                main_pid: main,
+                other_units: launcher.config.unit_names(),
+            },
         });
-        let find_listeners =
-            move || listener::on_port(port, &processes.ok_or("its process does not run")?);
+        let find_listeners = move || {
+            listener::listeners_on_port(port, &processes.ok_or("its process does not run")?)
+        };
         let result = tokio::task::spawn_blocking(find_listeners).await;
         let listeners = match result.unwrap_or_else(|panic| Err(panic.to_string())) {
             Ok(listeners) => listeners,
-            Err(reason) if self.port.is_required() => {
+            Err(reason) if self.port_check.is_required() => {
                 return Err(format!("port {port} answers, and its owner is not known: {reason}"));
             }
             // The next probe checks again.
             Err(_) => return Ok(()),
         };
         let mut addresses = listeners.iter().map(|it| it.address.ip().to_canonical());
-        let local = addresses.clone().min().filter(|_| addresses.all(|it| it.is_loopback()));
+        let loopback_address =
+            addresses.clone().min().filter(|_| addresses.all(|it| it.is_loopback()));
         // If systemd passes the socket, its address was chosen by the server and not by the
         // release.
-        if let Some(address) = local.filter(|_| launcher.shared_socket().is_none()) {
+        if let Some(address) = loopback_address.filter(|_| launcher.shared_socket().is_none()) {
             self.report(ServiceEvent::ListensLocally(address)).await;
         }
-        match self.port.evaluate(&listeners, launcher.config.port_owner.as_deref()) {
+        match self.port_check.evaluate(&listeners, launcher.config.port_owner.as_deref()) {
             PortCheckResult::Passed => Ok(()),
             PortCheckResult::Failed(reason) => Err(reason),
             PortCheckResult::Warned(warning) => {

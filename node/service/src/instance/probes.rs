@@ -16,7 +16,7 @@ use crate::worker_limits::is_halted;
 impl<S: Supervisor> InstanceTask<S> {
     /// Probes the service in the background. Returns the delay until the next probe.
     pub(super) fn start_probe(&mut self) -> Duration {
-        let Some(running) = &self.running else { return CONNECTION_COUNT_INTERVAL };
+        let Some(running) = &self.running_launch else { return CONNECTION_COUNT_INTERVAL };
         let ready = &running.spec.ready;
         if !self.is_probing {
             self.is_probing = true;
@@ -26,7 +26,7 @@ impl<S: Supervisor> InstanceTask<S> {
             let (prober, domain) =
                 (self.prober.clone(), self.context.launcher.mesh_settings.domain());
             let needs_user = matches!(readiness.probe, ReadinessProbe::Command(_))
-                || readiness.question.socket.is_some();
+                || readiness.http_options.socket.is_some();
             let user = if needs_user { self.supervisor.process_user() } else { Ok(None) };
             tokio::spawn(async move {
                 let result = match user {
@@ -47,7 +47,7 @@ impl<S: Supervisor> InstanceTask<S> {
     ) {
         self.is_probing = false;
         if self.warm_up.trusts_probe(self.awake_time())
-            && self.running.as_ref().is_some_and(|running| running.release == release)
+            && self.running_launch.as_ref().is_some_and(|running| running.release == release)
         {
             let result = if result.is_ok() {
                 self.check_port().await.map_err(ProbeFailure::Other)
@@ -58,38 +58,40 @@ impl<S: Supervisor> InstanceTask<S> {
                 self.on_probe_success();
                 self.reconcile_workers().await;
             }
-            let result =
-                result.map_err(|failure| self.crash.clone().map_or(failure, ProbeFailure::Other));
+            let result = result
+                .map_err(|failure| self.crash_reason.clone().map_or(failure, ProbeFailure::Other));
             self.report(ServiceEvent::Probed(result)).await;
-            let is_whole = self
+            let is_checked_as_whole = self
                 .context
                 .agent_check
                 .as_ref()
                 .is_some_and(|agent| agent.is_checked_as_whole(&self.context.group));
             // The other slot may have reported the opposite since.
-            if std::mem::replace(&mut self.is_checked_as_whole, is_whole) != is_whole
-                || self.context.launcher.config.second.is_some()
+            if std::mem::replace(&mut self.is_checked_as_whole, is_checked_as_whole)
+                != is_checked_as_whole
+                || self.context.launcher.config.second_slot.is_some()
             {
-                self.report(ServiceEvent::CheckedAsWhole(is_whole)).await;
+                self.report(ServiceEvent::CheckedAsWhole(is_checked_as_whole)).await;
             }
         }
     }
 
     async fn reconcile_workers(&mut self) {
-        let Some(running) = &self.running else { return };
-        let order = self.context.launcher.limits.lock().await;
-        let lease = order.seat.filter(|_| order.allows_once());
+        let Some(running) = &self.running_launch else { return };
+        let limits = self.context.launcher.worker_limits.lock().await;
+        let lease = limits.singleton_lease.filter(|_| limits.allows_once());
         let state = match is_halted(&self.context.dir.with_file_name(self.context.group.as_str())) {
             true => WorkerState::Running,
             false => self.supervisor.reconcile_workers(running, self.is_in_use(), lease).await,
         };
-        drop(order);
+        drop(limits);
         self.report(ServiceEvent::Workers(state)).await;
     }
 
     fn on_probe_success(&mut self) {
-        (self.was_ready_since_start, self.crash, self.awaiting_ready_since) = (true, None, None);
-        self.warm_up.passed_probe(self.awake_time());
+        (self.was_ready_since_start, self.crash_reason, self.awaiting_ready_since) =
+            (true, None, None);
+        self.warm_up.on_probe_passed(self.awake_time());
         if !std::mem::replace(&mut self.was_ready, true) {
             self.publish_state();
         }

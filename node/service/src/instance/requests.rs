@@ -31,7 +31,7 @@ const FORWARDING_HEADERS: [&str; 3] = ["\nx-forwarded-for:", "\nforwarded:", "\n
 #[derive(Debug)]
 pub(super) struct RequestSniffer {
     socket: Option<Socket>,
-    listen: SocketAddr,
+    listen_address: SocketAddr,
     /// Paths that probes and metrics collectors request.
     monitoring_paths: Vec<String>,
     /// TCP sequence number of the last request on each connection.
@@ -41,12 +41,15 @@ pub(super) struct RequestSniffer {
 
 impl RequestSniffer {
     /// Needs the capability `CAP_NET_RAW`.
-    pub(super) fn watch(listen: SocketAddr, ready_path: Option<String>) -> io::Result<Self> {
-        let socket = watch_packets(&filter(listen.port()))?;
+    pub(super) fn watch(
+        listen_address: SocketAddr,
+        ready_path: Option<String>,
+    ) -> io::Result<Self> {
+        let socket = watch_packets(&bpf_program(listen_address.port()))?;
         let monitoring_paths = ready_path.into_iter().chain(["/metrics".to_owned()]).collect();
         Ok(Self {
             socket: Some(socket),
-            listen,
+            listen_address,
             monitoring_paths,
             last_sequence: HashMap::new(),
             last_request: None,
@@ -74,9 +77,9 @@ impl RequestSniffer {
     /// Distinguishes user requests from health checks. A health check uses a read-only method, has
     /// no forwarding header, and opens a new connection.
     fn is_user_request(&mut self, segment: &TcpSegment<'_>) -> bool {
-        let (to, listen) = (segment.to, self.listen);
-        let is_for_service =
-            to.port() == listen.port() && (listen.ip().is_unspecified() || listen.ip() == to.ip());
+        let (to, listen_address) = (segment.to, self.listen_address);
+        let is_for_service = to.port() == listen_address.port()
+            && (listen_address.ip().is_unspecified() || listen_address.ip() == to.ip());
         let head = String::from_utf8_lossy(segment.data);
         let mut parts = head.lines().next().unwrap_or_default().split(' ');
         let (Some(method), Some(path)) =
@@ -88,9 +91,10 @@ impl RequestSniffer {
             self.last_sequence.clear();
         }
         // A later connection from the same port has a very different sequence number.
-        let earlier = self.last_sequence.entry(segment.from).or_insert(segment.sequence);
-        let is_keep_alive = (1..1 << 20).contains(&segment.sequence.wrapping_sub(*earlier));
-        *earlier = segment.sequence;
+        let previous_sequence = self.last_sequence.entry(segment.from).or_insert(segment.sequence);
+        let is_keep_alive =
+            (1..1 << 20).contains(&segment.sequence.wrapping_sub(*previous_sequence));
+        *previous_sequence = segment.sequence;
         let lowercase = head.to_ascii_lowercase();
         FORWARDING_HEADERS.iter().any(|it| lowercase.contains(it))
             && !self.monitoring_paths.iter().any(|it| it == path && it != "/")
@@ -117,23 +121,25 @@ struct TcpSegment<'a> {
 
 impl<'a> TcpSegment<'a> {
     fn parse(packet: &'a [u8]) -> Option<Self> {
-        fn at<const N: usize>(bytes: &[u8], start: usize) -> Option<[u8; N]> {
+        fn array_at<const N: usize>(bytes: &[u8], start: usize) -> Option<[u8; N]> {
             bytes.get(start..)?.first_chunk().copied()
         }
-        let first = *packet.first()?;
-        let (from, to, header): (IpAddr, IpAddr, _) = match first >> 4 {
+        let first_byte = *packet.first()?;
+        // The first four bits are the IP version. The offsets are those of the addresses in an IPv4
+        // or IPv6 header.
+        let (from, to, header_len): (IpAddr, IpAddr, _) = match first_byte >> 4 {
             4 => (
-                at::<4>(packet, 12)?.into(),
-                at::<4>(packet, 16)?.into(),
-                usize::from(first & 15) * 4,
+                array_at::<4>(packet, 12)?.into(),
+                array_at::<4>(packet, 16)?.into(),
+                usize::from(first_byte & 15) * 4,
             ),
-            _ => (at::<16>(packet, 8)?.into(), at::<16>(packet, 24)?.into(), 40),
+            _ => (array_at::<16>(packet, 8)?.into(), array_at::<16>(packet, 24)?.into(), 40),
         };
-        let tcp = packet.get(header..)?;
+        let tcp = packet.get(header_len..)?;
         Some(Self {
-            from: SocketAddr::new(from, u16::from_be_bytes(at(tcp, 0)?)),
-            to: SocketAddr::new(to, u16::from_be_bytes(at(tcp, 2)?)),
-            sequence: u32::from_be_bytes(at(tcp, 4)?),
+            from: SocketAddr::new(from, u16::from_be_bytes(array_at(tcp, 0)?)),
+            to: SocketAddr::new(to, u16::from_be_bytes(array_at(tcp, 2)?)),
+            sequence: u32::from_be_bytes(array_at(tcp, 4)?),
             data: tcp.get(usize::from(tcp.get(12)? >> 4) * 4..)?,
         })
     }
@@ -141,44 +147,47 @@ impl<'a> TcpSegment<'a> {
 
 /// Returns a classic BPF program that accepts incoming TCP segments for `port` whose payload starts
 /// with an HTTP method.
-fn filter(port: u16) -> Vec<Instruction> {
+fn bpf_program(port: u16) -> Vec<Instruction> {
     /// Offset of the packet type, and the type of an outgoing packet.
     const TYPE: u32 = 0xffff_f004;
     const OUTGOING: u32 = 4;
-    let step = |code, value| (code, 0, 0, value);
+    // Opcodes: `0x20` and `0x30` load a word or a byte at a fixed offset, `0x40`, `0x48` and `0x50`
+    // a word, half word or byte relative to X. `0x01`, `0x07` and `0xb1` set X. `0x0c` adds X,
+    // `0x54` masks, `0x74` shifts right, `0x05` jumps, `0x15` jumps if equal, and `0x06` returns.
+    let instruction = |code, value| (code, 0, 0, value);
     let equals = |value, then_skip, else_skip| (0x15, then_skip, else_skip, value);
-    let refuse = || step(0x06, 0);
+    let reject = || instruction(0x06, 0);
     let mut program = vec![
-        step(0x20, TYPE),
+        instruction(0x20, TYPE),
         equals(OUTGOING, 0, 1),
-        refuse(),
-        step(0x30, 0),
-        step(0x74, 4), // A = the version of IP
+        reject(),
+        instruction(0x30, 0),
+        instruction(0x74, 4), // A = the version of IP
         equals(4, 0, 3),
-        step(0xb1, 0), // X = the length of the header of IPv4
-        step(0x30, 9),
-        step(0x05, 2),
-        step(0x01, 40), // X = that of IPv6
-        step(0x30, 6),
+        instruction(0xb1, 0), // X = the length of the header of IPv4
+        instruction(0x30, 9),
+        instruction(0x05, 2),
+        instruction(0x01, 40), // X = that of IPv6
+        instruction(0x30, 6),
         equals(6, 1, 0), // TCP
-        refuse(),
-        step(0x48, 2),
+        reject(),
+        instruction(0x48, 2),
         equals(port.into(), 1, 0),
-        refuse(),
-        step(0x50, 12),
-        step(0x54, 0xf0),
-        step(0x74, 2),
-        step(0x0c, 0),
-        step(0x07, 0), // X = the beginning of the data
-        step(0x40, 0),
+        reject(),
+        instruction(0x50, 12),
+        instruction(0x54, 0xf0),
+        instruction(0x74, 2),
+        instruction(0x0c, 0),
+        instruction(0x07, 0), // X = the beginning of the data
+        instruction(0x40, 0),
     ];
     for method in METHOD_PREFIXES {
         program.extend([
             equals(u32::from_be_bytes(*method), 0, 1),
-            step(0x06, PACKET_BYTES_MAX.into()),
+            instruction(0x06, PACKET_BYTES_MAX.into()),
         ]);
     }
-    program.push(refuse());
+    program.push(reject());
     program
 }
 
@@ -188,11 +197,11 @@ mod tests {
 
     #[test]
     fn health_checks_and_websocket_frames_are_not_user_requests() {
-        let (listen, monitoring_paths) =
+        let (listen_address, monitoring_paths) =
             ("0.0.0.0:8000".parse().unwrap(), vec!["/ready".to_owned()]);
         let mut requests = RequestSniffer {
             socket: None,
-            listen,
+            listen_address,
             monitoring_paths,
             last_sequence: HashMap::new(),
             last_request: None,

@@ -1,5 +1,5 @@
-//! Runs a visit against an instance: chooses the address to connect to, and collects the service's
-//! output if a page fails.
+//! Runs a visit (baton's own test requests to the service's pages) against an instance: chooses the
+//! address to connect to, and collects the service's output if a page fails.
 
 use std::time::Duration;
 
@@ -29,34 +29,34 @@ impl<S: Supervisor> InstanceTask<S> {
     pub(super) fn start_visit(&self, request: VisitRequest) {
         let launcher = &self.context.launcher;
         let port = launcher.port(self.audience());
-        let target = self.running.as_ref().and_then(|it| visit_target(it, port, &request));
+        let target = self.running_launch.as_ref().and_then(|it| visit_target(it, port, &request));
         let needs_user = target.as_ref().is_some_and(|(_, options)| options.socket.is_some());
         let user = needs_user.then(|| self.supervisor.process_user().ok()).flatten().flatten();
         let unit = (launcher.kind.start_method() != StartMethod::Shim)
             .then(|| launcher.config.slot_unit(launcher.slot).name);
         let (dir, secrets) = (self.context.dir.clone(), launcher.secrets.clone());
         self.report_when_done(async move {
-            let (mut tour, started_at) = (VisitResult::default(), unix_time());
+            let (mut result, started_at) = (VisitResult::default(), unix_time());
             if let Some((authority, options)) = target {
-                let visitor = VisitClient {
+                let client = VisitClient {
                     authority,
                     options,
                     site: request.site,
                     user,
                     timeout: request.timeout,
                 };
-                tour.stops = visitor.visit(&request.pages).await;
+                result.resources = client.visit(&request.pages).await;
             }
-            if !tour.broken_pages().is_empty() {
+            if !result.broken_pages().is_empty() {
                 tokio::time::sleep(LOG_FLUSH_DELAY).await;
-                let read = tokio::task::spawn_blocking(move || match unit {
+                let read_task = tokio::task::spawn_blocking(move || match unit {
                     Some(unit) => journal::lines_since(&unit, started_at),
                     None => logs::tail(&dir, excerpt::INPUT_LINES_MAX).unwrap_or_default(),
                 });
-                let lines = secrets.redact(&read.await.unwrap_or_default().join("\n"));
-                tour.output = excerpt::extract_for_request(&lines, QUOTED_LINES).join("\n");
+                let lines = secrets.redact(&read_task.await.unwrap_or_default().join("\n"));
+                result.output = excerpt::extract_for_request(&lines, QUOTED_LINES).join("\n");
             }
-            ServiceEvent::Visited(request.number, tour)
+            ServiceEvent::Visited(request.number, result)
         });
     }
 }
@@ -69,14 +69,14 @@ fn visit_target(
     request: &VisitRequest,
 ) -> Option<(String, HttpProbeOptions)> {
     let ready = &launch.spec.ready;
-    let probed = match &ready.probe {
+    let probe_authority = match &ready.probe {
         ReadinessProbe::Http(address) => address.parse::<Uri>().ok()?.authority().cloned(),
         ReadinessProbe::Tcp(address) => address.parse().ok(),
         ReadinessProbe::Command(_) | ReadinessProbe::Grpc(_) | ReadinessProbe::Nothing(()) => None,
     };
-    let mut options = ready.question.clone();
+    let mut options = ready.http_options.clone();
     let differs_from_probe = |port: &String| {
-        probed.as_ref().and_then(|it| it.port_u16()) != port.parse().ok()
+        probe_authority.as_ref().and_then(|it| it.port_u16()) != port.parse().ok()
             && launch.kind.has_process()
             && options.socket.is_none()
     };
@@ -86,9 +86,9 @@ fn visit_target(
     {
         Some(port) => {
             options.has_tls = false;
-            format!("{}:{port}", probed.as_ref().map_or("127.0.0.1", |it| it.host()))
+            format!("{}:{port}", probe_authority.as_ref().map_or("127.0.0.1", |it| it.host()))
         }
-        None => probed?.to_string(),
+        None => probe_authority?.to_string(),
     };
     if let Some(site) = &request.site {
         let scheme = if site.is_https { "https" } else { "http" };

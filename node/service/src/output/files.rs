@@ -15,36 +15,36 @@ use baton_api::output::OutputPage;
 type FilePosition = (u64, u64);
 
 pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Result<OutputPage> {
-    let after = page.query.after.as_deref();
+    let after_cursor = page.query.after.as_deref();
     let mut positions: BTreeMap<String, FilePosition> =
-        after.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+        after_cursor.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
     let files = Vec::from_iter(
         directories
             .iter()
             .filter_map(|directory| Some((directory, File::open(directory.join(LOG_FILE)).ok()?))),
     );
-    for (left, (directory, file)) in (1..=files.len()).rev().zip(files) {
+    for (files_left, (directory, file)) in (1..=files.len()).rev().zip(files) {
         let source = directory.file_name().unwrap_or_default().to_string_lossy();
-        let (current, position) =
+        let (metadata, position) =
             (file.metadata()?, positions.entry(source.to_string()).or_default());
-        if after.is_some() {
-            follow(directory, file, position, &source, &mut page)?;
+        if after_cursor.is_some() {
+            read_new_lines(directory, file, position, &source, &mut page)?;
             continue;
         }
-        *position = (current.ino(), current.len());
+        *position = (metadata.ino(), metadata.len());
         // Without timestamps, the files cannot be merged, so each gets an equal share of the page.
-        let share = |used: usize, limit: usize| used + limit.saturating_sub(used) / left;
-        let (lines, bytes) =
+        let share = |used: usize, limit: usize| used + limit.saturating_sub(used) / files_left;
+        let (line_limit, byte_limit) =
             (share(page.lines.len(), page.line_limit()), share(page.bytes, PAGE_BYTES_MAX));
         for line in logs::tail(directory, LINES_MAX as usize)?.iter().rev() {
-            if page.lines.len() >= lines || page.bytes >= bytes {
+            if page.lines.len() >= line_limit || page.bytes >= byte_limit {
                 break;
             }
             page.push_if_matching(None, &source, line.as_bytes());
         }
     }
-    let partial = after.is_some() && (page.has_enough_lines() || page.is_full());
-    if after.is_none() {
+    let partial = after_cursor.is_some() && (page.has_enough_lines() || page.is_full());
+    if after_cursor.is_none() {
         page.lines.reverse();
     }
     Ok(OutputPage {
@@ -56,26 +56,26 @@ pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Re
 }
 
 /// Adds the lines after `position`, even if the shim has rotated the file meanwhile.
-fn follow(
+fn read_new_lines(
     directory: &Path,
-    current: File,
+    current_file: File,
     position: &mut FilePosition,
     source: &str,
     page: &mut PageBuilder<'_>,
 ) -> io::Result<()> {
-    let inode = current.metadata()?.ino();
+    let inode = current_file.metadata()?.ino();
     if position.0 != inode {
-        let old = File::open(directory.join(LOG_FILE_OLD))
+        let rotated_file = File::open(directory.join(LOG_FILE_OLD))
             .ok()
             .filter(|file| file.metadata().is_ok_and(|it| it.ino() == position.0));
-        if let Some(old) = old
-            && !read_from(old, &mut position.1, source, page)?
+        if let Some(rotated_file) = rotated_file
+            && !read_from(rotated_file, &mut position.1, source, page)?
         {
             return Ok(());
         }
         *position = (inode, 0);
     }
-    read_from(current, &mut position.1, source, page).map(drop)
+    read_from(current_file, &mut position.1, source, page).map(drop)
 }
 
 /// Adds the complete lines from `offset` on. Returns whether the page had room for all of them.

@@ -43,15 +43,16 @@ pub(super) fn read(
     // Not `--after-cursor`: if the cursor's entry is gone, some versions skip the next entry
     // instead.
     command.args(start_cursor(&page).map(|it| format!("--cursor={it}")));
-    let mut running =
+    let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     // `journalctl` ends when its output is closed.
-    let read =
-        fill(BufReader::new(running.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?), group, page);
-    match running.wait()?.code() {
+    let result =
+        fill(BufReader::new(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?), group, page);
+    // timeout(1) exits with 126 or 127 if it cannot run `journalctl`.
+    match child.wait()?.code() {
         Some(TIMED_OUT) => Err(io::ErrorKind::TimedOut.into()),
         Some(126 | 127) => Err(io::ErrorKind::NotFound.into()),
-        _ => read,
+        _ => result,
     }
 }
 
@@ -67,17 +68,18 @@ fn fill(
 ) -> io::Result<OutputPage> {
     let (start, is_forward, started) =
         (start_cursor(&page), page.query.after.is_some(), Instant::now());
-    let since = page.query.since.unwrap_or_default().saturating_mul(1_000_000);
-    let (mut near, mut far, mut partial) = (None, start.unwrap_or_default().to_owned(), false);
+    let since_micros = page.query.since.unwrap_or_default().saturating_mul(1_000_000);
+    let (mut first_read_cursor, mut last_read_cursor, mut partial) =
+        (None, start.unwrap_or_default().to_owned(), false);
     let mut line = Vec::new();
     while !partial && (&mut entries).take(ENTRY_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
         let entry: Value = serde_json::from_slice(&std::mem::take(&mut line)).unwrap_or_default();
         let Some(cursor) = entry["__CURSOR"].as_str().filter(|it| Some(*it) != start) else {
             continue;
         };
-        near.get_or_insert_with(|| cursor.to_owned());
+        first_read_cursor.get_or_insert_with(|| cursor.to_owned());
         let time = entry["__REALTIME_TIMESTAMP"].as_str().and_then(|it| it.parse().ok());
-        let is_too_old = time.is_some_and(|it: u64| it < since);
+        let is_too_old = time.is_some_and(|it: u64| it < since_micros);
         if page.has_enough_lines() || (is_too_old && !is_forward) {
             partial = is_forward;
             break;
@@ -85,14 +87,19 @@ fn fill(
         if let Some(source) = source(&entry, group).filter(|_| !is_too_old) {
             page.push_if_matching(time, &source, &message(&entry["MESSAGE"]));
         }
-        cursor.clone_into(&mut far);
+        cursor.clone_into(&mut last_read_cursor);
         partial = page.is_full() || started.elapsed() >= SEARCH_DURATION;
     }
-    let (mut lines, near) = (page.lines, near.unwrap_or_else(|| far.clone()));
+    let (mut lines, first_read_cursor) =
+        (page.lines, first_read_cursor.unwrap_or_else(|| last_read_cursor.clone()));
     if !is_forward {
         lines.reverse();
     }
-    let (first, last) = if is_forward { (near, far) } else { (far, near) };
+    let (first, last) = if is_forward {
+        (first_read_cursor, last_read_cursor)
+    } else {
+        (last_read_cursor, first_read_cursor)
+    };
     Ok(OutputPage { lines, first, last, partial })
 }
 
@@ -102,15 +109,15 @@ fn source(entry: &Value, group: &GroupName) -> Option<String> {
     if entry["OBJECT_SYSTEMD_UNIT"] == nginx_log_unit(group) {
         return Some(NGINX_SOURCE.to_owned());
     }
-    let own = entry["_SYSTEMD_UNIT"].as_str().filter(|it| *it != "init.scope");
-    let unit = own.or(entry["UNIT"].as_str()).unwrap_or_default();
-    // systemd would add three lines to each run.
-    let is_routine = own.is_none() && entry["PRIORITY"] == "6";
+    let writer_unit = entry["_SYSTEMD_UNIT"].as_str().filter(|it| *it != "init.scope");
+    let unit = writer_unit.or(entry["UNIT"].as_str()).unwrap_or_default();
+    // Priority 6 is "info". systemd would add three such lines to each run.
+    let is_routine = writer_unit.is_none() && entry["PRIORITY"] == "6";
     if let Some((unit_group, title)) = task::parse_unit_name(unit) {
         return (unit_group == group.as_str() && !is_routine).then_some(title);
     }
     if unit == build_log_unit(group) {
-        return own.map(|_| BUILD_SOURCE.to_owned());
+        return writer_unit.map(|_| BUILD_SOURCE.to_owned());
     }
     let unit = unit.strip_suffix(".service").unwrap_or(unit);
     Some(unit.strip_prefix("baton-").unwrap_or(unit).to_owned())

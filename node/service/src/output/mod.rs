@@ -46,11 +46,11 @@ pub fn validate(query: &OutputQuery) -> Result<(), String> {
 }
 
 /// Reads a page. This also works on a server outside the group, which may have run builds for it.
-/// Blocks.
+/// Does blocking I/O.
 pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<OutputPage, String> {
     let (page, settings) = (PageBuilder::new(query)?, config.groups.get(group));
     match settings
-        .and_then(|it| ServiceKind::from_config(it, InitSystem::detect()))
+        .and_then(|group_config| ServiceKind::from_config(group_config, InitSystem::detect()))
         .map(ServiceKind::start_method)
     {
         Some(StartMethod::Shim) => {
@@ -72,13 +72,13 @@ pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<O
     }
 }
 
-/// Returns the last lines of a group in the journal, the oldest first. Blocks.
+/// Returns the last lines of a group in the journal, the oldest first. Does blocking I/O.
 pub(crate) fn tail(group: &GroupName, settings: &GroupConfig, max_lines: usize) -> Vec<String> {
     let (units, mut lines, mut before) = (units(group, Some(settings)), Vec::new(), None);
-    while let Some(missing) =
+    while let Some(missing_count) =
         max_lines.checked_sub(lines.len()).and_then(|it| u32::try_from(it).ok())
     {
-        let query = OutputQuery { lines: Some(missing), before, ..OutputQuery::default() };
+        let query = OutputQuery { lines: Some(missing_count), before, ..OutputQuery::default() };
         let page =
             PageBuilder::new(&query).ok().and_then(|it| journal::read(group, &units, it).ok());
         let Some(page) = page.filter(|it| !it.lines.is_empty()) else { break };
@@ -110,8 +110,8 @@ pub fn nginx_log_unit(group: &GroupName) -> String {
 }
 
 fn units(group: &GroupName, settings: Option<&GroupConfig>) -> Vec<String> {
-    let own = settings.into_iter().flat_map(GroupConfig::unit_patterns);
-    own.chain(task::patterns(group)).chain([build_log_unit(group)]).collect()
+    let service_units = settings.into_iter().flat_map(GroupConfig::unit_patterns);
+    service_units.chain(task::patterns(group)).chain([build_log_unit(group)]).collect()
 }
 
 struct PageBuilder<'a> {
@@ -133,11 +133,11 @@ impl<'a> PageBuilder<'a> {
         let pattern = query.grep.as_ref().map(|text| {
             // As `journalctl --grep` does.
             let ignores_case = !text.chars().any(char::is_uppercase);
-            let built = RegexBuilder::new(text).case_insensitive(ignores_case).size_limit(PATTERN_BYTES_MAX).build();
+            let regex = RegexBuilder::new(text).case_insensitive(ignores_case).size_limit(PATTERN_BYTES_MAX).build();
             // Only the last line of the error is kept. The earlier ones draw the position of the
             // mistake.
-            let built = built.map_err(|error| error.to_string().rsplit("error: ").next().unwrap_or_default().to_owned());
-            built.map_err(|error| format!("{text:?} is no regular expression: {error}. To find a sign such as ( or [, write \\ before it"))
+            let regex = regex.map_err(|error| error.to_string().rsplit("error: ").next().unwrap_or_default().to_owned());
+            regex.map_err(|error| format!("{text:?} is no regular expression: {error}. To find a sign such as ( or [, write \\ before it"))
         });
         Ok(Self { query, pattern: pattern.transpose()?, lines: Vec::new(), bytes: 0 })
     }

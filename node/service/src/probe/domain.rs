@@ -29,7 +29,7 @@ impl DomainProber {
         domain: Option<String>,
         (tree, user, secrets): (&Path, Option<ProcessUser>, &SecretRedactor),
     ) -> Result<(), ProbeFailure> {
-        let Some((public, domain)) =
+        let Some((domain_probe, domain)) =
             domain.and_then(|domain| Some((with_domain(ready, &domain)?, domain)))
         else {
             return probe(ready, tree, user, secrets).await;
@@ -40,7 +40,7 @@ impl DomainProber {
                 return result;
             }
         }
-        let result = probe(&public, tree, user, secrets).await;
+        let result = probe(&domain_probe, tree, user, secrets).await;
         let is_rejected = matches!(result, Err(ProbeFailure::Rejected(_)));
         self.needs_domain.store(!is_rejected, Ordering::Relaxed);
         result.map_err(|failure| match failure {
@@ -54,14 +54,18 @@ impl DomainProber {
 
 fn with_domain(ready: &Readiness, domain: &str) -> Option<Readiness> {
     if !matches!(ready.probe, ReadinessProbe::Http(_))
-        || ready.question.headers.contains_key("host")
+        || ready.http_options.headers.contains_key("host")
     {
         return None;
     }
-    let mut public = ready.clone();
-    public.question.headers.insert("host".to_owned(), domain.to_owned());
-    public.question.headers.entry("x-forwarded-proto".to_owned()).or_insert("https".to_owned());
-    Some(public)
+    let mut domain_probe = ready.clone();
+    domain_probe.http_options.headers.insert("host".to_owned(), domain.to_owned());
+    domain_probe
+        .http_options
+        .headers
+        .entry("x-forwarded-proto".to_owned())
+        .or_insert("https".to_owned());
+    Some(domain_probe)
 }
 
 #[cfg(test)]

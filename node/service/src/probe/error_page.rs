@@ -13,16 +13,16 @@ pub(super) fn visible_text(page: &str) -> String {
             .unwrap_or_default()
             .to_owned();
     }
-    let (mut parts, mut open_invisible): (Vec<String>, _) = (Vec::new(), None);
-    for (tag, after) in page.split('<').filter_map(|part| part.split_once('>')) {
+    let (mut parts, mut open_invisible_element): (Vec<String>, _) = (Vec::new(), None);
+    for (tag, text_after_tag) in page.split('<').filter_map(|part| part.split_once('>')) {
         let name = tag.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
-        open_invisible = match open_invisible {
+        open_invisible_element = match open_invisible_element {
             Some(open) if name.strip_prefix('/') != Some(open) => Some(open),
             _ => INVISIBLE_ELEMENTS.into_iter().find(|it| *it == name),
         };
-        let part = after.split_whitespace().collect::<Vec<_>>().join(" ");
+        let part = text_after_tag.split_whitespace().collect::<Vec<_>>().join(" ");
         // The heading usually repeats the title.
-        if open_invisible.is_none() && !part.is_empty() && parts.last() != Some(&part) {
+        if open_invisible_element.is_none() && !part.is_empty() && parts.last() != Some(&part) {
             parts.push(part);
         }
     }

@@ -51,13 +51,13 @@ async fn check(
         .header("user-agent", "baton")
         .body(Full::new(Bytes::from([&[0], &length[..], &payload].concat())))
         .map_err(|error| format!("{address}: {error}"))?;
-    let failed =
+    let http2_error =
         |error: hyper::Error| format!("{address} does not answer in HTTP/2 without TLS ({error})");
     let stream = TokioIo::new(stream);
     let (mut sender, connection) =
-        http2::handshake(TokioExecutor::new(), stream).await.map_err(failed)?;
+        http2::handshake(TokioExecutor::new(), stream).await.map_err(http2_error)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
+    let (head, body) = sender.send_request(request).await.map_err(http2_error)?.into_parts();
     if !head.status.is_success() {
         return Err(format!("status {}, and no answer of gRPC", head.status.as_u16()));
     }
@@ -75,6 +75,8 @@ fn evaluate(trailers: &HeaderMap, body: &[u8], service: &str) -> Result<(), Stri
     let field = |name| trailers.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
     let response =
         body.get(FRAME_HEADER_BYTES..).and_then(|it| HealthCheckResponse::decode(it).ok());
+    // The gRPC status codes are 0 (OK), 5 (NOT_FOUND) and 12 (UNIMPLEMENTED). The health status is
+    // 1 (SERVING) or 2 (NOT_SERVING).
     match (field("grpc-status"), response.map(|it| it.status)) {
         ("0", Some(1)) => Ok(()),
         ("0", Some(2)) => Err("the health service says NOT_SERVING".to_owned()),

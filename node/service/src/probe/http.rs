@@ -37,6 +37,7 @@ pub(super) async fn probe(
     if options.statuses.is_empty() && redirects_to_login(address, &response) {
         return Ok(());
     }
+    // These statuses may mean that the service rejects the host name or the scheme.
     let is_rejection = matches!(response.status().as_u16(), 300..=400 | 403 | 421);
     let failure = if is_rejection { ProbeFailure::Rejected } else { ProbeFailure::Other };
     evaluate(response, options, secrets).await.map_err(failure)
@@ -115,9 +116,9 @@ async fn connect_to_service(
     path: &str,
     user: Option<ProcessUser>,
 ) -> Result<UnixStream, ProbeFailure> {
-    let failed = |error| connect_failure(&format!("{path}: "), &error);
-    let stream = UnixStream::connect(path).await.map_err(failed)?;
-    let listener = stream.peer_cred().map_err(failed)?;
+    let to_failure = |error| connect_failure(&format!("{path}: "), &error);
+    let stream = UnixStream::connect(path).await.map_err(to_failure)?;
+    let listener = stream.peer_cred().map_err(to_failure)?;
     // The peer credentials identify the process that called `listen`, which is systemd for a unit
     // with a `.socket`.
     let is_socket_activated = || {
@@ -151,11 +152,11 @@ fn owns_socket(process: u32, stream: &UnixStream) -> bool {
         let (flags, inode) = (columns.nth(3)?, columns.nth(2)?);
         (flags == LISTENS && columns.next().is_none()).then(|| inode.parse::<u64>().ok())?
     };
-    let (mut listening, own) = (
+    let (mut listening_inodes, process_inodes) = (
         table.lines().filter_map(inode).peekable(),
         processes::sockets(process).unwrap_or_default(),
     );
-    listening.peek().is_some() && listening.all(|it| own.contains(&it))
+    listening_inodes.peek().is_some() && listening_inodes.all(|it| process_inodes.contains(&it))
 }
 
 async fn exchange(

@@ -40,7 +40,7 @@ pub async fn probe(
     let attempt = async {
         match &ready.probe {
             ReadinessProbe::Http(address) => {
-                http::probe(address, &ready.question, user, secrets).await
+                http::probe(address, &ready.http_options, user, secrets).await
             }
             ReadinessProbe::Grpc(target) => grpc::probe(target, secrets).await,
             ReadinessProbe::Tcp(address) => connect(address).await.map(drop),
@@ -194,15 +194,15 @@ mod tests {
             }
         });
         let mut ready = Readiness::with_probe(ReadinessProbe::Http("http://localhost/".to_owned()));
-        ready.question.socket = Some(path.display().to_string());
-        ready.question.statuses = vec![401];
+        ready.http_options.socket = Some(path.display().to_string());
+        ready.http_options.statuses = vec![401];
         let ask = async |ready: &Readiness, user| {
             super::probe(ready, Path::new("/"), user, &SecretRedactor::default())
                 .await
                 .map_err(|failure| failure.to_string())
         };
         assert!(ask(&ready, None).await.unwrap_err().ends_with("set host under [ready]"));
-        ready.question.headers.insert("host".to_owned(), "shop.example".to_owned());
+        ready.http_options.headers.insert("host".to_owned(), "shop.example".to_owned());
         assert_eq!(ask(&ready, None).await, Ok(()));
         let refused =
             ask(&ready, Some(ProcessUser::from_name("nobody").unwrap())).await.unwrap_err();

@@ -36,22 +36,23 @@ fn programs(spec: &ServiceSpec) -> impl Iterator<Item = (&str, Necessity)> {
         ReadinessProbe::Command(command) => Some(command),
         _ => None,
     };
-    let certain = spec
+    let required_commands = spec
         .processes()
         .map(|it| &it.command)
         .chain(spec.tasks.iter().map(|it| &it.command))
         .chain(probe);
-    let all = certain
+    let commands = required_commands
         .map(|it| (it, Necessity::Certain))
         .chain(spec.jobs.iter().map(|it| (&it.command, Necessity::Likely)));
-    all.filter_map(|(command, necessity)| Some((command.first()?.as_str(), necessity)))
+    commands
+        .filter_map(|(command, necessity)| Some((command.first()?.as_str(), necessity)))
         .filter(|(program, _)| !program.contains('$') && spec.container.is_none())
 }
 
 fn add_program(requirements: &mut ReleaseRequirements, program: &str, necessity: Necessity) {
-    let is_of_system =
+    let is_system_program =
         !program.contains('/') || SYSTEM_DIRS.iter().any(|it| program.starts_with(it));
-    if is_of_system || program.starts_with("/usr/local/bin/") {
+    if is_system_program || program.starts_with("/usr/local/bin/") {
         requirements
             .programs
             .entry(program.to_owned())
@@ -114,7 +115,7 @@ pub fn for_build(file: &ServiceFile, build: &BuildSpec) -> ReleaseRequirements {
             .collect(),
         BuildRecipe::Image(_) => Vec::new(),
     };
-    for (at, program) in programs
+    for (index, program) in programs
         .into_iter()
         .enumerate()
         .filter(|(_, program)| is_well_known(program) && !is_bundled(file, program))
@@ -123,13 +124,13 @@ pub fn for_build(file: &ServiceFile, build: &BuildSpec) -> ReleaseRequirements {
         add_program(
             &mut requirements,
             program,
-            if at == 0 { Necessity::Certain } else { Necessity::Likely },
+            if index == 0 { Necessity::Certain } else { Necessity::Likely },
         );
     }
     requirements
 }
 
-/// Returns the requirements of the release whose files are in `tree`. Blocks.
+/// Returns the requirements of the release whose files are in `tree`. Does blocking I/O.
 pub fn for_release(spec: &ServiceSpec, tree: &Path) -> ReleaseRequirements {
     let packages = load_service_file(tree).map(|it| it.runtime.packages).unwrap_or_default();
     let mut scanner = DependencyScanner {
@@ -155,24 +156,24 @@ struct DependencyScanner<'a> {
 
 #[derive(Default)]
 struct ElfDependencies {
-    processor: Option<&'static str>,
+    architecture: Option<&'static str>,
     libraries: Vec<String>,
     directories: Vec<String>,
-    glibc: Option<u32>,
+    glibc_minor_version: Option<u32>,
 }
 
 impl DependencyScanner<'_> {
     fn scan_program(&mut self, program: &str, necessity: Necessity) {
-        let of_runtimes = runtime::bin_directories(self.tree)
+        let runtime_dirs = runtime::bin_directories(self.tree)
             .into_iter()
             .filter(|_| self.spec.has_runtime && !program.contains('/'));
         let mut candidates = [String::new()]
             .into_iter()
-            .chain(of_runtimes)
+            .chain(runtime_dirs)
             .chain((!program.contains('/')).then(|| runtime::NODE_BIN_DIR.to_owned()))
             .map(|it| self.tree.join(it).join(program));
         match candidates.find(|path| !program.starts_with('/') && path.is_file()) {
-            Some(bundled) => self.scan_file(&bundled, necessity),
+            Some(bundled_program) => self.scan_file(&bundled_program, necessity),
             None => add_program(&mut self.requirements, program, necessity),
         }
     }
@@ -191,10 +192,10 @@ impl DependencyScanner<'_> {
         }) else {
             return;
         };
-        let mut start = Vec::new();
-        let _ =
-            File::open(&path).and_then(|file| file.take(LINE_BYTES_MAX).read_to_end(&mut start));
-        if let Some(script) = String::from_utf8_lossy(&start).strip_prefix("#!") {
+        let mut first_bytes = Vec::new();
+        let _ = File::open(&path)
+            .and_then(|file| file.take(LINE_BYTES_MAX).read_to_end(&mut first_bytes));
+        if let Some(script) = String::from_utf8_lossy(&first_bytes).strip_prefix("#!") {
             let mut args = script
                 .lines()
                 .next()
@@ -211,8 +212,12 @@ impl DependencyScanner<'_> {
             }
             return;
         }
-        let ElfDependencies { processor, libraries, directories, glibc } =
-            read_elf(&path).unwrap_or_default();
+        let ElfDependencies {
+            architecture: processor,
+            libraries,
+            directories,
+            glibc_minor_version: glibc,
+        } = read_elf(&path).unwrap_or_default();
         self.requirements.processor = self
             .requirements
             .processor
@@ -223,13 +228,14 @@ impl DependencyScanner<'_> {
         // The loader may also search absolute run paths, and `LD_LIBRARY_PATH`.
         let has_other_search_paths = directories.iter().any(|it| !it.contains("ORIGIN"))
             || self.spec.processes().any(|it| it.env.contains_key("LD_LIBRARY_PATH"));
-        let bundled = directories.iter().map(|directory| {
+        let library_dirs = directories.iter().map(|directory| {
             PathBuf::from(directory.replace("${ORIGIN}", &origin).replace("$ORIGIN", &origin))
         });
-        let bundled = Vec::from_iter(bundled.chain([self.tree.join(DIRECTORY).join("lib")]));
+        let library_dirs =
+            Vec::from_iter(library_dirs.chain([self.tree.join(DIRECTORY).join("lib")]));
         for library in libraries {
-            match bundled.iter().find_map(|it| self.resolve_in_tree(&it.join(&library))) {
-                Some(found) => self.scan_file(&found, necessity),
+            match library_dirs.iter().find_map(|it| self.resolve_in_tree(&it.join(&library))) {
+                Some(library_path) => self.scan_file(&library_path, necessity),
                 None => {
                     let necessity =
                         if has_other_search_paths { Necessity::Likely } else { necessity };
@@ -246,7 +252,7 @@ impl DependencyScanner<'_> {
 
 fn read_elf(path: &Path) -> Option<ElfDependencies> {
     let mut file = ElfStream::<AnyEndian, _>::open_stream(File::open(path).ok()?).ok()?;
-    let processor = match file.ehdr.e_machine {
+    let architecture = match file.ehdr.e_machine {
         EM_X86_64 => Some("amd64"),
         EM_AARCH64 => Some("arm64"),
         EM_ARM => Some("arm"),
@@ -254,30 +260,30 @@ fn read_elf(path: &Path) -> Option<ElfDependencies> {
         EM_RISCV => Some("riscv64"),
         _ => None,
     };
-    let mut found = ElfDependencies { processor, ..ElfDependencies::default() };
+    let mut dependencies = ElfDependencies { architecture, ..ElfDependencies::default() };
     let entries =
         Vec::from_iter(file.dynamic().ok()?.into_iter().flatten().map(|it| (it.d_tag, it.d_val())));
     let symbols = file.section_headers().iter().find(|it| it.sh_type == SHT_DYNSYM);
-    let Some(names) =
+    let Some(string_section) =
         symbols.and_then(|section| file.section_headers().get(section.sh_link as usize)).copied()
     else {
-        return Some(found);
+        return Some(dependencies);
     };
-    let (bytes, _) = file.section_data(&names).ok()?;
+    let (bytes, _) = file.section_data(&string_section).ok()?;
     let versions = bytes.split(|it| *it == 0).filter_map(|symbol| {
         str::from_utf8(symbol.strip_prefix(b"GLIBC_2.")?).ok()?.split('.').next()?.parse().ok()
     });
-    found.glibc = versions.max();
+    dependencies.glibc_minor_version = versions.max();
     for (tag, offset) in entries.into_iter().take(FILES_MAX) {
         let table = StringTable::new(bytes);
         let text = usize::try_from(offset).ok().and_then(|it| table.get(it).ok());
         match tag {
-            DT_NEEDED => found.libraries.extend(text.map(str::to_owned)),
-            DT_RPATH | DT_RUNPATH => found
+            DT_NEEDED => dependencies.libraries.extend(text.map(str::to_owned)),
+            DT_RPATH | DT_RUNPATH => dependencies
                 .directories
                 .extend(text.into_iter().flat_map(|it| it.split(':')).map(str::to_owned)),
             _ => {}
         }
     }
-    Some(found)
+    Some(dependencies)
 }

@@ -74,9 +74,11 @@ const LIBRARY_DIRS: [&str; 4] = ["/lib", "/usr/lib", "/lib64", "/usr/lib64"];
 #[serde(default)]
 pub struct RequirementsReport {
     /// Message that lists what is missing for sure, and how to install it.
-    pub certain: Option<String>,
+    #[serde(rename = "certain")]
+    pub missing_message: Option<String>,
     /// Warnings about missing things that the release may need.
-    pub doubts: Vec<String>,
+    #[serde(rename = "doubts")]
+    pub warnings: Vec<String>,
     /// Major and minor version of each runtime that the release takes from the system.
     pub versions: BTreeMap<String, String>,
 }
@@ -89,18 +91,20 @@ pub(super) fn is_well_known(program: &str) -> bool {
 /// Returns the architectures whose executables run here, the native one first. Empty if unknown.
 pub fn supported_architectures() -> Vec<String> {
     let uname = rustix::system::uname();
-    let own = ARCHITECTURES.iter().find(|(name, _)| name.as_bytes() == uname.machine().to_bytes());
+    let native_cpu =
+        ARCHITECTURES.iter().find(|(name, _)| name.as_bytes() == uname.machine().to_bytes());
     let is_emulated = |(name, _): &&(&str, _)| {
-        own.is_some() && Path::new(EMULATORS).join(format!("qemu-{name}")).exists()
+        native_cpu.is_some() && Path::new(EMULATORS).join(format!("qemu-{name}")).exists()
     };
-    let all = own.into_iter().chain(ARCHITECTURES.iter().filter(is_emulated));
-    all.flat_map(|(_, images)| images.iter().map(ToString::to_string)).collect()
+    let cpus = native_cpu.into_iter().chain(ARCHITECTURES.iter().filter(is_emulated));
+    cpus.flat_map(|(_, images)| images.iter().map(ToString::to_string)).collect()
 }
 
 fn find_executable(program: &str) -> Option<PathBuf> {
     // Without systemd, a service inherits the daemon's `PATH`.
-    let own = std::env::var_os("PATH").unwrap_or_default();
-    let directories = SYSTEM_PATH.map(PathBuf::from).into_iter().chain(std::env::split_paths(&own));
+    let daemon_path = std::env::var_os("PATH").unwrap_or_default();
+    let directories =
+        SYSTEM_PATH.map(PathBuf::from).into_iter().chain(std::env::split_paths(&daemon_path));
     directories.map(|it| it.join(program)).find(|it| it.is_absolute() && it.is_file())
 }
 
@@ -131,10 +135,10 @@ fn parse_version(program: &str, text: &str) -> Option<String> {
 
 /// Returns the installed packages in dpkg's status file, and the names that they provide.
 pub(super) fn installed_packages(list: &str) -> BTreeSet<&str> {
-    let present = list.split("\n\n").filter(|paragraph| {
+    let installed_entries = list.split("\n\n").filter(|paragraph| {
         paragraph.lines().any(|line| line.starts_with("Status: ") && line.ends_with(" installed"))
     });
-    let names = present
+    let names = installed_entries
         .flat_map(str::lines)
         .filter_map(|line| line.strip_prefix("Package: ").or(line.strip_prefix("Provides: ")));
     names.flat_map(|it| it.split(',')).filter_map(|it| it.split_whitespace().next()).collect_set()
@@ -152,7 +156,7 @@ pub(super) fn package_of(library: &str) -> String {
 struct MissingItem {
     name: String,
     package: String,
-    need: Necessity,
+    necessity: Necessity,
 }
 
 fn describe(verb: &str, items: &[&MissingItem]) -> Option<String> {
@@ -172,22 +176,26 @@ fn describe(verb: &str, items: &[&MissingItem]) -> Option<String> {
             None => format!(". Install what Debian calls {packages}"),
         }
     });
-    let own = (!tools.is_empty()).then(|| {
+    let bundling_advice = (!tools.is_empty()).then(|| {
         format!(
             ". baton can also bring {}: see [runtime] in baton config example baton.toml",
             Vec::from_iter(tools).join(", ")
         )
     });
     (!items.is_empty()).then(|| {
-        format!("{verb} {names}{}{}", install.unwrap_or_default(), own.unwrap_or_default())
+        format!(
+            "{verb} {names}{}{}",
+            install.unwrap_or_default(),
+            bundling_advice.unwrap_or_default()
+        )
     })
 }
 
 impl RequirementsReport {
     /// Checks the requirements of a `subject`, such as "the release", against this server.
     pub async fn check(subject: &str, requirements: &ReleaseRequirements) -> Self {
-        let (mut items, mut found) = (Vec::new(), Self::default());
-        for (program, need) in requirements.programs.iter().take(NAMES_MAX) {
+        let (mut items, mut report) = (Vec::new(), Self::default());
+        for (program, necessity) in requirements.programs.iter().take(NAMES_MAX) {
             let name = program.rsplit('/').next().unwrap_or_default();
             if program.contains('/')
                 && !SYSTEM_PATH.iter().any(|it| *program == format!("{it}/{name}"))
@@ -200,71 +208,80 @@ impl RequirementsReport {
                     .find(|(it, _)| *it == name)
                     .map_or(name, |(_, it)| it)
                     .to_owned();
-                items.push(MissingItem { name: program.clone(), package, need: *need });
-            } else if VERSIONED_RUNTIMES.contains(&name) && !found.versions.contains_key(name) {
+                items.push(MissingItem { name: program.clone(), package, necessity: *necessity });
+            } else if VERSIONED_RUNTIMES.contains(&name) && !report.versions.contains_key(name) {
                 let version = run_unprivileged(program, "--version")
                     .await
                     .and_then(|it| parse_version(name, &it));
-                found.versions.extend(version.map(|it| (name.to_owned(), it)));
+                report.versions.extend(version.map(|it| (name.to_owned(), it)));
             }
         }
         // Without the output of glibc's `ldconfig`, nothing is known about libraries.
         if !requirements.libraries.is_empty()
             && let Some(list) = run_unprivileged("ldconfig", "-p").await
         {
-            let known = list.lines().filter_map(|it| it.split_whitespace().next()).collect_set();
+            let cached_libraries =
+                list.lines().filter_map(|it| it.split_whitespace().next()).collect_set();
             let is_here = |name: &str| {
-                known.contains(name)
+                cached_libraries.contains(name)
                     || name.contains('/')
                     || LIBRARY_DIRS.iter().any(|it| Path::new(it).join(name).exists())
             };
             let missing =
                 requirements.libraries.iter().take(NAMES_MAX).filter(|(name, _)| !is_here(name));
-            items.extend(missing.map(|(name, need)| MissingItem {
+            items.extend(missing.map(|(name, necessity)| MissingItem {
                 name: name.clone(),
                 package: package_of(name),
-                need: *need,
+                necessity: *necessity,
             }));
         }
         if !requirements.packages.is_empty() {
             let list = tokio::fs::read(DPKG_STATUS).await.unwrap_or_default();
-            let (list, listed) =
+            let (list, required_packages) =
                 (String::from_utf8_lossy(&list), requirements.packages.iter().take(NAMES_MAX));
             // Distributions without dpkg have other package names.
-            let (present, need) = (
+            let (installed, necessity) = (
                 installed_packages(&list),
                 if list.trim().is_empty() { Necessity::Likely } else { Necessity::Certain },
             );
-            items.extend(listed.filter(|it| !present.contains(it.as_str())).map(|package| {
-                MissingItem { name: package.clone(), package: package.clone(), need }
-            }));
+            items.extend(required_packages.filter(|it| !installed.contains(it.as_str())).map(
+                |package| MissingItem {
+                    name: package.clone(),
+                    package: package.clone(),
+                    necessity,
+                },
+            ));
         }
         if let Some(required) = requirements.glibc {
-            let own = run_unprivileged("getconf", "GNU_LIBC_VERSION").await.and_then(|text| {
-                parse_version("glibc", &text)?.strip_prefix("2.")?.parse::<u32>().ok()
-            });
-            found.doubts.extend(own.filter(|it| *it < required).map(|own| {
+            let local_glibc =
+                run_unprivileged("getconf", "GNU_LIBC_VERSION").await.and_then(|text| {
+                    parse_version("glibc", &text)?.strip_prefix("2.")?.parse::<u32>().ok()
+                });
+            report.warnings.extend(local_glibc.filter(|it| *it < required).map(|local_version| {
                 format!(
-                    "{subject} has a program for glibc 2.{required}, and this system has 2.{own}"
+                    "{subject} has a program for glibc 2.{required}, and this system has 2.{local_version}"
                 )
             }));
         }
-        let (certain, likely): (Vec<_>, Vec<_>) =
-            items.iter().partition(|it| it.need == Necessity::Certain);
-        found.doubts.extend(describe(&format!("{subject} may need"), &likely));
-        let own = supported_architectures();
-        let other =
-            requirements.processor.as_ref().zip(own.first()).filter(|(it, _)| !own.contains(it));
-        let other = other.map(|(built, own)| {
+        let (certain_items, likely_items): (Vec<_>, Vec<_>) =
+            items.iter().partition(|it| it.necessity == Necessity::Certain);
+        report.warnings.extend(describe(&format!("{subject} may need"), &likely_items));
+        let architectures = supported_architectures();
+        let mismatch = requirements
+            .processor
+            .as_ref()
+            .zip(architectures.first())
+            .filter(|(it, _)| !architectures.contains(it));
+        let mismatch_message = mismatch.map(|(release_architecture, native_architecture)| {
             format!(
-                "{subject} is built for {}, and the CPU is {own}. Build it on such a machine",
-                built.escape_debug()
+                "{subject} is built for {}, and the CPU is {native_architecture}. Build it on such a machine",
+                release_architecture.escape_debug()
             )
         });
-        found.certain = other
+        report.missing_message = mismatch_message
             .into_iter()
-            .chain(describe(&format!("{subject} needs"), &certain))
-            .reduce(|all, next| format!("{all}; {next}"));
-        found
+            .chain(describe(&format!("{subject} needs"), &certain_items))
+            .reduce(|message, next| format!("{message}; {next}"));
+        report
     }
 }

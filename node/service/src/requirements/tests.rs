@@ -26,16 +26,16 @@ async fn missing_executables_and_libraries_share_one_message() {
         &for_release(&parse(&text).unwrap().spec.unwrap(), tree.path()),
     )
     .await;
-    let certain = missing.certain.unwrap();
+    let certain = missing.missing_message.unwrap();
     assert!(
         certain.starts_with("it needs no-such-tool, libq.so.7.")
             && certain.ends_with(" libq7 no-such-tool"),
         "{certain}"
     );
     assert!(
-        missing.doubts.concat().starts_with("it may need no-such-shell"),
+        missing.warnings.concat().starts_with("it may need no-such-shell"),
         "{:?}",
-        missing.doubts
+        missing.warnings
     );
 }
 

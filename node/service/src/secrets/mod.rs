@@ -45,20 +45,20 @@ struct KnownSecrets {
 impl SecretRedactor {
     /// Registers the files and credentials that `environments` name.
     pub fn new<'a>(environments: impl Iterator<Item = &'a UnitEnvironment>) -> Self {
-        let mut known = KnownSecrets::default();
+        let mut secrets = KnownSecrets::default();
         for UnitEnvironment { file, command, credentials, .. } in environments {
-            known.env_files.extend(file.clone());
-            known.env_files.extend((!command.is_empty()).then(|| ENV_OUTPUT_DIR.into()));
-            known.credentials.extend(credentials.clone());
+            secrets.env_files.extend(file.clone());
+            secrets.env_files.extend((!command.is_empty()).then(|| ENV_OUTPUT_DIR.into()));
+            secrets.credentials.extend(credentials.clone());
         }
-        Self(Arc::new(Mutex::new(known)))
+        Self(Arc::new(Mutex::new(secrets)))
     }
 
     /// Adds files with `NAME=value` lines, and remembers the current values of all files.
     pub fn add_files(&self, files: impl IntoIterator<Item = PathBuf>) {
-        let mut known = self.lock();
-        known.env_files.extend(files);
-        known.refresh();
+        let mut secrets = self.lock();
+        secrets.env_files.extend(files);
+        secrets.refresh();
     }
 
     pub fn add_values<'a>(&self, variables: impl Iterator<Item = (&'a String, &'a str)>) {
@@ -79,26 +79,31 @@ impl SecretRedactor {
     }
 
     fn replace_secrets(&self, text: &str) -> String {
-        let mut known = self.lock();
-        known.refresh();
+        let mut secrets = self.lock();
+        secrets.refresh();
         let ranges =
             |(value, name)| find_occurrences(text, value).into_iter().map(move |it| (it, name));
-        let mut found: Vec<(Range<usize>, &String)> = known
+        let mut occurrences: Vec<(Range<usize>, &String)> = secrets
             .names_by_value
             .iter()
             .map(|(value, name)| (value.as_str(), name))
             .flat_map(ranges)
             .collect();
-        found.sort_by_key(|(range, _)| (range.start, core::cmp::Reverse(range.end)));
-        let (mut redacted, mut done) = (String::new(), 0);
-        for (range, name) in found {
-            if range.end > done {
+        occurrences.sort_by_key(|(range, _)| (range.start, core::cmp::Reverse(range.end)));
+        let (mut redacted, mut copied_len) = (String::new(), 0);
+        for (range, name) in occurrences {
+            if range.end > copied_len {
                 // If two values overlap, there is no text between them.
-                redacted.extend([text.get(done..range.start).unwrap_or_default(), "${", name, "}"]);
-                done = range.end;
+                redacted.extend([
+                    text.get(copied_len..range.start).unwrap_or_default(),
+                    "${",
+                    name,
+                    "}",
+                ]);
+                copied_len = range.end;
             }
         }
-        redacted + text.get(done..).unwrap_or_default()
+        redacted + text.get(copied_len..).unwrap_or_default()
     }
 
     /// Ignores poisoning: each value is added in a single step, so a panic leaves the data usable.
@@ -154,12 +159,12 @@ fn find_occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
     let prefix: String = value.chars().take(PREFIX_CHARS).collect();
     let (mut ranges, mut from) = (Vec::new(), 0);
     while let Some(start) = text.get(from..).and_then(|rest| Some(from + rest.find(&prefix)?)) {
-        let same = text.get(start..).unwrap_or_default().chars().zip(value.chars());
-        let bytes: usize = same.take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum();
+        let char_pairs = text.get(start..).unwrap_or_default().chars().zip(value.chars());
+        let bytes: usize = char_pairs.take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum();
         ranges.push(start..start + bytes);
         // The full value may start inside a match that is only a prefix.
-        let first = value.chars().next().map_or(1, char::len_utf8);
-        from = start + if bytes == value.len() { bytes } else { first };
+        let first_char_len = value.chars().next().map_or(1, char::len_utf8);
+        from = start + if bytes == value.len() { bytes } else { first_char_len };
     }
     ranges
 }

@@ -1,4 +1,5 @@
-//! The service's main process: spawns it, adopts it from an earlier shim, and signals it.
+//! The service's main process: spawns it, adopts it from an earlier shim, and signals it. A shim is
+//! the small process that owns a service and outlives the daemon.
 
 use std::future::pending;
 use std::io::{self, Write};
@@ -26,15 +27,15 @@ use super::record::{ChildRecord, StartRecord};
 const ADOPTED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct MainProcess {
-    pub started: StartRecord,
-    pub adopted: bool,
+    pub start_record: StartRecord,
+    pub is_adopted: bool,
     handle: OwnedFd,
 }
 
 pub(super) struct SpawnParams<'a> {
     pub dir: &'a Path,
     pub start: StartParams,
-    pub run: u64,
+    pub run_number: u64,
     pub containment: &'a Containment,
     pub output: &'a ServiceOutput,
 }
@@ -46,30 +47,30 @@ impl MainProcess {
         let stdin = launcher.stdin.take().ok_or_else(|| io::Error::other("no stdin"))?;
         let identity = ProcessIdentity::from_pid(launcher.id())?;
         let handle = open_pidfd(launcher.id())?.ok_or_else(|| io::Error::other("gone at once"))?;
-        let SpawnParams { dir, start, run, containment, .. } = params;
-        let started = StartRecord {
+        let SpawnParams { dir, start, run_number: run, containment, .. } = params;
+        let start_record = StartRecord {
             start,
             run,
             identity,
-            at: since_boot(),
+            started_at: since_boot(),
             containment: containment.clone(),
         };
-        ChildRecord::Started(Box::new(started.clone())).write(dir)?;
-        send_launch(stdin, &started)?;
-        Ok(Self { started, adopted: false, handle })
+        ChildRecord::Started(Box::new(start_record.clone())).write(dir)?;
+        send_launch(stdin, &start_record)?;
+        Ok(Self { start_record, is_adopted: false, handle })
     }
 
-    /// Adopts the child of an earlier shim. The inner `Err` returns `started` if the child has
+    /// Adopts the child of an earlier shim. The inner `Err` returns `start_record` if the child has
     /// exited.
-    pub fn adopt(started: StartRecord) -> io::Result<Result<Self, StartRecord>> {
-        match started.identity.open()? {
-            Some(handle) => Ok(Ok(Self { started, adopted: true, handle })),
-            None => Ok(Err(started)),
+    pub fn adopt(start_record: StartRecord) -> io::Result<Result<Self, StartRecord>> {
+        match start_record.identity.open()? {
+            Some(handle) => Ok(Ok(Self { start_record, is_adopted: true, handle })),
+            None => Ok(Err(start_record)),
         }
     }
 
     pub fn pid(&self) -> u32 {
-        self.started.identity.pid
+        self.start_record.identity.pid
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -80,7 +81,7 @@ impl MainProcess {
     /// Waits for an adopted child to exit. Never returns for the shim's own child, whose exit
     /// arrives as SIGCHLD.
     pub async fn wait_if_adopted(&self) {
-        if !self.adopted {
+        if !self.is_adopted {
             pending::<()>().await;
         }
         while !has_exited(&self.handle) {
@@ -88,14 +89,14 @@ impl MainProcess {
         }
     }
 
-    pub fn running(&self) -> RunningService {
+    pub fn running_service(&self) -> RunningService {
         RunningService {
-            release: self.started.start.release,
-            version: self.started.start.version.clone(),
+            release: self.start_record.start.release,
+            version: self.start_record.start.version.clone(),
             pid: self.pid(),
-            run: self.started.run,
-            running_for: self.started.age(),
-            adopted: self.adopted,
+            run: self.start_record.run,
+            running_for: self.start_record.age(),
+            adopted: self.is_adopted,
         }
     }
 }
@@ -103,7 +104,7 @@ impl MainProcess {
 impl StartRecord {
     /// Returns the time since the start. Valid only within the same boot.
     pub fn age(&self) -> Duration {
-        since_boot().saturating_sub(self.at)
+        since_boot().saturating_sub(self.started_at)
     }
 }
 
@@ -116,10 +117,10 @@ fn launcher_command(params: &SpawnParams<'_>) -> io::Result<Command> {
     Ok(command)
 }
 
-fn send_launch(mut stdin: ChildStdin, started: &StartRecord) -> io::Result<()> {
+fn send_launch(mut stdin: ChildStdin, start_record: &StartRecord) -> io::Result<()> {
     let launch = LaunchMessage {
-        entrance: started.containment.cgroup_procs_file(),
-        start: started.start.clone(),
+        cgroup_procs_file: start_record.containment.cgroup_procs_file(),
+        start: start_record.start.clone(),
     };
     stdin.write_all(&codec::encode(&launch))
 }

@@ -1,5 +1,5 @@
-//! The daemon's client for a shim. Sends requests to a service's shim, and starts the shim if none
-//! is running.
+//! The daemon's client for a shim, the small process that owns a service and outlives the daemon.
+//! Sends requests to a service's shim, and starts the shim if none is running.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -144,7 +144,7 @@ impl ServiceHandle {
     ) -> Result<Option<Box<ExitReport>>, ShimError> {
         let request = ShimRequest::Stop { signal, grace };
         match self.send_request(&request, grace.saturating_add(STOP_MARGIN)).await? {
-            ShimResponse::Stopped(exited) => Ok(exited),
+            ShimResponse::Stopped(exit_report) => Ok(exit_report),
             other => Err(response_error(other)),
         }
     }
@@ -178,19 +178,19 @@ impl ServiceHandle {
         let handle = self.clone();
         tokio::spawn(async move {
             tokio::select! {
-                () = handle.follow(&events) => {}
+                () = handle.forward_events(&events) => {}
                 () = events.closed() => {}
             }
         });
         receiver
     }
 
-    async fn follow(&self, events: &mpsc::Sender<ShimUpdate>) {
+    async fn forward_events(&self, events: &mpsc::Sender<ShimUpdate>) {
         let mut backoff = RESUBSCRIBE_BACKOFF;
         loop {
             let started = Instant::now();
-            let Err(lost) = self.subscribe(events).await else { return };
-            if events.send(ShimUpdate::Disconnected(lost.to_string())).await.is_err() {
+            let Err(error) = self.subscribe(events).await else { return };
+            if events.send(ShimUpdate::Disconnected(error.to_string())).await.is_err() {
                 return;
             }
             // After a long-lived subscription, reconnect quickly.
@@ -205,13 +205,13 @@ impl ServiceHandle {
         let mut stream = self.connect_or_start().await?;
         let response = exchange(&mut stream, &ShimRequest::Subscribe, RESPONSE_TIMEOUT).await?;
         let ShimResponse::Status(status) = response else { return Err(response_error(response)) };
-        if let Containment::ProcessTree { because } = &status.containment {
+        if let Containment::ProcessTree { reason: because } = &status.containment {
             tracing::warn!(dir = %self.dir.display(), because, "no cgroup: a service's processes are held by descent only");
         }
-        let mut next = ShimUpdate::Connected(status);
-        while events.send(next).await.is_ok() {
-            let ShimEvent::Exited(exited) = read_frame(&mut stream).await?;
-            next = ShimUpdate::Exited(exited);
+        let mut update = ShimUpdate::Connected(status);
+        while events.send(update).await.is_ok() {
+            let ShimEvent::Exited(exit_report) = read_frame(&mut stream).await?;
+            update = ShimUpdate::Exited(exit_report);
         }
         Ok(())
     }
@@ -280,7 +280,7 @@ async fn exchange(
 
 fn response_error(response: ShimResponse) -> ShimError {
     match response {
-        ShimResponse::Refused(refusal) => refusal.into(),
+        ShimResponse::Refused(rejection) => rejection.into(),
         _ => ShimError::Unexpected,
     }
 }

@@ -45,19 +45,19 @@ impl Containment {
     /// itself into a sibling of the service's cgroup.
     pub(super) fn set_up(dir: &Path) -> Self {
         match create_cgroup(dir) {
-            Ok(service) => Self::Cgroup(service),
-            Err(because) => Self::ProcessTree { because },
+            Ok(service_cgroup) => Self::Cgroup(service_cgroup),
+            Err(reason) => Self::ProcessTree { reason },
         }
     }
 
     /// Recreates the service's cgroup if it was removed while empty, as systemd does below a unit
     /// that it stops.
     pub(super) fn recreate_cgroup(&mut self) {
-        let Self::Cgroup(service) = self else { return };
-        if let Err(error) = fs::create_dir_all(&*service) {
-            let because = format!("{}: {error}", service.display());
-            eprintln!("shim: the cgroup is gone: {because}");
-            *self = Self::ProcessTree { because };
+        let Self::Cgroup(service_cgroup) = self else { return };
+        if let Err(error) = fs::create_dir_all(&*service_cgroup) {
+            let reason = format!("{}: {error}", service_cgroup.display());
+            eprintln!("shim: the cgroup is gone: {reason}");
+            *self = Self::ProcessTree { reason };
         }
     }
 
@@ -73,9 +73,9 @@ impl Containment {
     pub(super) fn members(&self, family: ProcessFamily<'_>) -> Vec<u32> {
         match self {
             Self::Cgroup(dir) => {
-                let mut found = Vec::new();
-                cgroup_members(dir, CGROUP_DEPTH_MAX, &mut found);
-                found
+                let mut pids = Vec::new();
+                cgroup_members(dir, CGROUP_DEPTH_MAX, &mut pids);
+                pids
             }
             Self::ProcessTree { .. } => tree_members(family, std::process::id()),
         }
@@ -101,19 +101,19 @@ impl Containment {
 
     /// Removes the cgroups that [`Self::set_up`] created. The shim leaves them first.
     pub(super) fn tear_down(&self) {
-        let Self::Cgroup(service) = self else { return };
-        let Some(base) = service.parent() else { return };
-        let Some(outside) = base.parent() else { return };
-        let left = fs::write(outside.join("cgroup.procs"), "0");
-        let removed = left
-            .and_then(|()| fs::remove_dir(service))
+        let Self::Cgroup(service_cgroup) = self else { return };
+        let Some(base) = service_cgroup.parent() else { return };
+        let Some(parent_cgroup) = base.parent() else { return };
+        let leave_result = fs::write(parent_cgroup.join("cgroup.procs"), "0");
+        let result = leave_result
+            .and_then(|()| fs::remove_dir(service_cgroup))
             .and_then(|()| fs::remove_dir(base.join("shim")))
             .and_then(|()| fs::remove_dir(base));
-        if let Err(error) = removed {
+        if let Err(error) = result {
             eprintln!("shim: cgroup {} stays: {error}", base.display());
         }
-        if outside.ends_with(PARENT_CGROUP) {
-            let _ = fs::remove_dir(outside); // if it was the last
+        if parent_cgroup.ends_with(PARENT_CGROUP) {
+            let _ = fs::remove_dir(parent_cgroup); // if it was the last
         }
     }
 }
@@ -122,7 +122,7 @@ impl Containment {
 /// the daemon's cgroup as a whole. Falls back to a child of the daemon's cgroup if only that one is
 /// writable.
 fn create_cgroup(dir: &Path) -> Result<PathBuf, String> {
-    let (mount, own) = current_cgroup()?;
+    let (mount, current_cgroup_dir) = current_cgroup()?;
     let name = blake3::hash(dir.as_os_str().as_encoded_bytes()).to_hex();
     let name = name.get(..16).unwrap_or_default();
     let parent_cgroup = mount.join(PARENT_CGROUP);
@@ -130,15 +130,15 @@ fn create_cgroup(dir: &Path) -> Result<PathBuf, String> {
     enter_cgroup(&parent_cgroup.join(name))
         // Retry, because another shim may have removed the cgroup while it was still empty.
         .or_else(|_| enter_cgroup(&parent_cgroup.join(name)))
-        .or_else(|_| enter_cgroup(&own.join(format!("{PARENT_CGROUP}-{name}"))))
+        .or_else(|_| enter_cgroup(&current_cgroup_dir.join(format!("{PARENT_CGROUP}-{name}"))))
 }
 
 /// Moves this shim into a leaf of the cgroup `base`, and returns the leaf for the service.
 fn enter_cgroup(base: &Path) -> Result<PathBuf, String> {
     let (shim, service) = (base.join("shim"), base.join("service"));
-    let error_at = |what: &Path| {
-        let what = what.to_owned();
-        move |error: io::Error| format!("{}: {error}", what.display())
+    let error_at = |path: &Path| {
+        let path = path.to_owned();
+        move |error: io::Error| format!("{}: {error}", path.display())
     };
     for leaf in [&shim, &service] {
         fs::create_dir_all(leaf).map_err(error_at(leaf))?;
@@ -166,13 +166,14 @@ fn current_cgroup() -> Result<(PathBuf, PathBuf), String> {
     let read = |path: &str| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
     let mounts = read("/proc/self/mountinfo")?;
     let (root, mount) = cgroup2_mount(&mounts).ok_or("no cgroup2 is mounted")?;
-    let own = read("/proc/self/cgroup")?;
-    let own = own.lines().find_map(|line| line.strip_prefix("0::"));
-    let own = Path::new(own.ok_or("this process is in no cgroup2")?);
-    let inside =
-        own.strip_prefix(&root).map_err(|_| "the cgroup of this process lies outside the mount")?;
-    let own = mount.join(inside);
-    Ok((mount, own))
+    let cgroup_file = read("/proc/self/cgroup")?;
+    let cgroup_entry = cgroup_file.lines().find_map(|line| line.strip_prefix("0::"));
+    let cgroup_path = Path::new(cgroup_entry.ok_or("this process is in no cgroup2")?);
+    let relative_path = cgroup_path
+        .strip_prefix(&root)
+        .map_err(|_| "the cgroup of this process lies outside the mount")?;
+    let cgroup_dir = mount.join(relative_path);
+    Ok((mount, cgroup_dir))
 }
 
 /// Returns the root and the mount point of the first cgroup2 in a mountinfo (proc(5)): fields 4
@@ -186,38 +187,44 @@ fn cgroup2_mount(mountinfo: &str) -> Option<(PathBuf, PathBuf)> {
     })
 }
 
-fn cgroup_members(dir: &Path, depth: usize, found: &mut Vec<u32>) {
+fn cgroup_members(dir: &Path, depth: usize, pids: &mut Vec<u32>) {
     let procs = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-    found.extend(procs.lines().filter_map(|line| line.parse::<u32>().ok()));
+    pids.extend(procs.lines().filter_map(|line| line.parse::<u32>().ok()));
     let Some(depth) = depth.checked_sub(1) else { return };
     let Ok(entries) = fs::read_dir(dir) else { return };
     for entry in entries.flatten().filter(|entry| entry.path().is_dir()) {
-        cgroup_members(&entry.path(), depth, found);
+        cgroup_members(&entry.path(), depth, pids);
     }
 }
 
 /// Returns every live process that descends from `shim` or from the main process, or that has the
 /// marker.
 fn tree_members(family: ProcessFamily<'_>, shim: u32) -> Vec<u32> {
-    let all = all_processes();
-    let mark = format!("{MARKER_VAR}={}", family.dir.display());
-    let belongs = |pid: u32| {
+    let processes = all_processes();
+    let marker = format!("{MARKER_VAR}={}", family.dir.display());
+    let is_member = |pid: u32| {
         pid != shim
-            && (is_descendant(&all, pid, &[Some(shim), family.main_pid]) || has_marker(pid, &mark))
+            && (is_descendant(&processes, pid, &[Some(shim), family.main_pid])
+                || has_marker(pid, &marker))
     };
-    let living = all.iter().filter(|(_, stat)| !stat.has_exited()).map(|(pid, _)| *pid);
-    living.filter(|pid| belongs(*pid)).collect()
+    let living_pids = processes.iter().filter(|(_, stat)| !stat.has_exited()).map(|(pid, _)| *pid);
+    living_pids.filter(|pid| is_member(*pid)).collect()
 }
 
-fn is_descendant(all: &BTreeMap<u32, ProcStat>, pid: u32, from: &[Option<u32>]) -> bool {
-    let parents = std::iter::successors(Some(pid), |pid| all.get(pid).map(|stat| stat.parent));
-    parents.take(ANCESTORS_MAX).any(|ancestor| from.contains(&Some(ancestor)))
+fn is_descendant(
+    processes: &BTreeMap<u32, ProcStat>,
+    pid: u32,
+    ancestor_pids: &[Option<u32>],
+) -> bool {
+    let parents =
+        std::iter::successors(Some(pid), |pid| processes.get(pid).map(|stat| stat.parent));
+    parents.take(ANCESTORS_MAX).any(|ancestor| ancestor_pids.contains(&Some(ancestor)))
 }
 
 /// A process whose environment is unreadable belongs to another user, and counts as unmarked.
-fn has_marker(pid: u32, mark: &str) -> bool {
+fn has_marker(pid: u32, marker: &str) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    environment.split(|byte| *byte == 0).any(|entry| entry == mark.as_bytes())
+    environment.split(|byte| *byte == 0).any(|entry| entry == marker.as_bytes())
 }
 
 fn all_processes() -> BTreeMap<u32, ProcStat> {
@@ -241,9 +248,9 @@ mod tests {
         assert_eq!(cgroup2_mount("1 2 0:3 / / rw - ext4 /dev/x rw"), None);
     }
 
-    fn spawn_sleep(mark: Option<&Path>) -> std::process::Child {
+    fn spawn_sleep(marker: Option<&Path>) -> std::process::Child {
         let mut command = std::process::Command::new("sleep");
-        command.env_clear().envs(mark.map(|dir| (MARKER_VAR, dir))).arg("60").spawn().unwrap()
+        command.env_clear().envs(marker.map(|dir| (MARKER_VAR, dir))).arg("60").spawn().unwrap()
     }
 
     #[test]

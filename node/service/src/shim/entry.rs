@@ -1,5 +1,5 @@
-//! Entry point of `baton shim`: parses the arguments, and then serves a directory, detaches, or
-//! launches a service.
+//! Entry point of `baton shim`, the small process that owns a service and outlives the daemon:
+//! parses the arguments, and then serves a directory, detaches, or launches a service.
 
 use std::ffi::{CStr, OsString};
 use std::fs::{self, File, Permissions, TryLockError};
@@ -58,12 +58,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let done = match mode {
+    let result = match mode {
         Mode::Launch => return launch::main(),
         Mode::Detach(options) => detach(&options),
         Mode::Serve(options) => run(&options),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("shim: {error}");
@@ -125,8 +125,9 @@ fn detach(options: &Options) -> io::Result<()> {
 
 fn open_shim_log(dir: &Path) -> io::Result<File> {
     let path = dir.join("shim.log");
-    let old = fs::metadata(&path).is_ok_and(|old| old.len() > SHIM_LOG_BYTES_MAX);
-    if old {
+    let is_too_large =
+        fs::metadata(&path).is_ok_and(|metadata| metadata.len() > SHIM_LOG_BYTES_MAX);
+    if is_too_large {
         fs::rename(&path, dir.join("shim.log.1"))?;
     }
     FileAccess::Private.open_for_append(path)
@@ -159,9 +160,11 @@ fn run(options: &Options) -> io::Result<()> {
         eprintln!("shim: another shim serves {}", dir.display());
         return Ok(());
     };
-    let me = ProcessIdentity::from_pid(std::process::id())?;
-    FileAccess::Private
-        .write(dir.join("shim.pid"), format!("{} {} {}\n", me.pid, me.start_time, me.boot_id))?;
+    let identity = ProcessIdentity::from_pid(std::process::id())?;
+    FileAccess::Private.write(
+        dir.join("shim.pid"),
+        format!("{} {} {}\n", identity.pid, identity.start_time, identity.boot_id),
+    )?;
     let containment = set_up_containment(&dir, options.process_tree);
     kernel::adopt_orphans()?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(serve_dir(
@@ -184,9 +187,9 @@ fn lock(dir: &Path) -> io::Result<Option<File>> {
 fn set_up_containment(dir: &Path, process_tree: bool) -> Containment {
     let containment = match process_tree {
         false => Containment::set_up(dir),
-        true => Containment::ProcessTree { because: "--process-tree was given".to_owned() },
+        true => Containment::ProcessTree { reason: "--process-tree was given".to_owned() },
     };
-    if let Containment::ProcessTree { because } = &containment {
+    if let Containment::ProcessTree { reason: because } = &containment {
         eprintln!("shim: no cgroup, processes are held by descent and a mark only: {because}");
     }
     containment
@@ -198,25 +201,26 @@ async fn serve_dir(dir: PathBuf, containment: Containment, spares_strays: bool) 
     let (events, _) = broadcast::channel(EVENTS_MAX);
     let supervisor = Shim::open(dir.clone(), containment, events.clone(), spares_strays)?;
     let listener = bind(&dir)?;
-    let serving = tokio::spawn(serve_on(dir.clone(), listener, Dispatcher { requests, events }));
+    let server_task =
+        tokio::spawn(serve_on(dir.clone(), listener, Dispatcher { requests, events }));
     supervisor.run(request_receiver).await?;
     // Give the last response time to reach the client.
     sleep(Duration::from_millis(50)).await;
-    serving.abort();
+    server_task.abort();
     fs::remove_file(dir.join(SOCKET_FILE))
 }
 
 /// Serves forever. Binds a new socket whenever the socket file is removed.
 async fn serve_on(dir: PathBuf, mut listener: UnixListener, dispatcher: Dispatcher) {
     loop {
-        let bound = inode(&dir);
+        let bound_inode = socket_inode(&dir);
         tokio::select! {
             () = serve(listener, dispatcher.clone()) => return,
-            () = wait_until_replaced(&dir, bound) => {}
+            () = wait_until_replaced(&dir, bound_inode) => {}
         }
         listener = loop {
             match bind(&dir) {
-                Ok(fresh) => break fresh,
+                Ok(new_listener) => break new_listener,
                 Err(_) => sleep(SOCKET_CHECK_INTERVAL).await,
             }
         };
@@ -224,13 +228,13 @@ async fn serve_on(dir: PathBuf, mut listener: UnixListener, dispatcher: Dispatch
 }
 
 /// Returns once the socket file is removed or replaced.
-async fn wait_until_replaced(dir: &Path, bound: Option<u64>) {
-    while inode(dir) == bound {
+async fn wait_until_replaced(dir: &Path, bound_inode: Option<u64>) {
+    while socket_inode(dir) == bound_inode {
         sleep(SOCKET_CHECK_INTERVAL).await;
     }
 }
 
-fn inode(dir: &Path) -> Option<u64> {
+fn socket_inode(dir: &Path) -> Option<u64> {
     fs::symlink_metadata(dir.join(SOCKET_FILE)).ok().map(|file| file.ino())
 }
 
@@ -249,7 +253,7 @@ fn bind(dir: &Path) -> io::Result<UnixListener> {
 }
 
 /// Ignores the signals that a closing session sends to its processes, because a shim must outlive
-/// the session. For SIGTERM, see [`Shim::run`].
+/// the session. For SIGTERM, see [`Shim::run_number`].
 fn ignore_session_signals() -> io::Result<()> {
     for kind in [SignalKind::interrupt(), SignalKind::hangup()] {
         // Once tokio has installed a handler, the signal has no other effect, even if nobody

@@ -47,7 +47,7 @@ pub(super) struct Shim {
     containment: Containment,
     output: ServiceOutput,
     service: Service,
-    run: u64,
+    run_number: u64,
     events: broadcast::Sender<ShimEvent>,
     /// Whether the shim exits as soon as it has no service.
     is_exiting: bool,
@@ -74,36 +74,47 @@ impl Shim {
             eprintln!("shim: the record cannot be read: {error}");
             None
         });
-        let run = record.as_ref().map_or(0, ChildRecord::run);
+        let run_number = record.as_ref().map_or(0, ChildRecord::run_number);
         let (service, is_exiting) = (Service::Idle, false);
-        let mut shim =
-            Self { dir, containment, output, service, run, events, is_exiting, spares_strays };
+        let mut shim = Self {
+            dir,
+            containment,
+            output,
+            service,
+            run_number,
+            events,
+            is_exiting,
+            spares_strays,
+        };
         match record {
-            Some(ChildRecord::Started(started)) => shim.take_over(MainProcess::adopt(*started)?),
-            Some(ChildRecord::Exited(exited)) => shim.service = Service::Exited(exited),
+            Some(ChildRecord::Started(start_record)) => {
+                shim.take_over(MainProcess::adopt(*start_record)?)
+            }
+            Some(ChildRecord::Exited(exit_report)) => shim.service = Service::Exited(exit_report),
             None => {}
         }
         Ok(shim)
     }
 
-    fn take_over(&mut self, found: Result<MainProcess, StartRecord>) {
-        match found {
+    fn take_over(&mut self, adoption: Result<MainProcess, StartRecord>) {
+        match adoption {
             Ok(child) => {
-                self.containment = child.started.containment.clone();
+                self.containment = child.start_record.containment.clone();
                 self.output.note(&format!("adopted process {}", child.pid()));
                 self.service = Service::Alive(Box::new(LiveService::new(child)));
             }
-            Err(gone) => {
+            Err(start_record) => {
                 // The main process is dead, so its remaining processes are useless.
-                self.kill_strays(&gone.containment);
-                self.record_exit(&gone, ProcessExit::Unknown, false);
+                self.kill_strays(&start_record.containment);
+                self.record_exit(&start_record, ProcessExit::Unknown, false);
             }
         }
     }
 
     fn stray_count(&self) -> u32 {
-        let remaining = self.containment.members(ProcessFamily { dir: &self.dir, main_pid: None });
-        u32::try_from(remaining.len()).unwrap_or(u32::MAX)
+        let remaining_pids =
+            self.containment.members(ProcessFamily { dir: &self.dir, main_pid: None });
+        u32::try_from(remaining_pids.len()).unwrap_or(u32::MAX)
     }
 
     /// Kills the processes of earlier runs, and waits briefly for them to exit.
@@ -125,17 +136,17 @@ impl Shim {
     /// the shim stays to record how the service exited. Staying any longer would delay the
     /// shutdown.
     pub async fn run(mut self, mut requests: mpsc::Receiver<PendingRequest>) -> io::Result<()> {
-        let mut children = signal(SignalKind::child())?;
+        let mut child_signals = signal(SignalKind::child())?;
         let mut terminate = signal(SignalKind::terminate())?;
         while !(self.is_exiting && self.may_quit()) {
             tokio::select! {
-                question = requests.recv() => match question {
+                pending_request = requests.recv() => match pending_request {
                     Some((request, reply)) => self.handle(request, reply),
                     None => return Ok(()),
                 },
                 _ = terminate.recv() => self.is_exiting = true,
                 () = self.wait_until_idle() => self.is_exiting = true,
-                _ = children.recv() => self.reap(),
+                _ = child_signals.recv() => self.reap(),
                 () = self.wait_for_adopted_exit() => self.on_main_process_exit(ProcessExit::Unknown),
                 _ = self.output.readable() => { self.output.pump(); }
                 () = self.poll_tick() => self.poll_stop(),
@@ -150,8 +161,8 @@ impl Shim {
         loop {
             sleep(IDLE_TIMEOUT).await;
             // Spared processes would block if nobody read their output.
-            let has_spared = self.spares_strays && self.stray_count() > 0;
-            if self.may_quit() && !has_spared && self.events.receiver_count() == 0 {
+            let has_spared_strays = self.spares_strays && self.stray_count() > 0;
+            if self.may_quit() && !has_spared_strays && self.events.receiver_count() == 0 {
                 return;
             }
         }
@@ -176,19 +187,22 @@ impl Shim {
     }
 
     fn busy_rejection(&self) -> ShimRejection {
-        let Service::Alive(alive) = &self.service else { return ShimRejection::Busy };
-        let (release, pid) = (alive.child.started.start.release, alive.child.pid());
-        match alive.phase {
+        let Service::Alive(live_service) = &self.service else { return ShimRejection::Busy };
+        let (release, pid) =
+            (live_service.child.start_record.start.release, live_service.child.pid());
+        match live_service.phase {
             Phase::Running => ShimRejection::AlreadyRunning { release, pid },
             _ => ShimRejection::StillEnding { release, pid },
         }
     }
 
     fn start(&mut self, start: StartParams) -> ShimResponse {
-        if let Service::Alive(alive) = &self.service {
-            let same = alive.child.started.start == start;
-            return match alive.phase {
-                Phase::Running if same => ShimResponse::Started { pid: alive.child.pid() },
+        if let Service::Alive(live_service) = &self.service {
+            let has_same_params = live_service.child.start_record.start == start;
+            return match live_service.phase {
+                Phase::Running if has_same_params => {
+                    ShimResponse::Started { pid: live_service.child.pid() }
+                }
                 _ => ShimResponse::Refused(self.busy_rejection()),
             };
         }
@@ -206,36 +220,36 @@ impl Shim {
         self.output.drain();
         self.output.clear_last_lines();
         self.containment.recreate_cgroup();
-        let run = self.run.saturating_add(1);
+        let run = self.run_number.saturating_add(1);
         self.output.note(&format!("starting release {} as run {run}", start.release.short()));
         let params = SpawnParams {
             dir: &self.dir,
             start,
-            run,
+            run_number: run,
             containment: &self.containment,
             output: &self.output,
         };
         let child = MainProcess::spawn(params)
             .map_err(|error| ShimRejection::CannotStart(error.to_string()))?;
         let pid = child.pid();
-        self.run = run;
+        self.run_number = run;
         self.service = Service::Alive(Box::new(LiveService::new(child)));
         Ok(pid)
     }
 
-    fn stop(&mut self, number: i32, grace: Duration, reply: oneshot::Sender<ShimResponse>) {
+    fn stop(&mut self, signal_number: i32, grace: Duration, reply: oneshot::Sender<ShimResponse>) {
         if !matches!(self.service, Service::Alive(_)) {
             self.kill_strays(&self.containment);
         }
-        let response = match (&mut self.service, Signal::from_named_raw(number)) {
-            (_, None) => ShimResponse::Refused(ShimRejection::BadSignal(number)),
+        let response = match (&mut self.service, Signal::from_named_raw(signal_number)) {
+            (_, None) => ShimResponse::Refused(ShimRejection::BadSignal(signal_number)),
             (Service::Idle, _) => ShimResponse::Stopped(None),
-            (Service::Exited(exited), _) => ShimResponse::Stopped(Some(exited.clone())),
-            (Service::Alive(alive), Some(signal))
-                if alive.stop_waiters.len() < STOP_WAITERS_MAX =>
+            (Service::Exited(exit_report), _) => ShimResponse::Stopped(Some(exit_report.clone())),
+            (Service::Alive(live_service), Some(signal))
+                if live_service.stop_waiters.len() < STOP_WAITERS_MAX =>
             {
-                alive.stop_waiters.push(reply);
-                return alive.request_stop(signal, grace);
+                live_service.stop_waiters.push(reply);
+                return live_service.request_stop(signal, grace);
             }
             (Service::Alive(_), _) => ShimResponse::Refused(ShimRejection::Busy),
         };
@@ -253,10 +267,10 @@ impl Shim {
     fn status(&self) -> ShimStatus {
         let state = match &self.service {
             Service::Idle => ShimServiceState::Idle,
-            Service::Exited(exited) => ShimServiceState::Exited(exited.clone()),
-            Service::Alive(alive) => match alive.phase {
-                Phase::Running => ShimServiceState::Running(alive.child.running()),
-                _ => ShimServiceState::Ending(alive.child.running()),
+            Service::Exited(exit_report) => ShimServiceState::Exited(exit_report.clone()),
+            Service::Alive(live_service) => match live_service.phase {
+                Phase::Running => ShimServiceState::Running(live_service.child.running_service()),
+                _ => ShimServiceState::Ending(live_service.child.running_service()),
             },
         };
         ShimStatus {
@@ -271,9 +285,9 @@ impl Shim {
     /// inherited as their subreaper.
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-            let Service::Alive(alive) = &self.service else { continue };
-            let is_main = u32::try_from(pid.as_raw_pid()) == Ok(alive.child.pid());
-            if is_main && !alive.child.adopted {
+            let Service::Alive(live_service) = &self.service else { continue };
+            let is_main = u32::try_from(pid.as_raw_pid()) == Ok(live_service.child.pid());
+            if is_main && !live_service.child.is_adopted {
                 self.on_main_process_exit(exit_from_status(status));
             }
         }
@@ -281,18 +295,20 @@ impl Shim {
 
     async fn wait_for_adopted_exit(&self) {
         match &self.service {
-            Service::Alive(alive) if !matches!(alive.phase, Phase::Leftovers { .. }) => {
-                alive.child.wait_if_adopted().await;
+            Service::Alive(live_service)
+                if !matches!(live_service.phase, Phase::Leftovers { .. }) =>
+            {
+                live_service.child.wait_if_adopted().await;
             }
             _ => std::future::pending().await,
         }
     }
 
-    fn on_main_process_exit(&mut self, ended: ProcessExit) {
-        let Service::Alive(alive) = &mut self.service else { return };
+    fn on_main_process_exit(&mut self, exit: ProcessExit) {
+        let Service::Alive(live_service) = &mut self.service else { return };
         let family = ProcessFamily { dir: &self.dir, main_pid: None };
-        let kill_at = match alive.phase {
-            Phase::Running if self.spares_strays => return self.complete_stop(ended),
+        let kill_at = match live_service.phase {
+            Phase::Running if self.spares_strays => return self.complete_stop(exit),
             // Kill at once: the leftovers of a failed service are useless, and would be in the way.
             Phase::Running => Instant::now(),
             Phase::Stopping { signal, kill_at } => {
@@ -301,13 +317,13 @@ impl Shim {
             }
             Phase::Leftovers { .. } => return,
         };
-        alive.phase = Phase::Leftovers { ended, kill_at };
+        live_service.phase = Phase::Leftovers { exit, kill_at };
         self.poll_stop();
     }
 
     async fn poll_tick(&self) {
         match &self.service {
-            Service::Alive(alive) if !matches!(alive.phase, Phase::Running) => {
+            Service::Alive(live_service) if !matches!(live_service.phase, Phase::Running) => {
                 sleep(EXIT_POLL_INTERVAL).await;
             }
             _ => std::future::pending().await,
@@ -317,61 +333,64 @@ impl Shim {
     /// Checks whether all of the service's processes have exited, and kills them once the grace
     /// period is over.
     fn poll_stop(&mut self) {
-        let Service::Alive(alive) = &mut self.service else { return };
-        let (ended, kill_at) = match alive.phase {
+        let Service::Alive(live_service) = &mut self.service else { return };
+        let (exit, kill_at) = match live_service.phase {
             Phase::Running => return,
             Phase::Stopping { kill_at, .. } => (None, kill_at),
-            Phase::Leftovers { ended, kill_at } => (Some(ended), kill_at),
+            Phase::Leftovers { exit: ended, kill_at } => (Some(ended), kill_at),
         };
-        let first = ended.is_none().then(|| alive.child.pid());
-        let family = ProcessFamily { dir: &self.dir, main_pid: first };
-        let (remaining, now) = (self.containment.members(family), Instant::now());
-        if let (Some(ended), true) = (ended, remaining.is_empty()) {
-            return self.complete_stop(ended);
+        let main_pid = exit.is_none().then(|| live_service.child.pid());
+        let family = ProcessFamily { dir: &self.dir, main_pid };
+        let (remaining_pids, now) = (self.containment.members(family), Instant::now());
+        if let (Some(exit), true) = (exit, remaining_pids.is_empty()) {
+            return self.complete_stop(exit);
         }
         if now >= kill_at {
-            alive.child.signal(Signal::KILL);
+            live_service.child.signal(Signal::KILL);
             self.containment.kill_all(family);
         }
         if now >= kill_at + KILL_GRACE {
-            let remaining = u32::try_from(remaining.len()).unwrap_or(u32::MAX);
-            alive.notify_waiters(&ShimResponse::Refused(ShimRejection::Unkillable(remaining)));
+            let remaining_count = u32::try_from(remaining_pids.len()).unwrap_or(u32::MAX);
+            live_service
+                .notify_waiters(&ShimResponse::Refused(ShimRejection::Unkillable(remaining_count)));
         }
     }
 
-    fn complete_stop(&mut self, ended: ProcessExit) {
-        let Service::Alive(mut alive) = std::mem::replace(&mut self.service, Service::Idle) else {
+    fn complete_stop(&mut self, exit: ProcessExit) {
+        let Service::Alive(mut live_service) = std::mem::replace(&mut self.service, Service::Idle)
+        else {
             return;
         };
-        let exited = self.record_exit(&alive.child.started, ended, alive.stop_requested);
-        alive.notify_waiters(&ShimResponse::Stopped(Some(exited)));
+        let exit_report =
+            self.record_exit(&live_service.child.start_record, exit, live_service.stop_requested);
+        live_service.notify_waiters(&ShimResponse::Stopped(Some(exit_report)));
     }
 
     /// Records the exit, and reports it to subscribers.
     fn record_exit(
         &mut self,
-        run: &StartRecord,
-        ended: ProcessExit,
-        asked: bool,
+        start_record: &StartRecord,
+        exit: ProcessExit,
+        was_stop_requested: bool,
     ) -> Box<ExitReport> {
         self.output.drain();
-        let exited = Box::new(ExitReport {
-            release: run.start.release,
-            pid: run.identity.pid,
-            run: run.run,
-            ended,
-            asked,
-            ran_for: run.age(),
+        let exit_report = Box::new(ExitReport {
+            release: start_record.start.release,
+            pid: start_record.identity.pid,
+            run: start_record.run,
+            exit,
+            was_stop_requested,
+            ran_for: start_record.age(),
             last_lines: self.output.last_lines(),
         });
-        self.output.note(&format!("run {} is over: {ended}", run.run));
-        if let Err(error) = ChildRecord::Exited(exited.clone()).write(&self.dir) {
-            eprintln!("shim: the end of run {} is not recorded: {error}", run.run);
+        self.output.note(&format!("run {} is over: {exit}", start_record.run));
+        if let Err(error) = ChildRecord::Exited(exit_report.clone()).write(&self.dir) {
+            eprintln!("shim: the end of run {} is not recorded: {error}", start_record.run);
         }
-        self.service = Service::Exited(exited.clone());
+        self.service = Service::Exited(exit_report.clone());
         // The send fails if there are no subscribers. The next one learns of the exit from the
         // status.
-        let _ = self.events.send(ShimEvent::Exited(exited.clone()));
-        exited
+        let _ = self.events.send(ShimEvent::Exited(exit_report.clone()));
+        exit_report
     }
 }

@@ -46,8 +46,8 @@ fn exited(ended: ProcessExit) -> Box<ExitReport> {
         release: release(),
         pid: 300,
         run: 2,
-        ended,
-        asked: true,
+        exit: ended,
+        was_stop_requested: true,
         ran_for,
         last_lines,
     })
@@ -80,7 +80,7 @@ fn responses() -> Vec<String> {
         adopted: true,
     };
     let cgroup = || Containment::Cgroup("/c".into());
-    let tree = Containment::ProcessTree { because: "none".to_owned() };
+    let tree = Containment::ProcessTree { reason: "none".to_owned() };
     vec![
         line("Started", &ShimResponse::Started { pid: 300 }),
         line("Stopped", &ShimResponse::Stopped(Some(exited(ProcessExit::Code(1))))),
@@ -113,7 +113,8 @@ fn rejections() -> Vec<String> {
 
 fn records() -> Vec<String> {
     let (at, containment) = (Duration::from_secs(9), Containment::Cgroup("/c".into()));
-    let started = StartRecord { start: start(), run: 2, identity: identity(), at, containment };
+    let started =
+        StartRecord { start: start(), run: 2, identity: identity(), started_at: at, containment };
     vec![
         line("record Started", &ChildRecord::Started(Box::new(started))),
         line("record Exited", &ChildRecord::Exited(exited(ProcessExit::Code(0)))),

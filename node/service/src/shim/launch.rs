@@ -28,7 +28,8 @@ const CANNOT_RUN: u8 = 127;
 pub(super) struct LaunchMessage {
     /// The `cgroup.procs` file through which the launcher joins the service's cgroup, if there is
     /// one.
-    pub entrance: Option<PathBuf>,
+    #[serde(rename = "entrance")]
+    pub cgroup_procs_file: Option<PathBuf>,
     pub start: StartParams,
 }
 
@@ -36,13 +37,13 @@ pub(super) struct LaunchMessage {
 /// service's output.
 pub(super) fn main() -> ExitCode {
     let mut bytes = Vec::new();
-    let read = io::stdin().lock().read_to_end(&mut bytes);
+    let read_result = io::stdin().lock().read_to_end(&mut bytes);
     let Ok(launch) = codec::decode::<LaunchMessage>(&bytes) else {
         // The shim died before it sent the parameters, so there is nobody to report to.
         return ExitCode::from(CANNOT_RUN);
     };
-    let failed = read.and_then(|_| exec_service(&launch));
-    if let Err(error) = failed {
+    let result = read_result.and_then(|_| exec_service(&launch));
+    if let Err(error) = result {
         let program = launch.start.command.first().map_or("nothing", String::as_str);
         eprintln!("baton: cannot run {program}: {error}");
     }
@@ -51,13 +52,13 @@ pub(super) fn main() -> ExitCode {
 
 fn exec_service(launch: &LaunchMessage) -> io::Result<()> {
     rustix::process::setsid()?;
-    if let Some(procs_file) = &launch.entrance {
+    if let Some(procs_file) = &launch.cgroup_procs_file {
         fs::write(procs_file, "0")?;
     }
     let start = &launch.start;
     let tree = fs::canonicalize(&start.tree)?;
-    let empty = || io::Error::other("the command is empty");
-    let (name, arguments) = start.command.split_first().ok_or_else(empty)?;
+    let empty_command_error = || io::Error::other("the command is empty");
+    let (name, arguments) = start.command.split_first().ok_or_else(empty_command_error)?;
     let mut command = Command::new(executable::resolve(&tree, name));
     command.arg0(name).args(arguments).current_dir(&tree);
     command.stdin(Stdio::null()).env_clear().envs(environment(start));
@@ -68,7 +69,7 @@ fn environment(start: &StartParams) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from(executable::environment());
     env.extend(start.env.clone());
     // The shim finds its service's processes by this variable.
-    env.extend(std::env::var(MARKER_VAR).map(|mark| (MARKER_VAR.to_owned(), mark)));
+    env.extend(std::env::var(MARKER_VAR).map(|marker| (MARKER_VAR.to_owned(), marker)));
     env.insert("BATON_RELEASE".to_owned(), start.release.to_string());
     env.insert("BATON_VERSION".to_owned(), start.version.to_string());
     env.insert("BATON_GROUP".to_owned(), start.group.to_string());

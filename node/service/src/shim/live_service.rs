@@ -30,7 +30,7 @@ pub(super) enum Phase {
     },
     /// The main process has exited, but other processes may remain.
     Leftovers {
-        ended: ProcessExit,
+        exit: ProcessExit,
         kill_at: Instant,
     },
 }

@@ -1,4 +1,4 @@
-//! Protocol between the daemon and a shim on `shim.sock`.
+//! Protocol between the daemon and a shim (the small process that owns a service) on `shim.sock`.
 //!
 //! A frame is a 4-byte big-endian length, followed by a value encoded with
 //! [`codec`](baton_base::codec), which starts with a version byte. A connection carries one request
@@ -146,9 +146,11 @@ pub struct ExitReport {
     /// Sequence number of this start in the shim's directory, counted from 1.
     pub run: u64,
     /// How the main process exited.
-    pub ended: ProcessExit,
+    #[serde(rename = "ended")]
+    pub exit: ProcessExit,
     /// Whether a stop had been requested.
-    pub asked: bool,
+    #[serde(rename = "asked")]
+    pub was_stop_requested: bool,
     pub ran_for: Duration,
     /// Last lines of output, the oldest first; at most [`LAST_LINES`].
     pub last_lines: Vec<String>,
@@ -187,7 +189,8 @@ pub enum Containment {
     /// Ancestry and a marker in the environment, because no cgroup is available.
     ProcessTree {
         /// Reason why there is no cgroup.
-        because: String,
+        #[serde(rename = "because")]
+        reason: String,
     },
 }
 

@@ -72,11 +72,11 @@ impl ServiceOutput {
 
     /// Moves all waiting output to the log.
     pub fn drain(&mut self) {
-        let mut taken = 0;
-        while taken < DRAIN_BYTES_MAX {
+        let mut bytes_read = 0;
+        while bytes_read < DRAIN_BYTES_MAX {
             match self.pump() {
                 0 => break,
-                count => taken += count,
+                count => bytes_read += count,
             }
         }
     }
@@ -88,11 +88,11 @@ impl ServiceOutput {
 
     /// Call this before a new run, so that its report has no lines from the previous one.
     pub fn clear_last_lines(&mut self) {
-        self.log.last = LineRing::default();
+        self.log.last_lines = LineRing::default();
     }
 
     pub fn last_lines(&self) -> Vec<String> {
-        self.log.last.lines()
+        self.log.last_lines.lines()
     }
 }
 
@@ -100,39 +100,39 @@ struct Log {
     dir: PathBuf,
     file: File,
     size: u64,
-    last: LineRing,
+    last_lines: LineRing,
     has_reported_error: bool,
-    mid_line: bool,
+    is_mid_line: bool,
 }
 
 impl Log {
     fn open(dir: &Path) -> io::Result<Self> {
         let file = open_log(&dir.join(LOG_FILE))?;
         let size = file.metadata()?.len();
-        let mut last = LineRing::default();
+        let mut last_lines = LineRing::default();
         for line in logs::tail(dir, LAST_LINES).unwrap_or_default() {
-            last.push(line.as_bytes());
-            last.push(b"\n");
+            last_lines.push(line.as_bytes());
+            last_lines.push(b"\n");
         }
         Ok(Self {
             dir: dir.to_owned(),
             file,
             size,
-            last,
+            last_lines,
             has_reported_error: false,
-            mid_line: false,
+            is_mid_line: false,
         })
     }
 
     /// On a full disk, output is dropped, because the service must not block.
     fn write(&mut self, bytes: &[u8]) {
-        self.last.push(bytes);
-        let written = self.rotate_for(bytes.len()).and_then(|()| self.file.write_all(bytes));
-        match written {
+        self.last_lines.push(bytes);
+        let result = self.rotate_for(bytes.len()).and_then(|()| self.file.write_all(bytes));
+        match result {
             Ok(()) => {
                 self.size = self.size.saturating_add(bytes.len() as u64);
                 self.has_reported_error = false;
-                self.mid_line = bytes.last().is_some_and(|byte| *byte != b'\n');
+                self.is_mid_line = bytes.last().is_some_and(|byte| *byte != b'\n');
             }
             Err(error) if !self.has_reported_error => {
                 eprintln!("shim: output is lost: {error}");
@@ -144,25 +144,25 @@ impl Log {
 
     /// Bypasses the last lines, because an exit report should contain only the service's output.
     fn note(&mut self, text: &str) {
-        let line = format!("{}[baton] {text}\n", if self.mid_line { "\n" } else { "" });
-        let written =
+        let line = format!("{}[baton] {text}\n", if self.is_mid_line { "\n" } else { "" });
+        let result =
             self.rotate_for(line.len()).and_then(|()| self.file.write_all(line.as_bytes()));
-        match written {
+        match result {
             Ok(()) => {
                 self.size = self.size.saturating_add(line.len() as u64);
-                self.mid_line = false;
+                self.is_mid_line = false;
             }
             Err(error) => eprintln!("shim: \"{text}\" is not in the log: {error}"),
         }
     }
 
-    fn rotate_for(&mut self, more: usize) -> io::Result<()> {
-        if self.size == 0 || self.size.saturating_add(more as u64) <= LOG_BYTES_MAX {
+    fn rotate_for(&mut self, extra_bytes: usize) -> io::Result<()> {
+        if self.size == 0 || self.size.saturating_add(extra_bytes as u64) <= LOG_BYTES_MAX {
             return Ok(());
         }
-        let current = self.dir.join(LOG_FILE);
-        fs::rename(&current, self.dir.join(LOG_FILE_OLD))?;
-        self.file = open_log(&current)?;
+        let log_path = self.dir.join(LOG_FILE);
+        fs::rename(&log_path, self.dir.join(LOG_FILE_OLD))?;
+        self.file = open_log(&log_path)?;
         self.size = 0;
         Ok(())
     }
@@ -207,8 +207,8 @@ impl LineRing {
         let partial = String::from_utf8_lossy(&self.partial).into_owned();
         let partial = (!partial.is_empty()).then_some(partial);
         let lines: Vec<String> = self.lines.iter().cloned().chain(partial).collect();
-        let extra = lines.len().saturating_sub(LAST_LINES);
-        lines.into_iter().skip(extra).collect()
+        let excess_count = lines.len().saturating_sub(LAST_LINES);
+        lines.into_iter().skip(excess_count).collect()
     }
 }
 

@@ -30,15 +30,16 @@ pub(super) struct StartRecord {
     pub run: u64,
     pub identity: ProcessIdentity,
     /// Start time, measured from boot.
-    pub at: Duration,
+    #[serde(rename = "at")]
+    pub started_at: Duration,
     pub containment: Containment,
 }
 
 impl ChildRecord {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         // No sync is needed, because the recorded process does not survive a power failure.
-        let replacement = AtomicWriter { access: Some(FileAccess::Private), is_durable: false };
-        replacement.write(&dir.join("record"), &codec::encode(self))
+        let writer = AtomicWriter { access: Some(FileAccess::Private), is_durable: false };
+        writer.write(&dir.join("record"), &codec::encode(self))
     }
 
     /// Reads the record of `dir`; `None` if there never was one.
@@ -50,10 +51,10 @@ impl ChildRecord {
         }
     }
 
-    pub fn run(&self) -> u64 {
+    pub fn run_number(&self) -> u64 {
         match self {
-            Self::Started(started) => started.run,
-            Self::Exited(exited) => exited.run,
+            Self::Started(start_record) => start_record.run,
+            Self::Exited(exit_report) => exit_report.run,
         }
     }
 }

@@ -60,9 +60,9 @@ impl Dispatcher {
 
     async fn dispatch(&self, request: ShimRequest) -> io::Result<ShimResponse> {
         let (reply, response) = oneshot::channel();
-        let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        self.requests.send((request, reply)).await.map_err(|_| gone(()))?;
-        response.await.map_err(|_| gone(()))
+        let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+        self.requests.send((request, reply)).await.map_err(|_| broken_pipe(()))?;
+        response.await.map_err(|_| broken_pipe(()))
     }
 }
 

@@ -70,18 +70,18 @@ impl<S: Supervisor> FilesSupervisor<S> {
         let directory = self.launcher.directory();
         // `baton unadopt` replaces the link with plain files.
         if UnadoptMarker::exists(&self.dir) {
-            let release = self.launcher.store.current(&self.launcher.link()).ok()??;
+            let release = self.launcher.store.current(&self.launcher.link_name()).ok()??;
             return (!self.launcher.load(release).ok()?.kind.has_process()).then_some(release);
         }
-        let is_ours = directory.is_link() && self.launcher.has_run(&self.launcher.group);
-        directory.current_release().filter(|it| is_ours && directory.is_serving(*it))
+        let is_linked_by_group = directory.is_link() && self.launcher.has_run(&self.launcher.group);
+        directory.current_release().filter(|it| is_linked_by_group && directory.is_serving(*it))
     }
 
     /// Applies a changed owner or mode of the directory to its persistent files.
     async fn propagate_permissions(&mut self) {
         let (directory, group) = (self.launcher.directory(), &self.launcher.group);
-        let limits = directory.permissions();
-        if limits == self.permissions || !directory.is_link() {
+        let permissions = directory.permissions();
+        if permissions == self.permissions || !directory.is_link() {
             return;
         }
         if let Err(error) =
@@ -90,14 +90,16 @@ impl<S: Supervisor> FilesSupervisor<S> {
         {
             tracing::warn!(%group, error, "the owner and mode of the directory do not hold for its data");
         }
-        self.permissions = limits;
+        self.permissions = permissions;
     }
 
     fn set_published(&mut self, release: ReleaseId) {
-        let named =
+        let look_up_user =
             |user: String| ProcessUser::from_name(&user).map_err(|it| format!("{user}: {it}"));
-        self.published =
-            Some(PublishedRelease { release, user: self.launcher.user().map(named).transpose() });
+        self.published = Some(PublishedRelease {
+            release,
+            user: self.launcher.user().map(look_up_user).transpose(),
+        });
     }
 
     async fn switch(&mut self, launch: Launch) -> Result<(), String> {
@@ -110,10 +112,10 @@ impl<S: Supervisor> FilesSupervisor<S> {
         }
         let launch = blocking(move || {
             launcher.provision(&launch)?;
-            let (directory, persisted) = (launcher.directory(), &launcher.config.unit.persist);
-            persisted
-                .iter()
-                .try_for_each(|persisted| persist::check(&directory, persisted).map(drop))?;
+            let (directory, persist_paths) = (launcher.directory(), &launcher.config.unit.persist);
+            persist_paths.iter().try_for_each(|persisted_path| {
+                persist::check(&directory, persisted_path).map(drop)
+            })?;
             Ok(launch)
         })
         .await?;
@@ -135,9 +137,9 @@ impl<S: Supervisor> FilesSupervisor<S> {
             } else if let Err(error) = directory.link_previous_view() {
                 tracing::warn!(group = %launcher.group, %error, "pages that are loading during the switch will lack their files");
             }
-            let shown = directory.publish(release, &tree, LinkMode::Whole);
+            let result = directory.publish(release, &tree, LinkMode::Whole);
             directory.unlink_previous_view_later();
-            shown.map_err(directory.error_context())?;
+            result.map_err(directory.error_context())?;
             // PHP opens the database on each request, so on a busy site it may take several tries
             // to find it closed.
             for _ in 0..DATABASE_MOVE_TRIES {
@@ -149,7 +151,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
             launcher.separate_databases().map(|in_use| directory.report_in_use(&in_use))
         })
         .await?;
-        self.launcher.directory_for(&launch).delete_old_later(&launch.tree);
+        self.launcher.directory_for(&launch).delete_old_views_later(&launch.tree);
         self.set_published(release);
         self.inner.on_files_switched(&launch).await?;
         for unit in &self.launcher.config.reload {
@@ -187,9 +189,9 @@ pub async fn reload(unit: &str) -> Result<(), String> {
 
 impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
     async fn current_state(&mut self) -> ProcessState {
-        let process = self.inner.current_state().await;
+        let process_state = self.inner.current_state().await;
         match self.linked_release() {
-            None => process,
+            None => process_state,
             // Caches may still hold the previous release, so the start must be repeated.
             Some(_) if self.dir.join(RELOAD_PENDING_MARKER).exists() => ProcessState::Ended(None),
             Some(release) => {
@@ -197,7 +199,8 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
                 self.launcher.directory().unlink_previous_view_later();
                 // An interrupted deployment may have moved the link, from which `baton run` takes
                 // its release.
-                if let Err(error) = self.launcher.store.set_current(&self.launcher.link(), release)
+                if let Err(error) =
+                    self.launcher.store.set_current(&self.launcher.link_name(), release)
                 {
                     tracing::warn!(group = %self.launcher.group, %error, "the release in service is not staged");
                 }

@@ -67,13 +67,13 @@ pub trait Supervisor: Send + Sync + 'static {
     fn retire(&mut self, run: &ProcessSpec) -> impl Future<Output = ()> + Send;
 
     /// Returns the state of a release's workers. If the release's instance `is_in_use`, first
-    /// replaces the workers of other releases. `once` workers start and count only while this
-    /// server holds the singleton lease (`seat`).
+    /// replaces the workers of other releases. `once` workers run on only one server of the group,
+    /// so they start and count only while this server holds the singleton lease.
     fn reconcile_workers(
         &mut self,
         launch: &Launch,
         is_in_use: bool,
-        seat: Option<SingletonLease>,
+        lease: Option<SingletonLease>,
     ) -> impl Future<Output = WorkerState> + Send;
 
     /// Makes the next [`Self::reconcile_workers`] restart the workers, even if they already run the

@@ -25,7 +25,7 @@ pub(crate) struct ShimSupervisor {
     group: GroupName,
     handle: ServiceHandle,
     /// Release and process id of the running service.
-    running: Option<(ReleaseId, u32)>,
+    running_process: Option<(ReleaseId, u32)>,
     /// The shim's events. `None` until the shim has responded once.
     events: Option<mpsc::Receiver<ShimUpdate>>,
     workers: ShimWorkers,
@@ -44,16 +44,16 @@ impl ShimSupervisor {
         let workers =
             ShimWorkers::new(group.clone(), dir.with_file_name(""), directory, program.clone());
         let handle = ServiceHandle::new(dir, program);
-        Self { group, handle, running: None, events: None, workers, secrets }
+        Self { group, handle, running_process: None, events: None, workers, secrets }
     }
 
     /// Returns a description of the exit, if the event says that the current process exited by
     /// itself.
     fn unexpected_exit(&mut self, event: ShimUpdate) -> Option<String> {
-        let exited = match event {
-            ShimUpdate::Exited(exited) => exited,
+        let exit_report = match event {
+            ShimUpdate::Exited(exit_report) => exit_report,
             ShimUpdate::Connected(status) => match status.state {
-                ShimServiceState::Exited(exited) => exited,
+                ShimServiceState::Exited(exit_report) => exit_report,
                 _ => return None,
             },
             ShimUpdate::Disconnected(error) => {
@@ -63,29 +63,30 @@ impl ShimSupervisor {
         };
         // The event may predate the last start, and refer to an earlier process of the same
         // release.
-        let ours = self.running == Some((exited.release, exited.pid));
+        let is_current_process =
+            self.running_process == Some((exit_report.release, exit_report.pid));
         // A stop on request has already been reported.
-        (ours && !exited.asked).then(|| {
-            self.running = None;
-            describe_exit(&exited, &self.secrets)
+        (is_current_process && !exit_report.was_stop_requested).then(|| {
+            self.running_process = None;
+            describe_exit(&exit_report, &self.secrets)
         })
     }
 }
 
 impl Supervisor for ShimSupervisor {
     async fn current_state(&mut self) -> ProcessState {
-        let mut attempts = Retry::new(&self.group, "asking the service's shim what runs");
+        let mut retry = Retry::new(&self.group, "asking the service's shim what runs");
         let status = loop {
             match self.handle.ensure_shim().await {
                 Ok(status) => break status,
-                Err(error) => attempts.wait_after_failure(&error).await,
+                Err(error) => retry.wait_after_failure(&error).await,
             }
         };
-        attempts.log_success();
+        retry.log_success();
         self.events = Some(self.handle.events());
         match status.state {
             ShimServiceState::Running(running) => {
-                self.running = Some((running.release, running.pid));
+                self.running_process = Some((running.release, running.pid));
                 ProcessState::Running(running.release)
             }
             _ => ProcessState::Ended(None),
@@ -100,7 +101,7 @@ impl Supervisor for ShimSupervisor {
                 "its baton.toml has no [run], and node.toml names no unit for the group".to_owned()
             );
         }
-        let mut attempts = Retry::new(&self.group, "starting the service");
+        let mut retry = Retry::new(&self.group, "starting the service");
         let mut is_outcome_unknown = false;
         self.workers.request_restart();
         let result = loop {
@@ -113,27 +114,27 @@ impl Supervisor for ShimSupervisor {
                     | ShimError::Disconnected(_)
                     | ShimError::StartFailed { .. }),
                 ) if is_outcome_unknown => {
-                    attempts.wait_after_failure(&error).await;
+                    retry.wait_after_failure(&error).await;
                 }
                 result => break result,
             }
         };
-        attempts.log_success();
-        self.running = Some((start.release, result.map_err(|error| error.to_string())?));
+        retry.log_success();
+        self.running_process = Some((start.release, result.map_err(|error| error.to_string())?));
         Ok(())
     }
 
     async fn stop(&mut self, run: &ProcessSpec) -> String {
-        let mut attempts = Retry::new(&self.group, "stopping the service");
-        let exited = loop {
+        let mut retry = Retry::new(&self.group, "stopping the service");
+        let exit_report = loop {
             match self.handle.stop(run.signal(), run.stop_timeout).await {
-                Ok(exited) => break exited,
-                Err(error) => attempts.wait_after_failure(&error).await,
+                Ok(exit_report) => break exit_report,
+                Err(error) => retry.wait_after_failure(&error).await,
             }
         };
-        attempts.log_success();
-        self.running = None;
-        exited.map_or_else(|| "stopped".to_owned(), |it| describe_exit(&it, &self.secrets))
+        retry.log_success();
+        self.running_process = None;
+        exit_report.map_or_else(|| "stopped".to_owned(), |it| describe_exit(&it, &self.secrets))
     }
 
     async fn retire(&mut self, run: &ProcessSpec) {
@@ -162,7 +163,7 @@ impl Supervisor for ShimSupervisor {
     }
 
     fn main_pid(&self) -> Option<u32> {
-        self.running.map(|(_, process)| process)
+        self.running_process.map(|(_, process)| process)
     }
 
     async fn settings_files(&mut self) -> Option<SettingsFiles> {
@@ -195,11 +196,11 @@ impl Supervisor for ShimSupervisor {
 }
 
 /// Describes how a service exited, with its last output. Secrets are masked.
-pub(super) fn describe_exit(exited: &ExitReport, secrets: &SecretRedactor) -> String {
-    let mut text = format!("ended with {}", exited.ended);
-    if !exited.last_lines.is_empty() {
+pub(super) fn describe_exit(exit_report: &ExitReport, secrets: &SecretRedactor) -> String {
+    let mut text = format!("ended with {}", exit_report.exit);
+    if !exit_report.last_lines.is_empty() {
         text.push('\n');
-        text.push_str(&secrets.redact(&exited.last_lines.join("\n")));
+        text.push_str(&secrets.redact(&exit_report.last_lines.join("\n")));
     }
     text::shorten(&text, REASON_BYTES_MAX)
 }
@@ -220,7 +221,7 @@ mod tests {
             SecretRedactor::default(),
         );
         let release = ReleaseId([1; 32]);
-        shim.running = Some((release, 200));
+        shim.running_process = Some((release, 200));
         let end_of = |pid| {
             let (ended, ran_for, last_lines) =
                 (ProcessExit::Unknown, Default::default(), Vec::new());
@@ -228,8 +229,8 @@ mod tests {
                 release,
                 pid,
                 run: 1,
-                ended,
-                asked: false,
+                exit: ended,
+                was_stop_requested: false,
                 ran_for,
                 last_lines,
             }))

@@ -1,5 +1,5 @@
-//! Runs workers on a server without systemd. Each worker has its own shim, which outlives the
-//! daemon.
+//! Runs workers on a server without systemd. Each worker has its own shim: a small process that
+//! owns it and outlives the daemon.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -37,24 +37,24 @@ struct WorkerStopSettings {
     stop_timeout: std::time::Duration,
 }
 
-/// Stops the workers that `order` does not allow to run, and waits for them to exit.
+/// Stops the workers that `limits` does not allow to run, and waits for them to exit.
 pub(crate) async fn stop_forbidden(
     run_dir: &Path,
     group: &GroupName,
     program: &ShimCommand,
-    order: WorkerLimits,
+    limits: WorkerLimits,
 ) -> Result<(), String> {
     let stops = worker_dirs(run_dir, group).into_iter().map(|dir| async move {
-        let (stored, defaults) = (
+        let (stored_json, defaults) = (
             std::fs::read(dir.join(STOP_SETTINGS_FILE)).unwrap_or_default(),
             ProcessSpec::for_custom_unit(),
         );
-        let settings = serde_json::from_slice(&stored).unwrap_or(WorkerStopSettings {
+        let settings = serde_json::from_slice(&stored_json).unwrap_or(WorkerStopSettings {
             is_once: false,
             signal: defaults.signal(),
             stop_timeout: defaults.stop_timeout,
         });
-        if order.maintenance.is_some() || (settings.is_once && !order.allows_once()) {
+        if limits.maintenance.is_some() || (settings.is_once && !limits.allows_once()) {
             ServiceHandle::new(dir, program.clone())
                 .stop(settings.signal, settings.stop_timeout)
                 .await
@@ -75,7 +75,7 @@ pub(crate) struct ShimWorkers {
     /// Whether the workers must restart even if they already run the right release.
     needs_restart: bool,
     /// Settings of the workers known to be running, by state directory.
-    running: BTreeMap<PathBuf, ProcessSpec>,
+    running_specs: BTreeMap<PathBuf, ProcessSpec>,
     /// Stops in progress. A worker may take minutes to finish its job.
     stops: Vec<AbortOnDropHandle<()>>,
 }
@@ -93,7 +93,7 @@ impl ShimWorkers {
             directory,
             program,
             needs_restart: false,
-            running: BTreeMap::new(),
+            running_specs: BTreeMap::new(),
             stops: Vec::new(),
         }
     }
@@ -111,7 +111,7 @@ impl ShimWorkers {
     ) -> Result<WorkerState, ShimError> {
         self.stops.retain(|it| !it.is_finished());
         if self.stops.is_empty() {
-            self.stop_others(launch).await?;
+            self.stop_outdated_workers(launch).await?;
         }
         if !self.stops.is_empty() {
             return Ok(WorkerState::Replacing);
@@ -119,21 +119,23 @@ impl ShimWorkers {
         let mut state = WorkerState::Running;
         for (name, run) in &launch.spec.workers {
             let dir = self.run_dir.join(WORKERS_DIR).join(self.group.as_str()).join(name.as_str());
-            let is_once = launch.spec.once.contains(name);
+            let is_once = launch.spec.once_workers.contains(name);
             if is_once && !has_lease {
-                self.running.remove(&dir);
+                self.running_specs.remove(&dir);
                 continue;
             }
             let handle = ServiceHandle::new(&dir, self.program.clone());
-            let before = handle.ensure_shim().await?.state;
-            let has_run = self.running.insert(dir.clone(), run.clone()).is_some();
-            match before {
+            let shim_state = handle.ensure_shim().await?.state;
+            let has_run = self.running_specs.insert(dir.clone(), run.clone()).is_some();
+            match shim_state {
                 ShimServiceState::Running(_) => continue,
                 ShimServiceState::Ending(_) => return Ok(WorkerState::Replacing),
-                ShimServiceState::Exited(exited) if has_run && !exited.asked => {
+                ShimServiceState::Exited(exit_report)
+                    if has_run && !exit_report.was_stop_requested =>
+                {
                     state = WorkerState::Failed(format!(
                         "the worker {name} has {}",
-                        describe_exit(&exited, secrets)
+                        describe_exit(&exit_report, secrets)
                     ));
                 }
                 ShimServiceState::Exited(_) | ShimServiceState::Idle
@@ -163,24 +165,25 @@ impl ShimWorkers {
         Ok(state)
     }
 
-    async fn stop_others(&mut self, launch: &Launch) -> Result<(), ShimError> {
+    async fn stop_outdated_workers(&mut self, launch: &Launch) -> Result<(), ShimError> {
         for dir in worker_dirs(&self.run_dir, &self.group) {
-            let desired = launch.spec.workers.iter().find(|(name, _)| dir.ends_with(name.as_str()));
+            let desired_worker =
+                launch.spec.workers.iter().find(|(name, _)| dir.ends_with(name.as_str()));
             let handle = ServiceHandle::new(&dir, self.program.clone());
-            let is_known = self.running.contains_key(&dir);
+            let is_known = self.running_specs.contains_key(&dir);
             // Do not start a new shim for a worker that only an earlier release had.
-            let state = match desired.is_some() || is_known {
+            let state = match desired_worker.is_some() || is_known {
                 true => handle.ensure_shim().await?.state,
                 false => handle.status().await.map_or(ShimServiceState::Idle, |it| it.state),
             };
             let must_stop = match state {
                 ShimServiceState::Running(it) if it.release != launch.release => true,
-                ShimServiceState::Running(_) => desired.is_none() || self.needs_restart,
-                _ => is_known && (desired.is_none() || self.needs_restart),
+                ShimServiceState::Running(_) => desired_worker.is_none() || self.needs_restart,
+                _ => is_known && (desired_worker.is_none() || self.needs_restart),
             };
             if must_stop {
-                if let Some((_, run)) = desired {
-                    self.running.entry(dir.clone()).or_insert_with(|| run.clone());
+                if let Some((_, run)) = desired_worker {
+                    self.running_specs.entry(dir.clone()).or_insert_with(|| run.clone());
                 }
                 let stop = self.stop(dir);
                 self.stops.push(AbortOnDropHandle::new(tokio::spawn(stop)));
@@ -202,7 +205,7 @@ impl ShimWorkers {
     }
 
     fn stop(&mut self, dir: PathBuf) -> impl Future<Output = ()> + use<> {
-        let run = self.running.remove(&dir).unwrap_or_else(ProcessSpec::for_custom_unit);
+        let run = self.running_specs.remove(&dir).unwrap_or_else(ProcessSpec::for_custom_unit);
         let (handle, group) = (ServiceHandle::new(dir, self.program.clone()), self.group.clone());
         async move {
             if let Err(error) = handle.stop(run.signal(), run.stop_timeout).await {

@@ -117,9 +117,10 @@ fn engine_unit(engine: ContainerEngine) -> &'static str {
 /// client starts and after it exits.
 pub fn settings(unit: &UnitConfig, container: &Container) -> String {
     let removal_before_start = removal_command_with_timeout(container, ENGINE_GRACE);
-    let (removal, (printing, _)) = (removal_command(container), environment::for_engine(unit));
+    let (removal, (env_file_lines, _)) =
+        (removal_command(container), environment::for_engine(unit));
     format!(
-        "UnsetEnvironment=INVOCATION_ID\n{printing}ExecStartPre={removal_before_start}\nExecStopPost=-{removal}\n"
+        "UnsetEnvironment=INVOCATION_ID\n{env_file_lines}ExecStartPre={removal_before_start}\nExecStopPost=-{removal}\n"
     )
 }
 
@@ -185,11 +186,7 @@ pub fn render_env_file<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) 
 fn exec_line(args: impl IntoIterator<Item = String>) -> String {
     let mut args = args.into_iter();
     let program = format!(":{}", args.next().unwrap_or_default());
-    [program]
-        .into_iter()
-        .chain(args.map(|word| quote_argument(&word)))
-        .collect::<Vec<_>>()
-        .join(" ")
+    [program].into_iter().chain(args.map(|arg| quote_argument(&arg))).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -54,8 +54,8 @@ pub fn write_or_remove(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool
     let text = text.map(baton_host::systemd_compat::adapt_unit).transpose()?;
     let text = text.as_deref();
     let path = path(unit);
-    let current = std::fs::read_to_string(&path).ok();
-    if current.as_deref() == text {
+    let current_text = std::fs::read_to_string(&path).ok();
+    if current_text.as_deref() == text {
         return Ok(false);
     }
     let directory = path.parent().unwrap_or(Path::new(UNIT_DIR));
@@ -78,15 +78,15 @@ pub fn write_or_remove(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool
 /// the group's link to its release. Returns the units whose file was removed.
 pub fn remove_others(link: &Path, units: &[String]) -> io::Result<Vec<String>> {
     let mounts =
-        ["", WORKERS_LINK].map(|end| format!("\nBindReadOnlyPaths={}{end}:", link.display()));
+        ["", WORKERS_LINK].map(|suffix| format!("\nBindReadOnlyPaths={}{suffix}:", link.display()));
     let mut removed = Vec::new();
     for entry in std::fs::read_dir(UNIT_DIR)?.flatten() {
         let (name, file) = (entry.file_name(), entry.path().join(FILE));
         let Some(unit) = name.to_str().and_then(|it| it.strip_suffix(".d")) else { continue };
         let text = std::fs::read_to_string(&file).unwrap_or_default();
-        let is_ours =
+        let mounts_group_release =
             text.starts_with(WRITTEN_BY_BATON) && mounts.iter().any(|it| text.contains(it));
-        if is_ours && !units.iter().any(|it| it == unit) {
+        if mounts_group_release && !units.iter().any(|it| it == unit) {
             std::fs::remove_file(file)?;
             let _ = std::fs::remove_dir(entry.path());
             removed.push(unit.to_owned());

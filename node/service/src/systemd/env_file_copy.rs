@@ -47,11 +47,11 @@ pub(crate) fn ensure_unit(file: &Path) -> io::Result<bool> {
 /// Returns the lines that give a unit the copy, if `file` needs one. They end inside the
 /// `[Service]` section.
 ///
-/// An adopted unit may create the file itself, or wait for a unit that does. With `also_reads`, it
-/// reads the original file too.
-pub(super) fn lines(file: &Path, also_reads: bool) -> Option<String> {
+/// An adopted unit may create the file itself, or wait for a unit that does. With `reads_original`,
+/// it reads the original file too.
+pub(super) fn lines(file: &Path, reads_original: bool) -> Option<String> {
     let (name, copy) = (format!("{}.service", stem(file)), copy_path(file));
-    let files = match also_reads {
+    let files = match reads_original {
         true => format!("-{}\nEnvironmentFile={}", copy.display(), file.display()),
         false => copy.display().to_string(),
     };
@@ -66,11 +66,11 @@ pub(crate) fn remove_unused() {
     let entries = |directory: &Path| {
         std::fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path())
     };
-    let own = |path: &Path| {
+    let helper_stem = |path: &Path| {
         Some(path.file_stem()?.to_str().filter(|it| it.starts_with(PREFIX))?.to_owned())
     };
     for (unit, stem) in
-        entries(Path::new(UNIT_DIR)).filter_map(|path| Some((path.clone(), own(&path)?)))
+        entries(Path::new(UNIT_DIR)).filter_map(|path| Some((path.clone(), helper_stem(&path)?)))
     {
         let mut files = entries(Path::new(UNIT_DIR))
             .flat_map(|path| [path.join("baton.conf"), path])

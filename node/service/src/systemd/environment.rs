@@ -58,15 +58,15 @@ impl ExportHandling {
 
 /// Returns the lines for the section `[Service]` of a unit file.
 pub(crate) fn lines(unit: &UnitConfig, exports: ExportHandling) -> String {
-    let UnitEnvironment { group_file: of_group, file, command, credentials } = &unit.environment;
-    let mut text = of_group
+    let UnitEnvironment { group_file, file, command, credentials } = &unit.environment;
+    let mut text = group_file
         .iter()
         .map(|file| format!("EnvironmentFile={}\n", file.display()))
         .collect::<String>();
     if let Some(file) = file {
-        let copied = env_file_copy::lines(file, unit.is_adopted())
+        let copy_lines = env_file_copy::lines(file, unit.is_adopted())
             .filter(|_| exports == ExportHandling::Stripped);
-        text += &copied.unwrap_or_else(|| format!("EnvironmentFile={}\n", file.display()));
+        text += &copy_lines.unwrap_or_else(|| format!("EnvironmentFile={}\n", file.display()));
     }
     if !command.is_empty() {
         text += &env_command_lines(unit);
@@ -132,18 +132,19 @@ fn copy_path(unit: &UnitConfig, extension: &str) -> PathBuf {
 
 /// Returns the lines that run `env_command`, if there is one.
 fn env_command_lines(unit: &UnitConfig) -> String {
-    let (command, printed) = (&unit.environment.command, output_path(unit).display().to_string());
+    let (command, output_file) =
+        (&unit.environment.command, output_path(unit).display().to_string());
     if command.is_empty() {
         return String::new();
     }
     let script =
         [CAPTURE_SCRIPT, if unit.name.starts_with(RUN_PREFIX) { "" } else { KEEP_OUTPUT_SCRIPT }]
             .concat();
-    let args = ["-c", &script, &printed].into_iter().chain(command.iter().map(String::as_str));
+    let args = ["-c", &script, &output_file].into_iter().chain(command.iter().map(String::as_str));
     let args: Vec<_> = args.map(quote_argument).collect();
     // `+` runs as root and `:` leaves `$` to the shell. Commands that reload or stop the service
     // need the file, too.
-    format!("ExecStartPre=+:/bin/sh {}\nExecStopPost=+-/bin/rm -f {printed}\n", args.join(" "))
+    format!("ExecStartPre=+:/bin/sh {}\nExecStopPost=+-/bin/rm -f {output_file}\n", args.join(" "))
 }
 
 /// Returns the line that deletes the output of `env_command` as soon as the unit has started. Use

@@ -78,26 +78,26 @@ impl UnitDirective {
     pub fn parse_all(text: &str, unit: &str) -> Vec<Self> {
         let is_comment = |line: &&str| line.trim_start().starts_with(['#', ';']);
         let lines: Vec<_> = text.lines().filter(|line| !is_comment(line)).collect();
-        let (mut section, mut settings) = (String::new(), Vec::new());
+        let (mut section, mut directives) = (String::new(), Vec::new());
         for line in lines.join("\n").replace("\\\n", " ").lines().map(str::trim) {
             if line.starts_with('[') {
                 line.trim_matches(['[', ']']).clone_into(&mut section);
             } else if let Some((key, value)) = line.split_once('=') {
-                settings.push(Self {
+                directives.push(Self {
                     section: section.clone(),
                     key: key.trim().to_owned(),
                     value: expand_specifiers(value.trim(), unit),
                 });
             }
         }
-        settings
+        directives
     }
 
     /// Returns whether the setting also suits another command with the same user and files.
     pub fn is_inheritable(&self) -> bool {
         self.section == "Service"
             && !self.key.starts_with("Exec")
-            && !NOT_INHERITED.iter().any(|unfit| self.key.starts_with(unfit))
+            && !NOT_INHERITED.iter().any(|excluded_key| self.key.starts_with(excluded_key))
     }
 }
 

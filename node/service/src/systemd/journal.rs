@@ -21,18 +21,18 @@ const SYSTEMD_MESSAGES_MAX: usize = 200;
 pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     tokio::time::sleep(JOURNAL_LAG).await;
     sync().await;
-    let of_processes = format!("_SYSTEMD_INVOCATION_ID={invocation}");
-    let of_systemd = format!("INVOCATION_ID={invocation}");
-    let read = tokio::task::spawn_blocking(move || {
-        let mut output = journalctl(&[&of_processes], excerpt::INPUT_LINES_MAX);
-        output.extend(unattributed_lines(&of_systemd, excerpt::INPUT_LINES_MAX));
+    let output_filter = format!("_SYSTEMD_INVOCATION_ID={invocation}");
+    let systemd_filter = format!("INVOCATION_ID={invocation}");
+    let read_task = tokio::task::spawn_blocking(move || {
+        let mut output = journalctl(&[&output_filter], excerpt::INPUT_LINES_MAX);
+        output.extend(unattributed_lines(&systemd_filter, excerpt::INPUT_LINES_MAX));
         output.retain(|line| !is_podman_event(line) && !quotes_assignment(line));
         match excerpt::extract(output, lines) {
-            output if output.is_empty() => systemd_messages(&of_systemd, lines),
+            output if output.is_empty() => systemd_messages(&systemd_filter, lines),
             output => output,
         }
     });
-    read.await.unwrap_or_default()
+    read_task.await.unwrap_or_default()
 }
 
 /// Waits until the journal has stored what was sent to it. If that fails, the report uses the lines
@@ -46,21 +46,22 @@ async fn sync() {
 /// Returns the lines that a unit has written since an invocation began, but that the journal has
 /// attributed to no invocation. That happens if the journal reads them after the unit has exited,
 /// for example when a service crashes at once on a busy machine.
-fn unattributed_lines(invocation: &str, lines: usize) -> Vec<String> {
-    let of_systemd = entries(&[invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
-    let first = |field: &str| of_systemd.first()?.get(field)?.as_str();
-    let time = first("_SOURCE_REALTIME_TIMESTAMP").and_then(|micros| micros.parse::<u64>().ok());
-    let (Some(unit), Some(micros)) = (first("UNIT"), time) else { return Vec::new() };
+fn unattributed_lines(invocation_filter: &str, lines: usize) -> Vec<String> {
+    let systemd_entries = entries(&[invocation_filter, "_PID=1"], SYSTEMD_MESSAGES_MAX);
+    let first_entry_field = |field: &str| systemd_entries.first()?.get(field)?.as_str();
+    let time = first_entry_field("_SOURCE_REALTIME_TIMESTAMP")
+        .and_then(|micros| micros.parse::<u64>().ok());
+    let (Some(unit), Some(micros)) = (first_entry_field("UNIT"), time) else { return Vec::new() };
     let since = format!("--since=@{}", micros / 1_000_000);
-    let mut written = entries(&[&since, &format!("_SYSTEMD_UNIT={unit}")], lines);
-    written.retain(|entry| entry.get("_SYSTEMD_INVOCATION_ID").is_none());
-    written.iter().filter_map(message).collect()
+    let mut unit_entries = entries(&[&since, &format!("_SYSTEMD_UNIT={unit}")], lines);
+    unit_entries.retain(|entry| entry.get("_SYSTEMD_INVOCATION_ID").is_none());
+    unit_entries.iter().filter_map(message).collect()
 }
 
 /// Returns systemd's own last messages about one invocation. A message that quotes an assignment
 /// may span several lines, so whole messages are filtered instead of lines.
-fn systemd_messages(invocation: &str, lines: usize) -> Vec<String> {
-    let entries = entries(&[invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
+fn systemd_messages(invocation_filter: &str, lines: usize) -> Vec<String> {
+    let entries = entries(&[invocation_filter, "_PID=1"], SYSTEMD_MESSAGES_MAX);
     let mut messages: Vec<_> = entries.iter().filter_map(message).collect();
     messages.retain(|message| !quotes_assignment(message));
     messages.split_off(messages.len().saturating_sub(lines))
@@ -96,7 +97,7 @@ fn is_podman_event(line: &str) -> bool {
 }
 
 /// Returns the last lines that the processes of a unit have written since a time of the wall clock.
-/// Blocks.
+/// Does blocking I/O.
 pub(crate) fn lines_since(unit: &str, since: Duration) -> Vec<String> {
     let since = format!("--since=@{}.{:06}", since.as_secs(), since.subsec_micros());
     journalctl(&[&since, &format!("_SYSTEMD_UNIT={unit}")], excerpt::INPUT_LINES_MAX)

@@ -120,7 +120,7 @@ pub struct UnitSettings {
     /// Control group of the processes; empty if none runs.
     pub cgroup: String,
     /// When the main process started.
-    pub started: SystemTime,
+    pub started_at: SystemTime,
 }
 
 /// Connection to systemd. A broken one is replaced at the next request.
@@ -132,11 +132,11 @@ pub struct Systemd {
 impl Systemd {
     pub async fn state(&mut self, unit: &str) -> Result<UnitState, SystemdError> {
         let path = self.path(unit).await?;
-        let active: String = self.get(&path, UNIT, "ActiveState").await?;
+        let active_state: String = self.get(&path, UNIT, "ActiveState").await?;
         let invocation: Vec<u8> = self.get(&path, UNIT, "InvocationID").await?;
         let invocation = invocation.iter().map(|byte| format!("{byte:02x}")).collect();
         let process: u32 = self.get(&path, SERVICE, "MainPID").await?;
-        Ok(match active.as_str() {
+        Ok(match active_state.as_str() {
             "inactive" => UnitState::Inactive,
             "failed" => {
                 let result = self.get(&path, SERVICE, "Result").await?;
@@ -169,7 +169,7 @@ impl Systemd {
             root: self.get(&path, SERVICE, "RootDirectory").await?,
             user: self.get(&path, SERVICE, "User").await?,
             cgroup: self.get(&path, SERVICE, "ControlGroup").await?,
-            started: UNIX_EPOCH
+            started_at: UNIX_EPOCH
                 + Duration::from_micros(self.get(&path, SERVICE, "ExecMainStartTimestamp").await?),
         })
     }
@@ -186,8 +186,8 @@ impl Systemd {
     pub async fn has_job(&mut self, unit: &str) -> Result<bool, SystemdError> {
         let path = self.path(unit).await?;
         let job: OwnedValue = self.property(&path, UNIT, "Job").await?;
-        let (number, _): (u32, OwnedObjectPath) = job.try_into()?;
-        Ok(number != 0)
+        let (job_id, _): (u32, OwnedObjectPath) = job.try_into()?;
+        Ok(job_id != 0)
     }
 
     /// Queues one restart job, which also restarts the units that depend on this one. An inactive
@@ -242,8 +242,8 @@ impl Systemd {
         if changes.is_empty() { Ok(()) } else { self.reload().await }
     }
 
-    /// systemd rejects this for a unit that is not loaded. That is fine, because such a unit has no
-    /// failures.
+    /// Resets a unit's failed state. systemd rejects this for a unit that is not loaded. That is
+    /// fine, because such a unit has no failures.
     async fn reset_failed(&mut self, unit: &str) -> Result<(), SystemdError> {
         let reset = self.call(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await;
         reset.or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })

@@ -14,10 +14,11 @@ use baton_host::store::release_of_tree;
 pub fn mounted_release(process: u32, directory: &Path) -> io::Result<Option<(ReleaseId, PathBuf)>> {
     // An administrator may have mounted a release for the whole server.
     let host_points = mounts::points()?;
-    let own = mounts::for_process(process)?.into_iter().rev();
-    let own = own.filter(|mount| mount.point == directory || !host_points.contains(&mount.point));
+    let process_mounts = mounts::for_process(process)?.into_iter().rev();
+    let candidates = process_mounts
+        .filter(|mount| mount.point == directory || !host_points.contains(&mount.point));
     let release = |Mount { source, point }| Some((release_of_tree(&source)?, point));
-    Ok(own.filter_map(release).min_by_key(|(_, point)| point.iter().count()))
+    Ok(candidates.filter_map(release).min_by_key(|(_, point)| point.iter().count()))
 }
 
 /// Returns whether systemd is still setting up a process for a unit. Until the process executes the

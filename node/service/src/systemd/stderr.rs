@@ -34,20 +34,25 @@ pub(crate) fn wrap_command(command: String) -> String {
 /// Returns the last marked lines of a unit that runs only once.
 pub async fn lines(unit: &str) -> Vec<String> {
     let unit = format!("_SYSTEMD_UNIT={unit}");
-    let read = tokio::task::spawn_blocking(move || {
+    let read_task = tokio::task::spawn_blocking(move || {
         journal::journalctl(&["--boot", &unit, "PRIORITY=4"], INPUT_LINES_MAX)
     });
-    read.await.unwrap_or_default()
+    read_task.await.unwrap_or_default()
 }
 
 /// Returns the most informative lines of `errors`, or `None` if `report` already contains them all.
 pub(crate) fn excerpt(errors: &str, report: &str) -> Option<String> {
     let lines = excerpt::extract(errors.lines().map(str::to_owned), INPUT_LINES_MAX);
-    let (start, end) = (QUOTED_HEAD_AND_TAIL.0, lines.len().saturating_sub(QUOTED_HEAD_AND_TAIL.1));
-    let chosen = lines.iter().enumerate().filter(|(at, _)| *at < start || *at >= end);
-    let shown = |(at, line): (usize, &String)| {
-        let gap = if at == end && end > start { "…\n" } else { "" };
+    let (head_end, tail_start) =
+        (QUOTED_HEAD_AND_TAIL.0, lines.len().saturating_sub(QUOTED_HEAD_AND_TAIL.1));
+    let chosen_lines =
+        lines.iter().enumerate().filter(|(index, _)| *index < head_end || *index >= tail_start);
+    let format_line = |(index, line): (usize, &String)| {
+        let gap = if index == tail_start && tail_start > head_end { "…\n" } else { "" };
         gap.chars().chain(line.chars().take(LINE_CHARS_MAX)).chain(['\n']).collect::<String>()
     };
-    chosen.clone().any(|(_, line)| !report.contains(line)).then(|| chosen.map(shown).collect())
+    chosen_lines
+        .clone()
+        .any(|(_, line)| !report.contains(line))
+        .then(|| chosen_lines.map(format_line).collect())
 }

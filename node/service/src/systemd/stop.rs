@@ -37,11 +37,11 @@ impl StopSettings {
     /// Returns the effective settings in the text of a unit file; `None` for a container, which has
     /// its own.
     fn from_unit_text(text: &str) -> Option<Self> {
-        let last = |key| text.lines().rev().find_map(|line| line.strip_prefix(key));
-        let signal = last("KillSignal=")?.parse().ok()?;
+        let last_value = |key| text.lines().rev().find_map(|line| line.strip_prefix(key));
+        let signal = last_value("KillSignal=")?.parse().ok()?;
         Some(Self {
             signal,
-            timeout_ms: last("TimeoutStopSec=")?.strip_suffix("ms")?.parse().ok()?,
+            timeout_ms: last_value("TimeoutStopSec=")?.strip_suffix("ms")?.parse().ok()?,
         })
     }
 
@@ -64,17 +64,17 @@ fn container_timeout(text: &str) -> Option<&str> {
     lines.find_map(|line| line.strip_prefix("TimeoutStopSec=").or(line.strip_prefix("TimeoutSec=")))
 }
 
-/// Returns the lines to append to the `next` text of a unit, so that the process of `invocation` is
-/// still stopped with the settings in the `current` text. Otherwise systemd would apply the new
-/// settings to it, even if it is already stopping.
-pub fn for_old_process(current: &str, invocation: &str, next: &str) -> String {
-    let current = without_old_process(current, Some(invocation)).unwrap_or(current);
-    let lines = match StopSettings::from_unit_text(current) {
-        Some(old) if Some(old) == StopSettings::from_unit_text(next) => None,
-        Some(old) => Some(format!("ExecStop=\n{}", old.lines())),
-        None => container_timeout(current)
-            .filter(|old| Some(*old) != container_timeout(next))
-            .map(|old| format!("TimeoutStopSec={old}\n")),
+/// Returns the lines to append to the `next_text` text of a unit, so that the process of
+/// `invocation` is still stopped with the settings in the `current_text` text. Otherwise systemd
+/// would apply the new settings to it, even if it is already stopping.
+pub fn for_old_process(current_text: &str, invocation: &str, next_text: &str) -> String {
+    let current_text = without_old_process(current_text, Some(invocation)).unwrap_or(current_text);
+    let lines = match StopSettings::from_unit_text(current_text) {
+        Some(old_settings) if Some(old_settings) == StopSettings::from_unit_text(next_text) => None,
+        Some(old_settings) => Some(format!("ExecStop=\n{}", old_settings.lines())),
+        None => container_timeout(current_text)
+            .filter(|old_timeout| Some(*old_timeout) != container_timeout(next_text))
+            .map(|old_timeout| format!("TimeoutStopSec={old_timeout}\n")),
     };
     lines
         .map(|lines| format!("{OLD_PROCESS_HEADER}{invocation}\n[Service]\n{lines}"))
@@ -89,8 +89,8 @@ pub fn has_old_process(text: &str) -> bool {
 /// Returns the text of a unit without the lines for an old process. Returns `None` if there are no
 /// such lines, or if they belong to the unit's current `invocation`.
 pub fn without_old_process<'a>(text: &'a str, invocation: Option<&str>) -> Option<&'a str> {
-    let (own, old) = text.split_once(OLD_PROCESS_HEADER)?;
-    (old.lines().next() != invocation).then_some(own)
+    let (base_text, old_process_lines) = text.split_once(OLD_PROCESS_HEADER)?;
+    (old_process_lines.lines().next() != invocation).then_some(base_text)
 }
 
 #[cfg(test)]
@@ -101,8 +101,8 @@ mod tests {
     fn a_process_keeps_its_settings_however_often_the_unit_is_written() {
         let [old, new, newer] = [(3, 60_000), (15, 1_000), (2, 5)]
             .map(|(signal, timeout_ms)| StopSettings { signal, timeout_ms });
-        let write = |current: &str, invocation, next: StopSettings| {
-            next.lines() + &for_old_process(current, invocation, &next.lines())
+        let write = |current_text: &str, invocation, next: StopSettings| {
+            next.lines() + &for_old_process(current_text, invocation, &next.lines())
         };
         assert_eq!(write(&old.lines(), "a", old), old.lines());
         let first = write(&old.lines(), "a", new);

@@ -47,22 +47,28 @@ pub enum TaskUnitState {
 
 /// Returns the unit name for a run. Each task gets its own unit. The runs of a job share one, so
 /// that their output is in one journal, unless leftovers of earlier runs still hold it.
-pub(crate) fn free_unit_name(group: &GroupName, trigger: &TaskTrigger, held: &[String]) -> String {
+pub(crate) fn free_unit_name(
+    group: &GroupName,
+    trigger: &TaskTrigger,
+    held_units: &[String],
+) -> String {
     let stem = match trigger {
         // A daemon of version 0.4 may have started the task.
-        TaskTrigger::Task(permit, _)
-            if Path::new(&format!("{RUNTIME_UNIT_DIR}/{TASK_PREFIX}{permit}.service")).exists() =>
+        TaskTrigger::Task(permit_id, _)
+            if Path::new(&format!("{RUNTIME_UNIT_DIR}/{TASK_PREFIX}{permit_id}.service"))
+                .exists() =>
         {
-            format!("{TASK_PREFIX}{permit}")
+            format!("{TASK_PREFIX}{permit_id}")
         }
-        TaskTrigger::Task(permit, name) => format!("{TASK_PREFIX}{group}:{name}:{permit}"),
+        TaskTrigger::Task(permit_id, name) => format!("{TASK_PREFIX}{group}:{name}:{permit_id}"),
         TaskTrigger::Job(run) => format!("{JOB_PREFIX}{}.{}", run.group, run.job),
     };
-    let numbered = (2..=held.len() + 1).map(|number| format!("{stem}:{number}.service"));
+    let numbered_names =
+        (2..=held_units.len() + 1).map(|number| format!("{stem}:{number}.service"));
     [format!("{stem}.service")]
         .into_iter()
-        .chain(numbered)
-        .find(|it| !held.contains(it))
+        .chain(numbered_names)
+        .find(|it| !held_units.contains(it))
         .unwrap_or_default()
 }
 
@@ -94,8 +100,11 @@ pub(crate) fn is_task(unit: &str) -> bool {
 
 /// Returns whether a unit is that of a job of `group`. The name of a job has no dot.
 pub(crate) fn is_job_of(unit: &str, group: &GroupName) -> bool {
-    let both = unit.strip_prefix(JOB_PREFIX).and_then(|rest| rest.strip_suffix(".service"));
-    both.and_then(|both| both.rsplit_once('.')).is_some_and(|(of, _)| of == group.as_str())
+    let group_and_job =
+        unit.strip_prefix(JOB_PREFIX).and_then(|rest| rest.strip_suffix(".service"));
+    group_and_job
+        .and_then(|group_and_job| group_and_job.rsplit_once('.'))
+        .is_some_and(|(unit_group, _)| unit_group == group.as_str())
 }
 
 /// `settings` are lines for the `[Service]` section.
@@ -147,16 +156,18 @@ impl Systemd {
             return Ok(TaskUnitState::Running);
         }
         let path = self.path(unit).await?;
-        let active: String = self.get(&path, UNIT, "ActiveState").await?;
+        let active_state: String = self.get(&path, UNIT, "ActiveState").await?;
         let invocation: Vec<u8> = self.get(&path, UNIT, "InvocationID").await?;
         let invocation = invocation.iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(match active.as_str() {
+        Ok(match active_state.as_str() {
             // The unit of a job stays active even if its command has failed.
             "active" if unit.starts_with(JOB_PREFIX) => {
-                let how: i32 = self.get(&path, SERVICE, "ExecMainCode").await?;
+                let exit_kind: i32 = self.get(&path, SERVICE, "ExecMainCode").await?;
                 match self.get(&path, SERVICE, "ExecMainStatus").await? {
                     0 => TaskUnitState::Succeeded,
-                    code if how == libc::CLD_EXITED => TaskUnitState::Failed { invocation, code },
+                    code if exit_kind == libc::CLD_EXITED => {
+                        TaskUnitState::Failed { invocation, code }
+                    }
                     _ => TaskUnitState::Interrupted { invocation, result: "signal".to_owned() },
                 }
             }
@@ -206,8 +217,8 @@ impl Systemd {
             }
             self.clear(&name).await?;
             environment::remove_kept_output(&name);
-            let deleted = std::fs::remove_file(entry.path());
-            deleted.map_err(|error| SystemdError::File(entry.path(), error))?;
+            let result = std::fs::remove_file(entry.path());
+            result.map_err(|error| SystemdError::File(entry.path(), error))?;
         }
         Ok(())
     }

@@ -28,9 +28,9 @@ pub struct UnitSpec<'a> {
     /// Directory of the release's files.
     pub tree: &'a Path,
     /// Lines that mount the paths of `writable`.
-    pub writable: String,
+    pub writable_mounts: String,
     /// Lines from the unit that the service had before its conversion.
-    pub inherited: String,
+    pub inherited_lines: String,
     /// Additional path at which the release is mounted, with its paths of `persist` and `writable`.
     pub former_directory: Option<&'a Path>,
     /// How the release is started and stopped.
@@ -77,12 +77,12 @@ pub(crate) fn is_loader_variable(name: &str) -> bool {
 }
 
 /// The unit names the directory of one specific release, so the files and the command change in one
-/// step. `before` has extra lines that precede the command.
-pub fn render(unit: &UnitConfig, program: &UnitSpec<'_>, before: &str) -> String {
-    let UnitSpec { title, tree, run, data_dir, .. } = program;
+/// step. `pre_start_lines` has extra lines that precede the command.
+pub fn render(unit: &UnitConfig, spec: &UnitSpec<'_>, pre_start_lines: &str) -> String {
+    let UnitSpec { title, tree, run, data_dir, .. } = spec;
     let lines = format!(
-        "{}{before}ExecStart={}\n{}",
-        settings(unit, program),
+        "{}{pre_start_lines}ExecStart={}\n{}",
+        settings(unit, spec),
         command(tree, &unit.directory, &run.command),
         StopSettings::from_run(run).lines(),
     );
@@ -127,27 +127,35 @@ pub(crate) fn render_template(
 }
 
 /// Returns the lines that give a program its user, files and environment.
-pub fn settings(unit: &UnitConfig, program: &UnitSpec<'_>) -> String {
-    let UnitSpec { tree, writable, inherited: carried, user, data_dir, variables, .. } = program;
-    let files = format!(
+pub fn settings(unit: &UnitConfig, spec: &UnitSpec<'_>) -> String {
+    let UnitSpec {
+        tree,
+        writable_mounts: writable,
+        inherited_lines,
+        user,
+        data_dir,
+        variables,
+        ..
+    } = spec;
+    let mounts = format!(
         "BindReadOnlyPaths={}:{}\n{}{writable}",
         tree.display(),
         unit.directory.display(),
         persist::bind_mount_lines(unit)
     );
-    let again = program
+    let mirrored_mounts = spec
         .former_directory
-        .map(|former| mirror_mounts(&files, &unit.directory, former))
+        .map(|former_directory| mirror_mounts(&mounts, &unit.directory, former_directory))
         .unwrap_or_default();
-    let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
+    let home = spec.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
     let home = home.unwrap_or_default();
     format!(
-        "{carried}User={user}\n\
+        "{inherited_lines}User={user}\n\
          NoNewPrivileges=yes\n\
          WorkingDirectory={directory}\n\
          TemporaryFileSystem={data_dir}:ro\n\
-         {files}\
-         {again}\
+         {mounts}\
+         {mirrored_mounts}\
          {home}\
          EnvironmentFile={variables}\n\
          {environment}\
@@ -159,17 +167,19 @@ pub fn settings(unit: &UnitConfig, program: &UnitSpec<'_>) -> String {
     )
 }
 
-/// Repeats below `former` the `mounts` that are below `directory`. A symlink would be simpler, but
-/// systemd cannot create one.
-fn mirror_mounts(mounts: &str, directory: &Path, former: &Path) -> String {
-    let again = |line: &str| {
+/// Repeats below `former_directory` the `mounts` that are below `directory`. A symlink would be
+/// simpler, but systemd cannot create one.
+fn mirror_mounts(mounts: &str, directory: &Path, former_directory: &Path) -> String {
+    let mirror_line = |line: &str| {
         let (key, paths) = line.split_once('=')?;
         let (source, target) = paths.split_once(':').unwrap_or((paths, paths));
-        let target: PathBuf =
-            former.iter().chain(Path::new(target).strip_prefix(directory).ok()?).collect();
+        let target: PathBuf = former_directory
+            .iter()
+            .chain(Path::new(target).strip_prefix(directory).ok()?)
+            .collect();
         Some(format!("{key}={source}:{}\n", target.display()))
     };
-    mounts.lines().filter_map(again).collect()
+    mounts.lines().filter_map(mirror_line).collect()
 }
 
 /// Returns the value of `ExecStart`. An executable of the release is named by its path, and systemd
@@ -178,8 +188,8 @@ pub fn command(tree: &Path, directory: &Path, command: &[String]) -> String {
     let Some((program, arguments)) = command.split_first() else { return String::new() };
     let is_in_release = program.contains('/') || tree.join(program).is_file();
     let program = if is_in_release { directory.join(program) } else { program.into() };
-    let first = quote_argument(&format!(":{}", program.display()));
-    let args = [first].into_iter().chain(arguments.iter().map(|arg| quote_argument(arg)));
+    let quoted_program = quote_argument(&format!(":{}", program.display()));
+    let args = [quoted_program].into_iter().chain(arguments.iter().map(|arg| quote_argument(arg)));
     args.collect::<Vec<_>>().join(" ")
 }
 
@@ -277,8 +287,8 @@ mod tests {
             title: "shop v1".to_owned(),
             tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
             run: &ProcessSpec { stop_timeout: Duration::from_millis(1500), ..run },
-            writable: String::new(),
-            inherited: String::new(),
+            writable_mounts: String::new(),
+            inherited_lines: String::new(),
             former_directory: None,
             user: "baton-web",
             home: None,

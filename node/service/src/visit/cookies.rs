@@ -1,5 +1,5 @@
-//! Cookie jar for one page view. A visit stays on one site and lasts for seconds, so cookie
-//! attributes are ignored.
+//! Cookie jar for one page view. A visit (baton's own test requests to a site) stays on one site
+//! and lasts for seconds, so cookie attributes are ignored.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +27,6 @@ impl CookieJar {
         self.0
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
-            .reduce(|all, next| format!("{all}; {next}"))
+            .reduce(|header, next| format!("{header}; {next}"))
     }
 }

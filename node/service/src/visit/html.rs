@@ -10,17 +10,17 @@ pub(super) fn assets(page: &[u8], address: &Url) -> impl Iterator<Item = (Resour
     let mut emitter = DefaultEmitter::default();
     // Otherwise tags in the text of a script would count.
     emitter.naively_switch_states(true);
-    let (mut base, mut templates) = (address.clone(), 0_u32);
+    let (mut base, mut template_depth) = (address.clone(), 0_u32);
     Tokenizer::new_with_emitter(page, emitter).flatten().filter_map(move |token| {
         // A browser fetches nothing inside a `<template>`.
         match &token {
-            Token::StartTag(tag) if tag.name.as_slice() == b"template" => templates += 1,
+            Token::StartTag(tag) if tag.name.as_slice() == b"template" => template_depth += 1,
             Token::EndTag(tag) if tag.name.as_slice() == b"template" => {
-                templates = templates.saturating_sub(1)
+                template_depth = template_depth.saturating_sub(1)
             }
             _ => {}
         }
-        let (Token::StartTag(tag), 0) = (token, templates) else { return None };
+        let (Token::StartTag(tag), 0) = (token, template_depth) else { return None };
         let value = |name: &str| {
             let text = String::from_utf8_lossy(tag.attributes.get(name.as_bytes())?);
             Some(text.trim().to_owned()).filter(|it| !it.is_empty())

@@ -67,17 +67,16 @@ impl VisitClient {
     /// Fetches the pages one after the other, and then their assets. A page that gets no response
     /// ends the visit.
     pub async fn visit(&self, pages: &[String]) -> Vec<VisitedResource> {
-        let mut fetched = Vec::<FetchResult>::new();
+        let mut results = Vec::<FetchResult>::new();
         for path in pages {
-            if fetched
-                .last()
-                .is_some_and(|last| matches!(last.resource.answer, VisitResponse::Silence(_)))
-            {
+            if results.last().is_some_and(|previous| {
+                matches!(previous.resource.response, VisitResponse::Silence(_))
+            }) {
                 break;
             }
-            fetched.push(self.open(ResourceKind::Page, path).await);
+            results.push(self.open(ResourceKind::Page, path).await);
         }
-        self.fetch_assets(fetched).await
+        self.fetch_assets(results).await
     }
 
     /// Fetches one path, without any cookies.
@@ -86,13 +85,13 @@ impl VisitClient {
         match self.public_url(path) {
             Ok(url) => self.fetch(kind, path.to_owned(), url, cookies).await,
             Err(error) => {
-                let answer = VisitResponse::Silence(format!("the name of the site: {error}"));
+                let outcome = VisitResponse::Silence(format!("the name of the site: {error}"));
                 FetchResult {
                     resource: VisitedResource {
                         path: path.to_owned(),
                         kind,
-                        answer,
-                        led_to: None,
+                        response: outcome,
+                        redirect_target: None,
                         has_validator: false,
                     },
                     html: None,
@@ -104,30 +103,32 @@ impl VisitClient {
 
     /// Fetches the assets of `pages`, and returns the results for both pages and assets.
     pub async fn fetch_assets(&self, pages: Vec<FetchResult>) -> Vec<VisitedResource> {
-        let (mut resources, mut files) = (Vec::new(), Vec::<(ResourceKind, Url, CookieJar)>::new());
-        for FetchResult { resource: stop, html, cookies } in pages {
-            let is_unanswered = matches!(stop.answer, VisitResponse::Silence(_));
-            resources.push(stop);
+        let (mut resources, mut assets) =
+            (Vec::new(), Vec::<(ResourceKind, Url, CookieJar)>::new());
+        for FetchResult { resource, html, cookies } in pages {
+            let is_unanswered = matches!(resource.response, VisitResponse::Silence(_));
+            resources.push(resource);
             if is_unanswered {
                 return resources;
             }
-            for (kind, url) in html.iter().flat_map(|(at, page)| html::assets(page, at)) {
+            for (kind, url) in html.iter().flat_map(|(page_url, page)| html::assets(page, page_url))
+            {
                 let limit =
                     if kind == ResourceKind::Image { IMAGES_MAX } else { STYLES_AND_SCRIPTS_MAX };
-                let same_class = files.iter().filter(|file| {
+                let same_class_assets = assets.iter().filter(|file| {
                     (file.0 == ResourceKind::Image) == (kind == ResourceKind::Image)
                 });
-                if same_class.count() < limit
+                if same_class_assets.count() < limit
                     && self.is_same_site(&url)
                     && url.path().len() <= PAGE_BYTES_MAX
-                    && files.iter().all(|(_, known, _)| known.path() != url.path())
+                    && assets.iter().all(|(_, known_url, _)| known_url.path() != url.path())
                 {
-                    files.push((kind, url, cookies.clone()));
+                    assets.push((kind, url, cookies.clone()));
                 }
             }
         }
-        files.sort_by_key(|(kind, ..)| *kind);
-        let fetches = futures::stream::iter(files)
+        assets.sort_by_key(|(kind, ..)| *kind);
+        let fetches = futures::stream::iter(assets)
             .map(|(kind, url, cookies)| self.fetch(kind, url.path().to_owned(), url, cookies))
             .buffered(CONCURRENT_FETCHES_MAX)
             .take_until(sleep(self.timeout * 2));
@@ -145,11 +146,11 @@ impl VisitClient {
 
     /// A service that ignores `Host` generates URLs with its own address, so those count too.
     fn is_same_site(&self, url: &Url) -> bool {
-        let is_of_site = self.public_url("/").is_ok_and(|site| {
+        let is_public_url = self.public_url("/").is_ok_and(|site| {
             url.host() == site.host() && (url.port().is_none() || url.port() == site.port())
         });
         matches!(url.scheme(), "http" | "https")
-            && (is_of_site || url.authority() == self.authority)
+            && (is_public_url || url.authority() == self.authority)
     }
 
     async fn fetch(
@@ -159,37 +160,43 @@ impl VisitClient {
         mut url: Url,
         mut cookies: CookieJar,
     ) -> FetchResult {
-        let (deadline, mut requested, mut html) = (Instant::now() + self.timeout, Vec::new(), None);
-        let (mut has_validator, mut led_to) = (false, None);
-        let answer = loop {
+        let (deadline, mut sent_requests, mut html) =
+            (Instant::now() + self.timeout, Vec::new(), None);
+        let (mut has_validator, mut redirected_to) = (false, None);
+        let outcome = loop {
             let (response, _connection) =
                 match timeout_at(deadline, self.send(kind, &url, &cookies)).await {
-                    Ok(Ok(answered)) => answered,
+                    Ok(Ok(response)) => response,
                     Ok(Err(reason)) => break VisitResponse::Silence(reason),
                     Err(_) => {
                         break VisitResponse::Silence(format!("not within {:?}", self.timeout));
                     }
                 };
-            requested.push((target(&url).to_owned(), cookies.clone()));
+            sent_requests.push((path_and_query(&url).to_owned(), cookies.clone()));
             let (head, body) = response.into_parts();
             let header =
                 |name| head.headers.get(name).map(|it| String::from_utf8_lossy(it.as_bytes()));
             has_validator = header("etag").or(header("last-modified")).is_some();
-            let next = header("location").filter(|_| head.status.is_redirection());
-            let next = next.and_then(|it| url.join(&it).ok());
-            led_to = next.as_ref().map(|it| text::shorten(it.path(), PAGE_BYTES_MAX)).or(led_to);
+            let location = header("location").filter(|_| head.status.is_redirection());
+            let redirect_url = location.and_then(|it| url.join(&it).ok());
+            redirected_to = redirect_url
+                .as_ref()
+                .map(|it| text::shorten(it.path(), PAGE_BYTES_MAX))
+                .or(redirected_to);
             head.headers
                 .get_all("set-cookie")
                 .iter()
                 .filter_map(|line| line.to_str().ok())
                 .for_each(|line| cookies.set(line));
-            let Some(next) = next.filter(|it| self.is_same_site(it)) else {
+            let Some(redirect_url) = redirect_url.filter(|it| self.is_same_site(it)) else {
                 let is_html =
                     header("content-type").is_some_and(|it| it.to_lowercase().contains("html"));
                 // The body of an asset is read too, because some services log an error if the
                 // client disconnects early.
                 let bytes = read_body_prefix(body).await;
                 let is_page = is_html && head.status.is_success();
+                // An asset that turns out to be an HTML page is usually a fallback page for a
+                // missing file.
                 if is_page
                     && kind != ResourceKind::Page
                     && bytes.trim_ascii_start().starts_with(b"<")
@@ -199,29 +206,35 @@ impl VisitClient {
                 html = is_page.then_some((url, bytes));
                 break VisitResponse::Status(head.status.as_u16());
             };
-            let is_loop =
-                requested.iter().any(|(path, sent)| path == target(&next) && *sent == cookies)
-                    || requested.len() > REDIRECTS_MAX;
+            let is_loop = sent_requests.iter().any(|(path, sent_cookies)| {
+                path == path_and_query(&redirect_url) && *sent_cookies == cookies
+            }) || sent_requests.len() > REDIRECTS_MAX;
             // Unless its headers are known, the balancer may signal HTTPS with another header. The
             // check of the real site then decides.
-            let is_exact = self.site.as_ref().is_some_and(|site| {
+            let knows_https_header = self.site.as_ref().is_some_and(|site| {
                 site.is_https && site.headers.contains_key("x-forwarded-proto")
             });
-            let is_upgrade = header("location")
+            let is_https_upgrade = header("location")
                 .is_some_and(|it| it.to_lowercase().starts_with("https:"))
                 && !self.options.has_tls
-                && ((is_loop && !is_exact) || url.scheme() == "http");
-            if is_upgrade {
-                led_to.take_if(|_| url.scheme() == "https");
+                && ((is_loop && !knows_https_header) || url.scheme() == "http");
+            if is_https_upgrade {
+                redirected_to.take_if(|_| url.scheme() == "https");
                 break VisitResponse::Status(head.status.as_u16());
             }
             if is_loop {
                 break VisitResponse::Loop;
             }
-            url = next;
+            url = redirect_url;
         };
         FetchResult {
-            resource: VisitedResource { path, kind, answer, led_to, has_validator },
+            resource: VisitedResource {
+                path,
+                kind,
+                response: outcome,
+                redirect_target: redirected_to,
+                has_validator,
+            },
             html,
             cookies,
         }
@@ -242,22 +255,25 @@ impl VisitClient {
                 ("x-real-ip", "127.0.0.1"),
                 ("x-forwarded-host", &host),
             ];
-            let own = site.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-            for (name, value) in defaults.into_iter().chain(own) {
+            let balancer_headers =
+                site.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+            for (name, value) in defaults.into_iter().chain(balancer_headers) {
                 options.headers.entry(name.to_owned()).or_insert_with(|| value.to_owned());
             }
         }
         options.headers.extend(cookies.header().map(|value| ("cookie".to_owned(), value)));
         let accept = if kind == ResourceKind::Page { "text/html,*/*;q=0.8" } else { "*/*" };
-        let own = [("user-agent", USER_AGENT), ("accept", accept)];
-        options.headers.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let client_headers = [("user-agent", USER_AGENT), ("accept", accept)];
+        options
+            .headers
+            .extend(client_headers.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let scheme = if options.has_tls { "https" } else { "http" };
         let origin = format!("{scheme}://{}", self.authority);
-        let address = format!("{origin}{}", target(url));
+        let address = format!("{origin}{}", path_and_query(url));
         // A query may hold a secret.
-        let sent = http::send(&address, &options, self.user.clone()).await;
+        let result = http::send(&address, &options, self.user.clone()).await;
         // The advice after a semicolon applies only to probes.
-        sent.map_err(|reason| {
+        result.map_err(|reason| {
             reason
                 .to_string()
                 .replace(&address, &origin)
@@ -270,7 +286,7 @@ impl VisitClient {
 }
 
 /// Returns the path with its query.
-fn target(url: &Url) -> &str {
+fn path_and_query(url: &Url) -> &str {
     &url[Position::BeforePath..Position::AfterQuery]
 }
 

@@ -40,24 +40,27 @@ pub(super) fn git(directory: &Path) -> Command {
 /// `GIT_CONFIG_COUNT` is not used, because it requires git 2.31.
 pub(super) fn set_secret_config(git: &mut Command, key: &str, value: &str) {
     let setting = format!("{key}={value}").replace('\'', r"'\''");
-    let earlier = git
+    let existing_settings = git
         .get_envs()
         .find_map(|(name, value)| value.filter(|_| name == CONFIG_VARIABLE)?.to_str());
-    let all = format!("{}'{setting}'", earlier.map(|it| format!("{it} ")).unwrap_or_default());
-    git.env(CONFIG_VARIABLE, all);
+    let all_settings =
+        format!("{}'{setting}'", existing_settings.map(|it| format!("{it} ")).unwrap_or_default());
+    git.env(CONFIG_VARIABLE, all_settings);
 }
 
 /// Runs git, which prints its own progress and errors. Returns whether it succeeded.
 pub(super) fn try_run(mut git: Command, arguments: &[&str]) -> Result<bool, CommandError> {
-    let stalled = format!("http.lowSpeedTime={}", STALL_TIMEOUT.as_secs());
-    git.args(["-c", "http.lowSpeedLimit=1", "-c", &stalled]).args(arguments).stdout(Stdio::null());
-    Ok(run_with_timeout(FETCH_TIMEOUT, &mut git).map_err(failed)?.success())
+    let stall_option = format!("http.lowSpeedTime={}", STALL_TIMEOUT.as_secs());
+    git.args(["-c", "http.lowSpeedLimit=1", "-c", &stall_option])
+        .args(arguments)
+        .stdout(Stdio::null());
+    Ok(run_with_timeout(FETCH_TIMEOUT, &mut git).map_err(git_error)?.success())
 }
 
 /// Like [`try_run`], for a step that must succeed.
 pub(super) fn run(git: Command, arguments: &[&str]) -> Result<(), CommandError> {
-    let refusal = || CommandError::refused("git has failed, see above");
-    try_run(git, arguments)?.then_some(()).ok_or_else(refusal)
+    let git_failed = || CommandError::refused("git has failed, see above");
+    try_run(git, arguments)?.then_some(()).ok_or_else(git_failed)
 }
 
 /// Runs a git command that queries a remote, and captures its output.
@@ -75,7 +78,7 @@ pub(super) fn query_remote(mut git: Command, arguments: &[&str]) -> Result<Outpu
         });
         Ok(Output { status, stdout: stdout?, stderr: stderr? })
     };
-    query().map_err(failed)
+    query().map_err(git_error)
 }
 
 fn run_with_timeout(timeout: Duration, git: &mut Command) -> io::Result<ExitStatus> {
@@ -99,11 +102,13 @@ fn run_with_timeout(timeout: Duration, git: &mut Command) -> io::Result<ExitStat
 }
 
 fn descendants(process: u32) -> Vec<u32> {
-    let (mut others, mut found) = (parent_pids(), vec![process]);
-    while let Some(at) = others.iter().position(|(_, parent)| found.contains(parent)) {
-        found.push(others.swap_remove(at).0);
+    let (mut unvisited, mut process_tree) = (parent_pids(), vec![process]);
+    while let Some(position) =
+        unvisited.iter().position(|(_, parent)| process_tree.contains(parent))
+    {
+        process_tree.push(unvisited.swap_remove(position).0);
     }
-    found.split_off(1)
+    process_tree.split_off(1)
 }
 
 /// Returns the ID of each process with that of its parent. Tries `/proc`, which only Linux has, and
@@ -120,20 +125,20 @@ fn parent_pids() -> Vec<(u32, u32)> {
             processes.flatten().filter_map(line).collect()
         }
         Err(_) => {
-            let listed = Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="]).output();
-            listed
+            let ps_output = Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="]).output();
+            ps_output
                 .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
                 .unwrap_or_default()
         }
     };
-    let pair = |line: &str| {
+    let parse_pair = |line: &str| {
         let mut ids = line.split_whitespace().map(str::parse);
         Some((ids.next()?.ok()?, ids.next()?.ok()?))
     };
-    lines.lines().filter_map(pair).collect()
+    lines.lines().filter_map(parse_pair).collect()
 }
 
-fn failed(error: io::Error) -> CommandError {
+fn git_error(error: io::Error) -> CommandError {
     match error.kind() {
         io::ErrorKind::NotFound => CommandError::refused("git is not installed: apt install git"),
         _ => CommandError::error(format!("git: {error}")),

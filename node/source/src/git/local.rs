@@ -11,25 +11,27 @@ use baton_release::origin::Origin;
 use super::command::git;
 use super::without_credentials;
 
-/// Each pointer costs one run of git. Pointers beyond this limit count as missing files.
+/// Limit on the Git LFS pointers that git is asked about, because each costs one run of git.
+/// Further pointers count as missing files.
 const POINTER_QUERIES_MAX: usize = 100;
 
 /// Returns the commit that is checked out where `directory` is; `None` if it is in no repository.
 pub fn origin_of(directory: &Path) -> Option<Origin> {
-    let show =
+    let log_output =
         git(directory).args(["log", "-1", "--format=%H%n%an"]).stderr(Stdio::null()).output();
-    let shown = String::from_utf8(show.ok().filter(|it| it.status.success())?.stdout).ok()?;
-    let (commit, author) = shown.trim_end().split_once('\n')?;
+    let log_text =
+        String::from_utf8(log_output.ok().filter(|it| it.status.success())?.stdout).ok()?;
+    let (commit, author) = log_text.trim_end().split_once('\n')?;
     let address =
         git(directory).args(["remote", "get-url", "origin"]).stderr(Stdio::null()).output();
     let address = address.ok().filter(|it| it.status.success());
     let address = address.and_then(|it| String::from_utf8(it.stdout).ok());
     let repository = address.map(|it| without_credentials(it.trim()));
-    let changed = git(directory)
+    let status_output = git(directory)
         .args(["status", "--porcelain", "--untracked-files=no"])
         .stderr(Stdio::null())
         .output();
-    let is_modified = changed.is_ok_and(|it| !it.stdout.is_empty());
+    let is_modified = status_output.is_ok_and(|it| !it.stdout.is_empty());
     Some(Origin { repository, commit: commit.to_owned(), author: author.to_owned(), is_modified })
 }
 
@@ -66,42 +68,42 @@ pub fn files(directory: &Path) -> Option<Vec<PathBuf>> {
     let mut git = git(directory);
     git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         .stderr(Stdio::null());
-    let listed = git.output().ok().filter(|it| it.status.success())?.stdout;
-    let paths = listed
+    let stdout = git.output().ok().filter(|it| it.status.success())?.stdout;
+    let paths = stdout
         .split(|byte| *byte == 0)
         .filter(|it| !it.is_empty())
         .map(|it| Path::new(OsStr::from_bytes(it)));
-    let with_inner = |path: &Path| {
-        let inner = directory.join(path);
-        let is_repository =
-            inner.symlink_metadata().is_ok_and(|it| it.is_dir()) && inner.join(".git").exists();
-        let inner = is_repository.then(|| files(&inner)).flatten().unwrap_or_default();
-        Vec::from_iter(inner.iter().map(|it| path.join(it)).chain([path.to_owned()]))
+    let with_nested_files = |path: &Path| {
+        let full_path = directory.join(path);
+        let is_repository = full_path.symlink_metadata().is_ok_and(|it| it.is_dir())
+            && full_path.join(".git").exists();
+        let nested_files = is_repository.then(|| files(&full_path)).flatten().unwrap_or_default();
+        Vec::from_iter(nested_files.iter().map(|it| path.join(it)).chain([path.to_owned()]))
     };
-    Some(paths.flat_map(with_inner).collect())
+    Some(paths.flat_map(with_nested_files).collect())
 }
 
 /// Returns the tracked paths below `directory` that are missing on disk: deleted files, files
 /// outside a sparse checkout, and submodules that were never fetched. `git status` shows only the
 /// deleted files.
 pub fn missing_paths(directory: &Path) -> Vec<PathBuf> {
-    const SUBMODULE: &str = "160000 ";
-    let listed = query(directory, &["ls-files", "-z", "--stage"], None).unwrap_or_default();
-    let missing_at = |line: &str| {
+    const SUBMODULE_MODE: &str = "160000 ";
+    let index_entries = query(directory, &["ls-files", "-z", "--stage"], None).unwrap_or_default();
+    let missing_for_entry = |line: &str| {
         let Some((mode_and_id, path)) = line.split_once('\t') else { return Vec::new() };
-        let (path, inner) = (PathBuf::from(path), directory.join(path));
-        match (mode_and_id.starts_with(SUBMODULE), inner.symlink_metadata()) {
-            (true, Ok(found)) if found.is_dir() && inner.join(".git").exists() => {
-                missing_paths(&inner).iter().map(|it| path.join(it)).collect()
+        let (path, full_path) = (PathBuf::from(path), directory.join(path));
+        match (mode_and_id.starts_with(SUBMODULE_MODE), full_path.symlink_metadata()) {
+            (true, Ok(metadata)) if metadata.is_dir() && full_path.join(".git").exists() => {
+                missing_paths(&full_path).iter().map(|it| path.join(it)).collect()
             }
-            (true, Ok(_)) if inner.read_dir().is_ok_and(|mut it| it.next().is_none()) => {
+            (true, Ok(_)) if full_path.read_dir().is_ok_and(|mut it| it.next().is_none()) => {
                 vec![path.join("")]
             }
             (_, Ok(_)) => Vec::new(),
             (_, Err(_)) => vec![path],
         }
     };
-    listed.split('\0').flat_map(missing_at).collect()
+    index_entries.split('\0').flat_map(missing_for_entry).collect()
 }
 
 /// Returns whether `directory` has a file that git neither tracks nor ignores.

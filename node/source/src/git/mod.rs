@@ -145,24 +145,24 @@ impl Repository {
     }
 
     /// Returns the latest commit of the branch.
-    pub fn head(&self) -> Result<String, CommandError> {
+    pub fn latest_commit(&self) -> Result<String, CommandError> {
         let branch = match self.reference.as_str() {
             HEAD => HEAD.to_owned(),
             name => format!("refs/heads/{name}"),
         };
-        let unreadable =
+        let read_error =
             |reason: &str| CommandError::error(format!("git cannot read {self}: {reason}"));
         let args = ["ls-remote", "--exit-code", "origin", &branch];
-        let listed =
-            query_remote(self.git(Path::new("/"))?, &args).map_err(|failed| match failed.exit {
-                Exit::Error => unreadable(failed.message.trim_start_matches("git: ")),
-                _ => failed,
+        let output =
+            query_remote(self.git(Path::new("/"))?, &args).map_err(|error| match error.exit {
+                Exit::Error => read_error(error.message.trim_start_matches("git: ")),
+                _ => error,
             })?;
-        let text = String::from_utf8_lossy(&listed.stdout);
-        let commit = text.split_whitespace().next().filter(|_| listed.status.success());
-        let reason =
-            || unreadable(&self.explain_failure(String::from_utf8_lossy(&listed.stderr).trim()));
-        commit.map(str::to_owned).ok_or_else(reason)
+        let text = String::from_utf8_lossy(&output.stdout);
+        let commit = text.split_whitespace().next().filter(|_| output.status.success());
+        let failure =
+            || read_error(&self.explain_failure(String::from_utf8_lossy(&output.stderr).trim()));
+        commit.map(str::to_owned).ok_or_else(failure)
     }
 
     /// Turns git's error output into a cause for the user.
@@ -220,48 +220,52 @@ impl Repository {
         let address = without_credentials(url);
         run(directory, &["init", "--quiet"])?;
         // A tag may look like an option.
-        let fetch = ["fetch", "--depth=1", "--", "origin", reference];
-        if !try_run(self.git(directory)?, &fetch)? {
+        let fetch_args = ["fetch", "--depth=1", "--", "origin", reference];
+        if !try_run(self.git(directory)?, &fetch_args)? {
             return Err(CommandError::refused(format!(
                 "git cannot fetch {reference} from {address}, for the reason above. Name a branch, a tag or the whole id of \
                  a commit. For a private repository: git+ssh://git@HOST/OWNER/REPOSITORY#TAG"
             )));
         }
         // Git LFS fetches its files during the checkout, from the remote.
-        let lfs = if has_lfs() { &LFS_FILTER[..] } else { &[] };
-        let check_out = ["checkout", "--quiet", "--detach", "FETCH_HEAD"];
-        run(directory, &[lfs, &check_out].concat())?;
+        let lfs_args = if has_lfs() { &LFS_FILTER[..] } else { &[] };
+        let checkout_args = ["checkout", "--quiet", "--detach", "FETCH_HEAD"];
+        run(directory, &[lfs_args, &checkout_args].concat())?;
         if directory.join(".gitmodules").exists() {
             // Submodules inherit `-c`, and Git LFS would ask this remote for their files. So only
             // the first step gets it.
             run(directory, &["submodule", "--quiet", "init"])?;
-            let update = ["submodule", "update", "--init", "--recursive", "--depth=1"];
-            let update = [lfs, &update].concat();
-            match command::run(self.git_for_submodules(directory)?, &update) {
+            let update_args = ["submodule", "update", "--init", "--recursive", "--depth=1"];
+            let update_args = [lfs_args, &update_args].concat();
+            match command::run(self.git_for_submodules(directory)?, &update_args) {
                 // The token overrides this user's other credentials, such as those in `.netrc`.
-                Err(failed) if self.token.is_some() && failed.exit == Exit::Refused => {
+                Err(error) if self.token.is_some() && error.exit == Exit::Refused => {
                     context.print_progress(|| {
                         "fetching the submodules again, without the token".to_owned()
                     });
-                    command::run(git(directory), &update)?;
+                    command::run(git(directory), &update_args)?;
                 }
                 result => result?,
             }
         }
         let pointers = DirectoryScan::new(directory).lfs_pointers(directory);
-        let missing =
-            if lfs.is_empty() { split_by_lfs(directory, pointers.clone()).0 } else { Vec::new() };
-        if !missing.is_empty() {
+        let unfetched_pointers = if lfs_args.is_empty() {
+            split_by_lfs(directory, pointers.clone()).0
+        } else {
+            Vec::new()
+        };
+        if !unfetched_pointers.is_empty() {
             return Err(CommandError::refused(format!(
                 "{address} keeps files in Git LFS ({}), and git-lfs is not installed here: apt install git-lfs",
-                contents::summarize_paths(&missing)
+                contents::summarize_paths(&unfetched_pointers)
             )));
         }
         // If Git LFS is installed, any remaining pointers are intentional, for example through
         // `lfs.fetchexclude`.
         let warning = contents::pointer_warning(&pointers);
-        let fetched = std::fs::read_to_string(directory.join(".git/FETCH_HEAD"));
-        let is_tag = fetched.is_ok_and(|text| text.contains(&format!("\ttag '{reference}' of ")));
+        let fetch_head = std::fs::read_to_string(directory.join(".git/FETCH_HEAD"));
+        let is_tag =
+            fetch_head.is_ok_and(|text| text.contains(&format!("\ttag '{reference}' of ")));
         let origin = origin_of(directory)
             .ok_or_else(|| CommandError::error(format!("git shows no commit of {address}")))?;
         let version = version_of(is_tag.then_some(reference), &origin)?;
@@ -274,8 +278,8 @@ impl Repository {
 /// tag such as `shop/v1` becomes `shop-v1`, because a version has only letters, digits, dots,
 /// underscores and dashes.
 pub fn version_of(tag: Option<&str>, origin: &Origin) -> Result<Version, CommandError> {
-    let is_other = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-');
-    let tag = tag.and_then(|tag| tag.replace(is_other, "-").parse().ok());
+    let is_invalid_char = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-');
+    let tag = tag.and_then(|tag| tag.replace(is_invalid_char, "-").parse().ok());
     tag.map_or_else(|| origin.short_commit().parse(), Ok).map_err(CommandError::error)
 }
 

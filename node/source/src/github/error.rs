@@ -51,11 +51,11 @@ impl GithubError {
     pub(super) fn from_response(status: u16, headers: &HeaderMap, body: &str) -> Self {
         let message = error_message(body);
         // Only the message distinguishes a secondary rate limit from a missing permission.
-        let is_limit = status == 429 || message.contains("rate limit");
+        let is_rate_limit = status == 429 || message.contains("rate limit");
         match (status, rate_limit_end(headers)) {
             (404, _) => Self::NotFound,
             (403 | 429, Some(until)) => Self::RateLimited(until),
-            (403 | 429, None) if is_limit => {
+            (403 | 429, None) if is_rate_limit => {
                 Self::RateLimited(unix_time_after(DEFAULT_RATE_LIMIT_DELAY))
             }
             (403, None) => Self::Forbidden,
@@ -74,10 +74,11 @@ fn error_message(body: &str) -> String {
 
 /// Returns when the rate limit ends, in Unix seconds, if the headers say so.
 fn rate_limit_end(headers: &HeaderMap) -> Option<u64> {
-    let number =
+    let header_number =
         |header: &str| -> Option<u64> { headers.get(header)?.to_str().ok()?.trim().parse().ok() };
-    let reset = number("x-ratelimit-reset").filter(|_| number("x-ratelimit-remaining") == Some(0));
-    retry_after(headers).map(unix_time_after).max(reset)
+    let reset_time = header_number("x-ratelimit-reset")
+        .filter(|_| header_number("x-ratelimit-remaining") == Some(0));
+    retry_after(headers).map(unix_time_after).max(reset_time)
 }
 
 /// Returns the first whole Unix second after a pause that starts now.

@@ -29,12 +29,12 @@ const FILE_MEDIA_TYPE: &str = "application/octet-stream";
 /// API client for one repository.
 #[derive(Clone)]
 pub struct GithubClient {
-    api: String,
+    api_url: String,
     /// Owner and name of the repository.
-    name: String,
+    repository_name: String,
     token: Option<GithubToken>,
     /// End of the current rate limit, in Unix seconds. Shared by all clones of this client.
-    limited_until: Arc<AtomicU64>,
+    rate_limited_until: Arc<AtomicU64>,
 }
 
 impl GithubClient {
@@ -51,7 +51,7 @@ impl GithubClient {
         })?;
         let token = repository.token().cloned();
         let (api, name) = (api.to_owned(), name.to_owned());
-        Ok(Self { api, name, token, limited_until: Arc::default() })
+        Ok(Self { api_url: api, repository_name: name, token, rate_limited_until: Arc::default() })
     }
 
     /// GitHub allows only a few requests without a token.
@@ -87,12 +87,12 @@ impl GithubClient {
             url: self.url(path),
             token: self.token.as_ref(),
             accept,
-            limited_until: &self.limited_until,
+            rate_limited_until: &self.rate_limited_until,
         }
     }
 
     fn url(&self, path: &str) -> String {
-        format!("{}/repos/{}/{path}", self.api, self.name)
+        format!("{}/repos/{}/{path}", self.api_url, self.repository_name)
     }
 }
 
@@ -100,8 +100,8 @@ impl GithubClient {
 fn host_of(api: &str) -> &str {
     let host = api.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(api);
     // Only github.com and GHE.com serve the API from a separate `api.` host.
-    let is_githubs = |domain: &&str| *domain == "github.com" || domain.ends_with(".ghe.com");
-    host.strip_prefix("api.").filter(is_githubs).unwrap_or(host)
+    let is_github_domain = |domain: &&str| *domain == "github.com" || domain.ends_with(".ghe.com");
+    host.strip_prefix("api.").filter(is_github_domain).unwrap_or(host)
 }
 
 #[cfg(test)]

@@ -55,11 +55,11 @@ impl GithubClient {
     /// Returns the release of a tag. Without a tag, returns the latest release that is neither a
     /// draft nor a pre-release.
     pub fn release(&self, tag: Option<&str>) -> Result<GithubRelease, CommandError> {
-        let found = match tag {
+        let result = match tag {
             Some(tag) => self.get(&format!("releases/tags/{}", escaped(tag))),
             None => self.get("releases/latest"),
         };
-        found.map_err(|error| match error {
+        result.map_err(|error| match error {
             GithubError::NotFound => self.missing_release_error(tag),
             error => error.into(),
         })
@@ -67,7 +67,7 @@ impl GithubClient {
 
     /// Builds the error for a missing release, which lists the releases that do exist.
     fn missing_release_error(&self, tag: Option<&str>) -> CommandError {
-        let name = &self.name;
+        let name = &self.repository_name;
         let requested = match tag {
             Some(tag) => format!("release {tag}"),
             None => "release that is neither a draft nor a pre-release".to_owned(),
@@ -117,31 +117,33 @@ fn escaped(text: &str) -> String {
 impl GithubRelease {
     /// Returns whether a fully uploaded asset matches `pattern`.
     pub fn has_asset(&self, pattern: &str) -> bool {
-        self.matching(pattern).next().is_some()
+        self.matching_assets(pattern).next().is_some()
     }
 
     /// Returns the one asset that matches `pattern`, in which `*` stands for any characters.
     pub fn asset(&self, pattern: &str) -> Result<&Asset, CommandError> {
-        let found: Vec<_> = self.matching(pattern).collect();
+        let matching_assets: Vec<_> = self.matching_assets(pattern).collect();
         let tag = &self.tag;
-        let reason = match found.as_slice() {
+        let reason = match matching_assets.as_slice() {
             [asset] => return Ok(asset),
-            [] => match names(self.matching("*")) {
-                others if others.is_empty() => {
+            [] => match names(self.matching_assets("*")) {
+                available_names if available_names.is_empty() => {
                     format!("release {tag} has no assets; upload {pattern} to it")
                 }
-                others => format!("release {tag} has no asset {pattern}, only {others}"),
+                available_names => {
+                    format!("release {tag} has no asset {pattern}, only {available_names}")
+                }
             },
-            several => {
-                let several = names(several.iter().copied());
-                format!("{pattern} means several assets of release {tag}: {several}")
+            assets => {
+                let asset_names = names(assets.iter().copied());
+                format!("{pattern} means several assets of release {tag}: {asset_names}")
             }
         };
         Err(CommandError::refused(reason))
     }
 
     /// Skips assets whose upload is incomplete.
-    fn matching(&self, pattern: &str) -> impl Iterator<Item = &Asset> {
+    fn matching_assets(&self, pattern: &str) -> impl Iterator<Item = &Asset> {
         self.assets
             .iter()
             .filter(move |asset| asset.state == UPLOADED && matches(pattern, &asset.name))
@@ -154,9 +156,11 @@ fn names<'a>(assets: impl Iterator<Item = &'a Asset>) -> String {
 
 /// Returns whether a name fits a pattern, in which `*` stands for any characters.
 fn matches(pattern: &str, name: &str) -> bool {
-    let Some((start, rest)) = pattern.split_once('*') else { return pattern == name };
-    let Some(name) = name.strip_prefix(start) else { return false };
-    (0..=name.len()).filter_map(|at| name.get(at..)).any(|end| matches(rest, end))
+    let Some((prefix, remaining_pattern)) = pattern.split_once('*') else { return pattern == name };
+    let Some(name) = name.strip_prefix(prefix) else { return false };
+    (0..=name.len())
+        .filter_map(|at| name.get(at..))
+        .any(|suffix| matches(remaining_pattern, suffix))
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub(super) struct Request<'a> {
     pub(super) accept: &'a str,
     /// End of the current rate limit, in Unix seconds. GitHub may ban a client that keeps sending
     /// before then.
-    pub(super) limited_until: &'a AtomicU64,
+    pub(super) rate_limited_until: &'a AtomicU64,
 }
 
 impl Request<'_> {
@@ -59,15 +59,15 @@ impl Request<'_> {
         to: &Path,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), GithubError> {
-        let not_written = |error: std::io::Error| GithubError::WriteFailed(error.to_string());
+        let write_error = |error: std::io::Error| GithubError::WriteFailed(error.to_string());
         with_retries(RETRIES, async || {
             let mut response = self.send(None).await?;
             let (mut file, mut size) =
-                (FileAccess::Private.create_file(to).map_err(not_written)?, 0);
+                (FileAccess::Private.create_file(to).map_err(write_error)?, 0);
             while let Some(piece) =
                 response.chunk().await.map_err(|it| GithubError::Failed(describe_error(it)))?
             {
-                file.write_all(&piece).map_err(not_written)?;
+                file.write_all(&piece).map_err(write_error)?;
                 size += piece.len() as u64;
                 progress(size);
             }
@@ -84,18 +84,18 @@ impl Request<'_> {
     }
 
     async fn send(&self, body: Option<&Value>) -> Result<Response, GithubError> {
-        let until = self.limited_until.load(Ordering::Relaxed);
+        let until = self.rate_limited_until.load(Ordering::Relaxed);
         if unix_time().as_secs() < until {
             return Err(GithubError::RateLimited(until));
         }
         let token = self.token.map(GithubToken::read).transpose();
-        let token = token.map_err(|failed| GithubError::InvalidToken(failed.message))?;
-        let failed = |error| GithubError::Failed(describe_error(error));
+        let token = token.map_err(|error| GithubError::InvalidToken(error.message))?;
+        let request_error = |error| GithubError::Failed(describe_error(error));
         let client = http_client::builder().map_err(GithubError::Failed)?;
-        let client = client.read_timeout(STALL_TIMEOUT).build().map_err(failed)?;
-        let first =
+        let client = client.read_timeout(STALL_TIMEOUT).build().map_err(request_error)?;
+        let first_url =
             Url::parse(&self.url).map_err(|error| GithubError::Failed(error.to_string()))?;
-        let mut url = first.clone();
+        let mut url = first_url.clone();
         // Follow redirects manually: reqwest would send the token to a second host that redirects
         // to itself.
         for _ in 0..=REDIRECTS_MAX {
@@ -106,23 +106,24 @@ impl Request<'_> {
                     .body(body.to_string()),
                 None => client.get(url.clone()),
             };
-            if let Some(token) = token.as_ref().filter(|_| url.origin() == first.origin()) {
+            if let Some(token) = token.as_ref().filter(|_| url.origin() == first_url.origin()) {
                 request = request.bearer_auth(token);
             }
-            let response = request.header(ACCEPT, self.accept).send().await.map_err(failed)?;
-            let next =
+            let response =
+                request.header(ACCEPT, self.accept).send().await.map_err(request_error)?;
+            let next_url =
                 response.headers().get(LOCATION).and_then(|it| url.join(it.to_str().ok()?).ok());
             // GitHub redirects every request for a renamed repository, and expects the same request
             // at the new URL. A POST that turned into a GET would succeed without reporting
             // anything.
-            let is_repeatable = |next: &Url| {
+            let is_repeatable = |next_url: &Url| {
                 body.is_none()
-                    || (next.origin() == first.origin()
+                    || (next_url.origin() == first_url.origin()
                         && response.status() != StatusCode::SEE_OTHER)
             };
-            match (response.status(), next.filter(is_repeatable)) {
+            match (response.status(), next_url.filter(is_repeatable)) {
                 (status, _) if status.is_success() => return Ok(response),
-                (status, Some(next)) if status.is_redirection() => url = next,
+                (status, Some(next_url)) if status.is_redirection() => url = next_url,
                 _ => return Err(self.error_from_response(response).await),
             }
         }
@@ -138,7 +139,7 @@ impl Request<'_> {
         let body = http_client::read_text(response).await.unwrap_or_default();
         let error = GithubError::from_response(status.as_u16(), &headers, &body);
         if let GithubError::RateLimited(until) = error {
-            self.limited_until.store(until, Ordering::Relaxed);
+            self.rate_limited_until.store(until, Ordering::Relaxed);
         }
         error
     }
@@ -157,7 +158,7 @@ fn with_retries<T: Send>(
         for retry in 0..retries {
             let error = match runtime.block_on(attempt()) {
                 Err(error) => error,
-                done => return done,
+                result => return result,
             };
             match error.retry_delay().map(|pause| pause.max(Duration::from_secs(1 << retry))) {
                 Some(pause) if pause < RETRY_WINDOW.saturating_sub(started.elapsed()) => {

@@ -18,15 +18,17 @@ impl GithubToken {
 
     /// Returns the token that the file holds now.
     pub fn read(&self) -> Result<String, CommandError> {
-        let refused =
+        let token_error =
             |reason: &str| CommandError::refused(format!("{}: {reason}", self.0.display()));
         let text = std::fs::File::open(&self.0)
             .and_then(baton_files::file::read_secret)
-            .map_err(|error| refused(&error.to_string()))?;
+            .map_err(|error| token_error(&error.to_string()))?;
         let token = text.trim();
         // Another file, such as a private key, must not be sent to GitHub.
         let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-        is_token.then(|| token.to_owned()).ok_or_else(|| refused("the file must hold only a token"))
+        is_token
+            .then(|| token.to_owned())
+            .ok_or_else(|| token_error("the file must hold only a token"))
     }
 
     /// Returns the message for when GitHub rejects the token.

@@ -19,60 +19,61 @@ pub(super) type Rule<'a> = (&'a Path, &'a HtaccessLine);
 impl ApacheSite<'_> {
     /// Returns the rule that blocks the file at `path` for every anonymous client.
     pub fn blocking_rule(&self, path: &Path) -> Option<Rule<'_>> {
-        let above =
+        let ancestor_files =
             path.ancestors().skip(1).filter_map(|directory| self.files.get_key_value(directory));
-        let innermost_first = Vec::from_iter(above.map(|(directory, file)| (*directory, file)));
+        let innermost_first =
+            Vec::from_iter(ancestor_files.map(|(directory, file)| (*directory, file)));
         let name = path.file_name()?.to_string_lossy();
         let url = format!("/{}", path.strip_prefix(self.root).unwrap_or(path).display());
         // Apache applies `<Files>` sections after all directory rules, and the last decision wins.
         let section_decision = innermost_first.iter().find_map(|(directory, file)| {
             let sections = file.sections.iter().rev();
-            let mut matching = sections.filter(|section| {
+            let mut matching_sections = sections.filter(|section| {
                 section.pattern.as_ref().is_some_and(|pattern| pattern.is_match(&name))
             });
-            matching.find_map(|section| {
+            matching_sections.find_map(|section| {
                 Some(section.access.decision()?.map_err(|_| (*directory, &section.line)))
             })
         });
         let directory_decision = || {
             // A project may deny its top directory because the document root is further down.
-            let mut served =
+            let mut served_directories =
                 innermost_first.iter().filter(|(directory, _)| !self.is_above_root(directory));
-            served.find_map(|(directory, file)| {
+            served_directories.find_map(|(directory, file)| {
                 Some(file.access.decision()?.map_err(|line| (*directory, line)))
             })
         };
-        let redirected = || {
+        let blocking_redirect = || {
             innermost_first.iter().find_map(|(directory, file)| {
-                let mut refusals = file.error_redirects.iter();
-                let found = refusals.find(|(_, pattern)| {
+                let mut error_redirects = file.error_redirects.iter();
+                let matching_redirect = error_redirects.find(|(_, pattern)| {
                     pattern.as_ref().is_some_and(|pattern| pattern.is_match(&url))
                 });
-                found.map(|(line, _)| (*directory, line))
+                matching_redirect.map(|(line, _)| (*directory, line))
             })
         };
-        let rewritten = || {
+        let blocking_rewrite = || {
             let (directory, rules) = innermost_first
                 .iter()
                 .find_map(|(directory, file)| Some((*directory, file.rewrites.as_ref()?)))?;
             let relative_path = path.strip_prefix(directory).ok()?.to_string_lossy();
-            let mut applying =
+            let mut applicable_rules =
                 rules.iter().filter(|rule| rule.applies(&relative_path, &url) == Some(true));
-            let rule = applying.find(|rule| rule.action != Action::Continue)?;
-            let hides = match &rule.action {
+            let rule = applicable_rules.find(|rule| rule.action != Action::Continue)?;
+            let hides_file = match &rule.action {
                 Action::Refuse => true,
                 Action::Replace(target) => {
                     !self.is_above_root(directory) && self.resolve(directory, target) != path
                 }
                 Action::Continue | Action::Stop | Action::Move(_) => false,
             };
-            hides.then_some((directory, &rule.line))
+            hides_file.then_some((directory, &rule.line))
         };
         section_decision
             .or_else(directory_decision)
             .and_then(Result::err)
-            .or_else(redirected)
-            .or_else(rewritten)
+            .or_else(blocking_redirect)
+            .or_else(blocking_rewrite)
     }
 
     pub fn is_above_root(&self, directory: &Path) -> bool {

@@ -37,9 +37,9 @@ const EXTENSIONS: [&str; 6] = ["dat", "jpg", "png", "pdf", "css", "js"];
 #[derive(Debug, Default)]
 pub struct HtaccessReview {
     /// Entries for `closed`.
-    pub closed: Vec<String>,
+    pub closed_paths: Vec<String>,
     /// Rules that these entries do not replace.
-    pub gaps: Vec<UncoveredRule>,
+    pub uncovered_rules: Vec<UncoveredRule>,
 }
 
 /// Rule that nginx will not follow.
@@ -73,16 +73,16 @@ pub enum UncoveredReason {
 }
 
 /// Reviews the `.htaccess` files among `files`. All paths are relative to `directory`, and `root`
-/// is the document root. Blocks.
+/// is the document root. Does blocking I/O.
 pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> HtaccessReview {
-    let (mut site, mut gaps) =
+    let (mut site, mut uncovered_rules) =
         (ApacheSite { files: BTreeMap::new(), root: Path::new(root) }, Vec::new());
     for (index, file) in files.iter().filter(|file| file.ends_with(".htaccess")).enumerate() {
         match (index < FILES_MAX).then(|| text_file::read(&directory.join(file), FILE_BYTES_MAX)) {
             Some(Ok(text)) => {
                 _ = site.files.insert(file.parent().unwrap_or(file), Htaccess::parse(&text))
             }
-            _ => gaps.push(UncoveredRule {
+            _ => uncovered_rules.push(UncoveredRule {
                 reason: UncoveredReason::Unreadable,
                 file: file.clone(),
                 line: HtaccessLine::default(),
@@ -90,7 +90,7 @@ pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> HtaccessReview
         }
     }
     if site.files.is_empty() {
-        return HtaccessReview { closed: Vec::new(), gaps };
+        return HtaccessReview { closed_paths: Vec::new(), uncovered_rules };
     }
     let mut coverage = Coverage::default();
     let closed = coverage.closed_entries(&site, files);
@@ -102,26 +102,26 @@ pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> HtaccessReview
     };
     for (directory, file) in site.files.iter().filter(|(directory, _)| is_served(directory)) {
         let is_closed = closed.iter().any(|entry| blocks(entry, &directory.to_string_lossy()));
-        let found = coverage.gaps(&site, directory, file).into_iter();
-        let found =
-            found.filter(|(reason, _)| !is_closed || *reason == UncoveredReason::Restriction);
-        gaps.extend(found.map(|(reason, line)| UncoveredRule {
+        let uncovered = coverage.uncovered_rules(&site, directory, file).into_iter();
+        let uncovered =
+            uncovered.filter(|(reason, _)| !is_closed || *reason == UncoveredReason::Restriction);
+        uncovered_rules.extend(uncovered.map(|(reason, line)| UncoveredRule {
             reason,
             file: directory.join(".htaccess"),
             line: line.clone(),
         }));
     }
-    gaps.sort();
-    HtaccessReview { closed, gaps }
+    uncovered_rules.sort();
+    HtaccessReview { closed_paths: closed, uncovered_rules }
 }
 
 /// Extent to which the entries of `closed` replace each rule.
 #[derive(Default)]
 struct Coverage<'a> {
     /// Rules that produced at least one entry.
-    used: BTreeSet<Rule<'a>>,
+    used_rules: BTreeSet<Rule<'a>>,
     /// Rules that block a path which no entry covers.
-    incomplete: BTreeMap<Rule<'a>, UncoveredReason>,
+    incomplete_rules: BTreeMap<Rule<'a>, UncoveredReason>,
 }
 
 impl<'a> Coverage<'a> {
@@ -135,88 +135,105 @@ impl<'a> Coverage<'a> {
             .map(Path::to_owned)
             .collect_set();
         directories.retain(|directory| !is_hidden(directory));
-        let visible = files.iter().filter(|file| !is_hidden(file));
-        let requests = Vec::from_iter(visible.map(|file| (file.clone(), site.blocking_rule(file))));
-        let hiding = requests.iter().filter_map(|(_, rule)| *rule).collect_set();
+        let visible_files = files.iter().filter(|file| !is_hidden(file));
+        let requests =
+            Vec::from_iter(visible_files.map(|file| (file.clone(), site.blocking_rule(file))));
+        let blocking_rules = requests.iter().filter_map(|(_, rule)| *rule).collect_set();
         // `closed` is case-insensitive.
-        let known = directories
+        let known_directories = directories
             .iter()
             .map(|directory| directory.as_os_str().to_ascii_lowercase())
             .collect_set();
-        let missing = blocked_directories(site, &words, &hiding).into_iter();
-        for directory in
-            missing.filter(|directory| !known.contains(&directory.as_os_str().to_ascii_lowercase()))
-        {
+        let blocked_dirs = blocked_directories(site, &words, &blocking_rules).into_iter();
+        for directory in blocked_dirs.filter(|directory| {
+            !known_directories.contains(&directory.as_os_str().to_ascii_lowercase())
+        }) {
             directories.extend(directory.ancestors().map(Path::to_owned));
         }
-        let made_up = |directory: &Path, extension: &str| {
+        // `a1` is an arbitrary name, which stands for any file that the application writes later.
+        let request_made_up_file = |directory: &Path, extension: &str| {
             let path = directory.join(format!("a1.{extension}"));
             let rule = site.blocking_rule(&path);
             (path, rule)
         };
         let mut future_requests = Vec::new();
         for directory in &directories {
-            let mut samples =
-                Vec::from_iter(EXTENSIONS.map(|extension| made_up(directory, extension)));
+            let mut samples = Vec::from_iter(
+                EXTENSIONS.map(|extension| request_made_up_file(directory, extension)),
+            );
+            // If all usual extensions are blocked, look for one that a rule lets through.
             if samples.iter().all(|(_, rule)| rule.is_some()) {
                 samples.extend(
                     words
                         .iter()
-                        .map(|word| made_up(directory, word))
+                        .map(|word| request_made_up_file(directory, word))
                         .find(|(_, rule)| rule.is_none()),
                 );
             }
             future_requests.extend(samples);
         }
-        let open = requests.iter().chain(&future_requests).filter(|(_, rule)| rule.is_none());
-        let mut open = open.flat_map(|(path, _)| path.ancestors().skip(1)).collect_set();
-        let is_root_closed = !open.contains(site.root);
-        open.extend(site.root.ancestors());
+        let allowed_requests =
+            requests.iter().chain(&future_requests).filter(|(_, rule)| rule.is_none());
+        let mut open_directories =
+            allowed_requests.flat_map(|(path, _)| path.ancestors().skip(1)).collect_set();
+        let is_root_closed = !open_directories.contains(site.root);
+        open_directories.extend(site.root.ancestors());
         let mut closed = BTreeSet::new();
         for word in words.iter().filter(|_| !is_root_closed) {
-            let mut existing = requests.iter().filter(|(path, _)| {
+            let mut requests_with_extension = requests.iter().filter(|(path, _)| {
                 path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case(word))
             });
-            let mut served =
+            let mut served_directories =
                 directories.iter().filter(|directory| directory.starts_with(site.root));
-            if let (_, Some(rule)) = made_up(site.root, word)
-                && made_up(site.root, "unknown").1.is_none()
-                && existing.all(|(path, rule)| rule.is_some() || !path.starts_with(site.root))
-                && served.all(|directory| made_up(directory, word).1.is_some())
+            // Close an extension everywhere if it is blocked throughout the document root, while
+            // other extensions are not.
+            if let (_, Some(rule)) = request_made_up_file(site.root, word)
+                && request_made_up_file(site.root, "unknown").1.is_none()
+                && requests_with_extension
+                    .all(|(path, rule)| rule.is_some() || !path.starts_with(site.root))
+                && served_directories
+                    .all(|directory| request_made_up_file(directory, word).1.is_some())
             {
                 closed.insert(format!("{ANY_DIRECTORY}*.{word}"));
-                self.used.insert(rule);
+                self.used_rules.insert(rule);
             }
         }
-        let patterns = closed.clone();
-        let all = requests
+        let extension_patterns = closed.clone();
+        let all_requests = requests
             .iter()
             .map(|request| (request, true))
             .chain(future_requests.iter().map(|request| (request, false)));
-        for ((path, rule), exists) in all {
+        for ((path, rule), exists) in all_requests {
             let Some(rule) = *rule else { continue };
             if is_root_closed && rule.0 == site.root {
-                self.incomplete.insert(rule, UncoveredReason::WholeSite);
+                self.incomplete_rules.insert(rule, UncoveredReason::WholeSite);
                 continue;
             }
-            let whole =
-                path.ancestors().skip(1).take_while(|directory| !open.contains(directory)).last();
-            if whole.is_none()
-                && patterns.iter().any(|pattern| blocks(pattern, &path.to_string_lossy()))
+            let blocked_directory = path
+                .ancestors()
+                .skip(1)
+                .take_while(|directory| !open_directories.contains(directory))
+                .last();
+            if blocked_directory.is_none()
+                && extension_patterns.iter().any(|pattern| blocks(pattern, &path.to_string_lossy()))
             {
                 continue;
             }
-            let entry = whole.or(exists.then_some(path)).and_then(Path::to_str).map(str::to_owned);
+            let entry = blocked_directory
+                .or(exists.then_some(path))
+                .and_then(Path::to_str)
+                .map(str::to_owned);
             let entry = entry.filter(|entry| check_closed(std::slice::from_ref(entry)).is_ok());
-            let covers_others = || {
+            let blocks_future_files = || {
                 let extension = path.extension().unwrap_or_default().to_string_lossy();
-                path.parent()
-                    .is_some_and(|directory| made_up(directory, &extension).1 == Some(rule))
+                path.parent().is_some_and(|directory| {
+                    request_made_up_file(directory, &extension).1 == Some(rule)
+                })
             };
-            if entry.is_none() || (whole.is_none() && covers_others()) {
-                self.incomplete.entry(rule).or_insert(UncoveredReason::FutureFiles);
+            if entry.is_none() || (blocked_directory.is_none() && blocks_future_files()) {
+                self.incomplete_rules.entry(rule).or_insert(UncoveredReason::FutureFiles);
             }
-            self.used.insert(rule);
+            self.used_rules.insert(rule);
             closed.extend(entry);
         }
         let open_files =
@@ -225,18 +242,20 @@ impl<'a> Coverage<'a> {
     }
 
     /// Returns the rules of one file that the entries do not replace.
-    fn gaps(
+    fn uncovered_rules(
         &self,
         site: &ApacheSite<'_>,
         directory: &'a Path,
         file: &'a Htaccess,
     ) -> Vec<(UncoveredReason, &'a HtaccessLine)> {
         let denial_reason = |line: &'a HtaccessLine, is_readable: bool| match self
-            .incomplete
+            .incomplete_rules
             .get(&(directory, line))
         {
             Some(reason) => Some(*reason),
-            None if self.used.contains(&(directory, line)) || is_for_hidden_names(&line.text) => {
+            None if self.used_rules.contains(&(directory, line))
+                || is_for_hidden_names(&line.text) =>
+            {
                 None
             }
             None if is_readable => Some(UncoveredReason::FutureFiles),
@@ -249,7 +268,7 @@ impl<'a> Coverage<'a> {
             Action::Replace(target)
                 if (rule.skips_existing_files()
                     || rule.pattern.matches("a1") == Some(true) && rule.conditions.is_empty())
-                    && !self.used.contains(&(directory, &rule.line))
+                    && !self.used_rules.contains(&(directory, &rule.line))
                     && site.resolve(directory, target) == site.root.join("index.php") =>
             {
                 None
@@ -260,10 +279,10 @@ impl<'a> Coverage<'a> {
             }
             Action::Replace(_)
                 if rule.pattern.regex.is_some()
-                    && !self.used.contains(&(directory, &rule.line)) =>
+                    && !self.used_rules.contains(&(directory, &rule.line)) =>
             {
                 Some(
-                    self.incomplete
+                    self.incomplete_rules
                         .get(&(directory, &rule.line))
                         .copied()
                         .unwrap_or(UncoveredReason::NoProtection),
@@ -279,17 +298,17 @@ impl<'a> Coverage<'a> {
             Action::Refuse | Action::Replace(_) => {
                 denial_reason(&rule.line, rule.pattern.regex.is_some())
             }
-            Action::Move(start)
-                if start.ends_with('/')
-                    && !start.contains(':')
+            Action::Move(target_prefix)
+                if target_prefix.ends_with('/')
+                    && !target_prefix.contains(':')
                     && rule.pattern.matches("a1") == Some(true)
-                    && site.resolve(directory, start) != site.root =>
+                    && site.resolve(directory, target_prefix) != site.root =>
             {
                 Some(UncoveredReason::OtherRoot)
             }
             Action::Move(_) => Some(UncoveredReason::NoProtection),
         };
-        let mut found = Vec::new();
+        let mut uncovered = Vec::new();
         let sections = file.sections.iter().map(|section| (&section.access, Some(section)));
         for (access, section) in sections.chain([(&file.access, None)]) {
             let Some(Err(denial)) = access.decision() else { continue };
@@ -297,24 +316,27 @@ impl<'a> Coverage<'a> {
                 .map_or((denial, true), |section| (&section.line, section.pattern.is_some()));
             let restriction =
                 access.restriction.as_ref().map(|line| (UncoveredReason::Restriction, line));
-            found.extend(
+            uncovered.extend(
                 denial_reason(line, is_readable).map(|reason| (reason, line)).or(restriction),
             );
         }
-        found.extend(
+        uncovered.extend(
             file.error_redirects.iter().filter_map(|(line, pattern)| {
                 Some((denial_reason(line, pattern.is_some())?, line))
             }),
         );
-        found.extend(
+        uncovered.extend(
             file.rewrites
                 .iter()
                 .flatten()
                 .filter_map(|rule| Some((rewrite_reason(rule)?, &rule.line))),
         );
-        found.extend(file.conditional.iter().map(|line| (UncoveredReason::Conditional, line)));
-        found.extend(file.others.iter().map(|line| (UncoveredReason::NoProtection, line)));
-        found
+        uncovered.extend(
+            file.conditional_denials.iter().map(|line| (UncoveredReason::Conditional, line)),
+        );
+        uncovered
+            .extend(file.other_directives.iter().map(|line| (UncoveredReason::NoProtection, line)));
+        uncovered
     }
 }
 
@@ -322,24 +344,28 @@ impl<'a> Coverage<'a> {
 fn pattern_words(site: &ApacheSite<'_>) -> BTreeSet<String> {
     let patterns_of = |file: &Htaccess| {
         let sections = file.sections.iter().filter_map(|section| section.pattern.as_ref());
-        let refusals = file.error_redirects.iter().filter_map(|(_, pattern)| pattern.as_ref());
+        let error_redirects =
+            file.error_redirects.iter().filter_map(|(_, pattern)| pattern.as_ref());
         let rewrites =
             file.rewrites.iter().flatten().filter_map(|rule| rule.pattern.regex.as_ref());
         Vec::from_iter(
-            sections.chain(refusals).chain(rewrites).map(|pattern| pattern.as_str().to_owned()),
+            sections
+                .chain(error_redirects)
+                .chain(rewrites)
+                .map(|pattern| pattern.as_str().to_owned()),
         )
     };
     let mut words = BTreeSet::new();
     for pattern in site.files.values().flat_map(patterns_of) {
-        let mut short = String::new();
+        let mut without_optional_chars = String::new();
         pattern.chars().for_each(|character| {
-            if character == '?' && short.ends_with(char::is_alphanumeric) {
-                _ = short.pop()
+            if character == '?' && without_optional_chars.ends_with(char::is_alphanumeric) {
+                _ = without_optional_chars.pop()
             } else {
-                short.push(character)
+                without_optional_chars.push(character)
             }
         });
-        for text in [pattern.replace('?', ""), short] {
+        for text in [pattern.replace('?', ""), without_optional_chars] {
             let parts = text.split(|character: char| {
                 !character.is_ascii_alphanumeric() && !"_-".contains(character)
             });
@@ -351,25 +377,25 @@ fn pattern_words(site: &ApacheSite<'_>) -> BTreeSet<String> {
 
 /// Returns the directories that a rule blocks by name, whether or not the project has them yet.
 ///
-/// A directory that is only rewritten could be a route. It counts only if its rule is in `hiding`,
-/// the rules that block existing files.
+/// A directory that is only rewritten could be a route. It counts only if its rule also blocks
+/// existing files.
 fn blocked_directories(
     site: &ApacheSite<'_>,
     words: &BTreeSet<String>,
-    hiding: &BTreeSet<Rule<'_>>,
+    blocking_rules: &BTreeSet<Rule<'_>>,
 ) -> Vec<PathBuf> {
     let rewrites = |rule_dir: &Path| {
         site.files.get(rule_dir).into_iter().flat_map(|file| file.rewrites.iter().flatten())
     };
     let is_refused = |directory: &Path| {
         site.blocking_rule(&directory.join("a1.dat")).is_some_and(|(rule_dir, line)| {
-            hiding.contains(&(rule_dir, line))
+            blocking_rules.contains(&(rule_dir, line))
                 || !rewrites(rule_dir)
                     .any(|rule| rule.line == *line && rule.action != Action::Refuse)
         })
     };
     // `^content/(pages|tmp)/` names directories below `content`.
-    let fixed_start = |rule: &Rewrite| {
+    let literal_prefix = |rule: &Rewrite| {
         let start = rule
             .pattern
             .text
@@ -380,37 +406,40 @@ fn blocked_directories(
             .next()?;
         Some(start.rsplit_once('/')?.0.trim_start_matches('/').to_owned())
     };
-    let starts = |rule_dir: &&Path| {
+    let prefix_directories = |rule_dir: &&Path| {
         Vec::from_iter(
             rewrites(rule_dir)
-                .filter_map(fixed_start)
+                .filter_map(literal_prefix)
                 .chain([String::new()])
                 .map(|start| rule_dir.join(start)),
         )
     };
-    let mut parents = site.files.keys().flat_map(starts).collect_set();
+    let mut parents = site.files.keys().flat_map(prefix_directories).collect_set();
     parents.retain(|parent| !is_refused(&parent.join("a1")));
-    let all = parents.iter().flat_map(|parent| words.iter().map(|word| parent.join(word)));
-    all.filter(|directory| is_refused(directory)).collect()
+    let candidates = parents.iter().flat_map(|parent| words.iter().map(|word| parent.join(word)));
+    candidates.filter(|directory| is_refused(directory)).collect()
 }
 
 /// While there are too many entries, replaces entries by their common directory, starting with the
-/// directory that has the most. Never closes a directory in `open`.
-fn compact(mut closed: BTreeSet<String>, open: &BTreeSet<&Path>) -> Vec<String> {
-    let mut below = BTreeMap::<_, Vec<_>>::new();
+/// directory that has the most. Never closes a directory that has to stay open.
+fn compact(mut closed: BTreeSet<String>, open_directories: &BTreeSet<&Path>) -> Vec<String> {
+    let mut entries_by_directory = BTreeMap::<_, Vec<_>>::new();
     for entry in closed.iter().filter(|entry| !entry.starts_with(ANY_DIRECTORY)) {
         let outermost = Path::new(entry)
             .ancestors()
             .skip(1)
-            .take_while(|directory| !open.contains(directory))
+            .take_while(|directory| !open_directories.contains(directory))
             .last();
         if let Some(directory) = outermost.and_then(Path::to_str) {
-            below.entry(directory.to_owned()).or_default().push(entry.clone());
+            entries_by_directory.entry(directory.to_owned()).or_default().push(entry.clone());
         }
     }
-    let mut below = Vec::from_iter(below.into_iter().filter(|(_, entries)| entries.len() > 2));
-    below.sort_by_key(|(_, entries)| entries.len());
-    while let Some((directory, entries)) = below.pop_if(|_| closed.len() > CLOSED_MAX / 2) {
+    let mut entries_by_directory =
+        Vec::from_iter(entries_by_directory.into_iter().filter(|(_, entries)| entries.len() > 2));
+    entries_by_directory.sort_by_key(|(_, entries)| entries.len());
+    while let Some((directory, entries)) =
+        entries_by_directory.pop_if(|_| closed.len() > CLOSED_MAX / 2)
+    {
         entries.iter().for_each(|entry| _ = closed.remove(entry));
         closed.insert(directory);
     }

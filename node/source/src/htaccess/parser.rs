@@ -38,9 +38,9 @@ pub(super) struct Htaccess {
     /// `Redirect` and `RedirectMatch` with an error status. Their patterns match the URL path.
     pub error_redirects: Vec<(HtaccessLine, Option<Regex>)>,
     /// Denials that depend on the client or the method.
-    pub conditional: Vec<HtaccessLine>,
+    pub conditional_denials: Vec<HtaccessLine>,
     /// Directives that protect no file.
-    pub others: Vec<HtaccessLine>,
+    pub other_directives: Vec<HtaccessLine>,
 }
 
 /// `<Files>` or `<FilesMatch>` section.
@@ -124,12 +124,12 @@ impl AccessRules {
 
 impl Pattern {
     fn new(text: &str, ignores_case: bool) -> Self {
-        let bare = text.strip_prefix('!');
-        let stripped = bare.unwrap_or(text);
+        let without_negation = text.strip_prefix('!');
+        let expression = without_negation.unwrap_or(text);
         Self {
-            regex: regex(stripped, ignores_case),
-            is_negated: bare.is_some(),
-            text: stripped.to_owned(),
+            regex: regex(expression, ignores_case),
+            is_negated: without_negation.is_some(),
+            text: expression.to_owned(),
         }
     }
 
@@ -144,21 +144,21 @@ fn regex(text: &str, ignores_case: bool) -> Option<Regex> {
 }
 
 /// Splits a line at white space outside of quotes.
-fn arguments(line: &str) -> Vec<&str> {
-    let (mut all, mut rest) = (Vec::new(), line.trim());
+fn split_arguments(line: &str) -> Vec<&str> {
+    let (mut parsed_arguments, mut rest) = (Vec::new(), line.trim());
     while !rest.is_empty() {
         let quoted =
             ['"', '\''].into_iter().find_map(|quote| rest.strip_prefix(quote)?.split_once(quote));
         let (argument, after) =
             quoted.or_else(|| rest.split_once(char::is_whitespace)).unwrap_or((rest, ""));
-        all.push(argument);
+        parsed_arguments.push(argument);
         rest = after.trim_start();
     }
-    all
+    parsed_arguments
 }
 
 /// Returns the flags of a rule or a condition, in upper case.
-fn flags(arguments: &[&str]) -> Vec<String> {
+fn parse_flags(arguments: &[&str]) -> Vec<String> {
     let text = arguments.concat().to_ascii_uppercase();
     text.trim_matches(['[', ']']).split(',').map(str::to_owned).collect()
 }
@@ -226,46 +226,50 @@ enum Nesting {
 }
 
 /// Returns the lines without comments. A trailing backslash joins a line to the next.
-fn lines(text: &str) -> Vec<HtaccessLine> {
-    let (mut all, mut continues) = (Vec::<HtaccessLine>::new(), false);
+fn logical_lines(text: &str) -> Vec<HtaccessLine> {
+    let (mut joined_lines, mut continues) = (Vec::<HtaccessLine>::new(), false);
     for (index, text) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
         let stripped = text.strip_suffix('\\');
-        match all.last_mut().filter(|_| continues) {
+        match joined_lines.last_mut().filter(|_| continues) {
             Some(line) => line.text += stripped.unwrap_or(text),
-            None => all.push(HtaccessLine {
+            None => joined_lines.push(HtaccessLine {
                 number: index + 1,
                 text: stripped.unwrap_or(text).to_owned(),
             }),
         }
         continues = stripped.is_some();
     }
-    all.retain(|line| !line.text.is_empty() && !line.text.starts_with('#'));
-    all
+    joined_lines.retain(|line| !line.text.is_empty() && !line.text.starts_with('#'));
+    joined_lines
 }
 
 impl Htaccess {
     pub fn parse(text: &str) -> Self {
-        let (mut file, mut open) = (Self::default(), Vec::new());
+        let (mut file, mut open_sections) = (Self::default(), Vec::new());
         let (mut conditions, mut is_alternative) = (Vec::<Vec<Condition>>::new(), false);
-        for line in lines(text) {
+        for line in logical_lines(text) {
             let text = line.text.clone();
             if text.starts_with("</") {
-                open.pop();
+                open_sections.pop();
                 continue;
             }
             if let Some(tag) = text.strip_prefix('<') {
-                open.push(file.open_section(line, &arguments(tag.trim_end_matches('>'))));
+                open_sections
+                    .push(file.open_section(line, &split_arguments(tag.trim_end_matches('>'))));
                 continue;
             }
-            let all = arguments(&text);
-            let Some((name, rest)) = all.split_first().filter(|_| !open.contains(&Nesting::Unused))
+            let words = split_arguments(&text);
+            let Some((name, args)) =
+                words.split_first().filter(|_| !open_sections.contains(&Nesting::Unused))
             else {
                 continue;
             };
-            match (name.to_ascii_lowercase().as_str(), rest) {
-                ("order" | "allow" | "deny" | "require", _) => file.add_access(line, &open),
-                ("rewritecond", [subject, pattern, rest @ ..]) => {
-                    let flags = flags(rest);
+            match (name.to_ascii_lowercase().as_str(), args) {
+                ("order" | "allow" | "deny" | "require", _) => {
+                    file.add_access(line, &open_sections)
+                }
+                ("rewritecond", [subject, pattern, flag_args @ ..]) => {
+                    let flags = parse_flags(flag_args);
                     let condition = Condition::new(subject, pattern, &flags);
                     match conditions.last_mut().filter(|_| is_alternative) {
                         Some(alternatives) => alternatives.push(condition),
@@ -273,10 +277,13 @@ impl Htaccess {
                     }
                     is_alternative = has_flag(&flags, &["OR", "ORNEXT"]);
                 }
-                ("rewriterule", [pattern, target, rest @ ..]) => {
-                    let (flags, mut conditions) = (flags(rest), std::mem::take(&mut conditions));
+                ("rewriterule", [pattern, target, flag_args @ ..]) => {
+                    let (flags, mut conditions) =
+                        (parse_flags(flag_args), std::mem::take(&mut conditions));
                     conditions.extend(
-                        open.contains(&Nesting::Conditional).then(|| vec![Condition::Unknown]),
+                        open_sections
+                            .contains(&Nesting::Conditional)
+                            .then(|| vec![Condition::Unknown]),
                     );
                     let pattern = Pattern::new(pattern, has_flag(&flags, &["NC", "NOCASE"]));
                     let action = Action::new(target, &flags);
@@ -297,16 +304,16 @@ impl Htaccess {
                     file.error_redirects.push((line, regex(&pattern, false)));
                 }
                 (name, _) if IGNORED_DIRECTIVES.contains(&name) => {}
-                _ => file.others.push(line),
+                _ => file.other_directives.push(line),
             }
         }
         file
     }
 
     fn open_section(&mut self, line: HtaccessLine, tag: &[&str]) -> Nesting {
-        let Some((name, rest)) = tag.split_first() else { return Nesting::Plain };
-        let has_get = rest.iter().any(|method| method.eq_ignore_ascii_case("GET"));
-        let pattern = match (name.to_ascii_lowercase().as_str(), rest) {
+        let Some((name, args)) = tag.split_first() else { return Nesting::Plain };
+        let has_get = args.iter().any(|method| method.eq_ignore_ascii_case("GET"));
+        let pattern = match (name.to_ascii_lowercase().as_str(), args) {
             ("filesmatch", [pattern]) | ("files", ["~", pattern]) => regex(pattern, false),
             ("files", [name]) => {
                 let pattern = regex_lite::escape(name).replace(r"\*", ".*").replace(r"\?", ".");
@@ -325,30 +332,31 @@ impl Htaccess {
         Nesting::Files
     }
 
-    fn add_access(&mut self, line: HtaccessLine, open: &[Nesting]) {
-        let lower = line.text.to_ascii_lowercase().replace(", ", ",");
-        let words = Vec::from_iter(lower.split_whitespace());
-        let grants =
+    fn add_access(&mut self, line: HtaccessLine, open_sections: &[Nesting]) {
+        let lowercase_text = line.text.to_ascii_lowercase().replace(", ", ",");
+        let words = Vec::from_iter(lowercase_text.split_whitespace());
+        let grants_all =
             matches!(words.as_slice(), ["allow", "from", "all"] | ["require", "all", "granted"]);
-        let access = match self.sections.last_mut().filter(|_| open.contains(&Nesting::Files)) {
-            Some(section) => &mut section.access,
-            None => &mut self.access,
-        };
+        let access =
+            match self.sections.last_mut().filter(|_| open_sections.contains(&Nesting::Files)) {
+                Some(section) => &mut section.access,
+                None => &mut self.access,
+            };
         match words.as_slice() {
-            ["order" | "allow", ..] if open.contains(&Nesting::Conditional) => {}
-            _ if open.contains(&Nesting::Conditional) => {
-                self.conditional.extend((!grants).then_some(line))
+            ["order" | "allow", ..] if open_sections.contains(&Nesting::Conditional) => {}
+            _ if open_sections.contains(&Nesting::Conditional) => {
+                self.conditional_denials.extend((!grants_all).then_some(line))
             }
-            _ if grants => access.allows_all = true,
+            _ if grants_all => access.allows_all = true,
             ["order", "allow,deny"] => access.denies_by_default = Some(line),
             ["order", ..] => {}
             ["deny", "from", "all"] | ["require", "all", "denied"] => {
                 access.denies_all = Some(line)
             }
-            ["deny", ..] | ["require", "not", ..] => self.conditional.push(line),
+            ["deny", ..] | ["require", "not", ..] => self.conditional_denials.push(line),
             // Other clients are admitted too, unless another line denies them.
             ["allow", ..] if access.denies_all.is_none() && access.denies_by_default.is_none() => {
-                self.conditional.push(line)
+                self.conditional_denials.push(line)
             }
             _ => access.restriction = Some(line),
         }

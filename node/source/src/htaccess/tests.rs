@@ -14,7 +14,8 @@ fn review_files(
         std::fs::write(path, text).unwrap();
     }
     let paths = Vec::from_iter(files.iter().map(|(path, _)| PathBuf::from(path)));
-    let HtaccessReview { closed, gaps } = review(directory.path(), root, &paths);
+    let HtaccessReview { closed_paths: closed, uncovered_rules: gaps } =
+        review(directory.path(), root, &paths);
     (closed, gaps.into_iter().map(|gap| (gap.reason, gap.line.number)).collect())
 }
 

@@ -75,7 +75,7 @@ impl Descriptor {
 impl ImageLayout {
     pub(super) fn read(directory: &Path) -> Result<Self, String> {
         let directory = &directory.canonicalize().map_err(|error| error.to_string())?;
-        let saved = match contained_file(directory, "manifest.json") {
+        let save_manifest = match contained_file(directory, "manifest.json") {
             Ok(manifest) => single_image(read_json(&manifest)?)?,
             Err(_) if directory.join("index.json").exists() => follow_index(directory)?,
             Err(_) => {
@@ -84,21 +84,21 @@ impl ImageLayout {
                 );
             }
         };
-        let config = contained_file(directory, &saved.config)?;
+        let config = contained_file(directory, &save_manifest.config)?;
         let digests = read_json::<Config>(&config)?.rootfs.diff_ids;
-        if digests.len() != saved.layers.len() || digests.len() > LAYERS_MAX {
+        if digests.len() != save_manifest.layers.len() || digests.len() > LAYERS_MAX {
             return Err(format!(
                 "has {} layers, and its configuration names {}",
-                saved.layers.len(),
+                save_manifest.layers.len(),
                 digests.len()
             ));
         }
-        let layers = saved
+        let layers = save_manifest
             .layers
             .iter()
             .zip(digests)
             .map(|(path, digest)| Ok((contained_file(directory, path)?, digest.parse()?)));
-        let tag = saved.repo_tags.iter().flatten().find_map(|name| name.rsplit(':').next());
+        let tag = save_manifest.repo_tags.iter().flatten().find_map(|name| name.rsplit(':').next());
         Ok(Self {
             config,
             layers: layers.collect::<Result<_, String>>()?,
@@ -123,9 +123,9 @@ fn follow_index(directory: &Path) -> Result<SaveManifest, String> {
                 manifests.retain(|descriptor| {
                     descriptor.platform.as_ref().is_none_or(|platform| platform.os == "linux")
                 });
-                let next = single_image(manifests)?;
-                path = next.path();
-                names.extend(next.annotations.and_then(|it| it.name));
+                let descriptor = single_image(manifests)?;
+                path = descriptor.path();
+                names.extend(descriptor.annotations.and_then(|it| it.name));
             }
         }
     }
@@ -133,10 +133,10 @@ fn follow_index(directory: &Path) -> Result<SaveManifest, String> {
 }
 
 fn single_image<T>(images: Vec<T>) -> Result<T, String> {
-    let count_error = |all: Vec<T>| {
+    let count_error = |all_images: Vec<T>| {
         format!(
             "holds {} images. Save only one: name its tag, as in shop:latest, and build it only for the platform of the servers",
-            all.len()
+            all_images.len()
         )
     };
     <[T; 1]>::try_from(images).map(|[image]| image).map_err(count_error)

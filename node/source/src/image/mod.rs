@@ -59,32 +59,33 @@ pub fn check_definition(directory: &Path, display_name: &str) -> Result<(), Comm
 /// Inspects an `image` or a `container` (`kind`), and returns the engine that has it with the
 /// description. Fails if both engines have different ones of this name.
 pub async fn inspect(
-    chosen: Option<ContainerEngine>,
+    chosen_engine: Option<ContainerEngine>,
     kind: &str,
     name: &str,
 ) -> Result<(ContainerEngine, Value), CommandError> {
-    let (mut found, mut reasons) = (Vec::new(), Vec::new());
-    for engine in
-        ContainerEngine::ALL.into_iter().filter(|engine| chosen.is_none_or(|it| it == *engine))
+    let (mut engines_with_match, mut reasons) = (Vec::new(), Vec::new());
+    for engine in ContainerEngine::ALL
+        .into_iter()
+        .filter(|engine| chosen_engine.is_none_or(|it| it == *engine))
     {
         match engine.query(&[kind, "inspect", "--", name]).await {
             Ok(text) => {
-                let [described]: [Value; 1] =
+                let [description]: [Value; 1] =
                     serde_json::from_str(&text).map_err(CommandError::error)?;
-                found.push((engine, described));
+                engines_with_match.push((engine, description));
             }
             Err(reason) => reasons.push(reason),
         }
     }
     // `docker` may be an alias for podman. Then both report the same ID, and podman wins because it
     // comes last.
-    match (found.pop(), found.pop()) {
+    match (engines_with_match.pop(), engines_with_match.pop()) {
         (Some((_, one)), Some((_, other))) if one.get("Id") != other.get("Id") => {
             Err(CommandError::refused(format!(
                 "both engines have the {kind} {name}: add --engine docker, or --engine podman"
             )))
         }
-        (Some(found), _) => Ok(found),
+        (Some(engine_and_description), _) => Ok(engine_and_description),
         (None, _) => Err(CommandError::refused(format!(
             "this machine has no {kind} {name}, and baton pulls nothing:\n  {}",
             reasons.join("\n  ")
@@ -114,7 +115,7 @@ async fn unpack_image(
     engine: Option<ContainerEngine>,
     scratch: &Path,
 ) -> Result<PathBuf, CommandError> {
-    let (path, saved, unpacked) =
+    let (path, saved_archive, unpacked_dir) =
         (Path::new(image), scratch.join("saved.tar"), scratch.join("unpacked"));
     // Test for the marker file, because a source directory often has the same name as its image.
     if path.join("oci-layout").exists() {
@@ -126,15 +127,16 @@ async fn unpack_image(
         inspect(engine, "image", image)
             .await?
             .0
-            .save(image, &saved)
+            .save(image, &saved_archive)
             .await
             .map_err(CommandError::error)?;
-        saved.clone()
+        saved_archive.clone()
     };
-    FileAccess::Public.create_new_directory(&unpacked).map_err(CommandError::error)?;
-    CheckedArchive::open(&archive, ArchiveFormat::from_file_name(".tar")?)?.unpack(&unpacked)?;
-    let _ = std::fs::remove_file(saved); // makes room early
-    Ok(unpacked)
+    FileAccess::Public.create_new_directory(&unpacked_dir).map_err(CommandError::error)?;
+    CheckedArchive::open(&archive, ArchiveFormat::from_file_name(".tar")?)?
+        .unpack(&unpacked_dir)?;
+    let _ = std::fs::remove_file(saved_archive); // makes room early
+    Ok(unpacked_dir)
 }
 
 /// Writes the files of an image, and returns its id.
@@ -142,16 +144,20 @@ fn write(layout: &ImageLayout, tree: &Path, scratch: &Path) -> io::Result<Checks
     let config = config_file(tree);
     config.parent().map_or(Ok(()), |it| FileAccess::Public.ensure_directory(it))?;
     FileAccess::Public.write(&config, std::fs::read(&layout.config)?)?;
-    for (number, (stored, digest)) in layout.layers.iter().enumerate() {
-        let plain = uncompressed(stored, scratch)?;
-        if Checksum::of_file(&plain)? != *digest {
+    for (number, (layer_path, digest)) in layout.layers.iter().enumerate() {
+        let uncompressed_path = uncompressed(layer_path, scratch)?;
+        if Checksum::of_file(&uncompressed_path)? != *digest {
             return Err(io::Error::other(format!(
                 "the layer {digest} is damaged: save the image again"
             )));
         }
         let [headers, contents] = layer_files(tree, number)
             .map(|path| FileAccess::Public.create_file(path).map(BufWriter::new));
-        layer::split(&mut BufReader::new(File::open(plain)?), &mut headers?, &mut contents?)?;
+        layer::split(
+            &mut BufReader::new(File::open(uncompressed_path)?),
+            &mut headers?,
+            &mut contents?,
+        )?;
     }
     Checksum::of_file(&config)
 }
@@ -159,22 +165,23 @@ fn write(layout: &ImageLayout, tree: &Path, scratch: &Path) -> io::Result<Checks
 /// Decompresses a layer if necessary, and returns its path. In a compressed layer, one changed file
 /// would change all the chunks after it.
 fn uncompressed(layer: &Path, scratch: &Path) -> io::Result<PathBuf> {
-    let mut first = Vec::new();
-    File::open(layer)?.take(4).read_to_end(&mut first)?;
-    let Some((_, program)) = COMPRESSIONS.iter().find(|(magic, _)| first.starts_with(magic)) else {
+    let mut first_bytes = Vec::new();
+    File::open(layer)?.take(4).read_to_end(&mut first_bytes)?;
+    let Some((_, program)) = COMPRESSIONS.iter().find(|(magic, _)| first_bytes.starts_with(magic))
+    else {
         return Ok(layer.to_owned());
     };
-    let plain = scratch.join("layer.tar");
+    let uncompressed_path = scratch.join("layer.tar");
     let output = Command::new(program)
         .arg("-dc")
         .stdin(File::open(layer)?)
-        .stdout(FileAccess::Public.create_file(&plain)?)
+        .stdout(FileAccess::Public.create_file(&uncompressed_path)?)
         .output();
     let output = output
         .map_err(|error| io::Error::other(format!("{program}: {error}: apt install {program}")))?;
     output
         .status
         .success()
-        .then_some(plain)
+        .then_some(uncompressed_path)
         .ok_or_else(|| io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
 }

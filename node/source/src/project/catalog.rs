@@ -63,12 +63,14 @@ pub(super) struct FrameworkRule {
     /// Display name of the framework, and of a detected feature (`with`), as in "Django with
     /// migrations".
     pub name: Option<String>,
-    pub with: Option<String>,
+    #[serde(rename = "with")]
+    pub feature: Option<String>,
     /// Values of `--framework` that select this entry. The default is derived from `name`.
     pub known_as: Option<Vec<String>>,
     pub kind: Option<ProposalKind>,
     /// Whether the match is weak, because it rests only on a script in `package.json`.
-    pub vague: bool,
+    #[serde(rename = "vague")]
+    pub is_weak_match: bool,
 
     /// Tools for `[runtime]`, whose versions the project declares. The next two fields are system
     /// packages for each server, and for the build.
@@ -115,18 +117,22 @@ pub(super) struct FrameworkRule {
     pub writable: Vec<String>,
     pub exclude: Vec<String>,
     /// Patterns that are usually excluded, but that this project must release.
-    pub releases: Vec<String>,
+    #[serde(rename = "releases")]
+    pub released_patterns: Vec<String>,
     /// Patterns of the build's output. A release needs these paths, although git ignores them.
-    pub results: Vec<String>,
+    #[serde(rename = "results")]
+    pub build_results: Vec<String>,
 
     /// Settings for `node.toml`, down to `secrets`, which describes the variables that need an
     /// `env_file`.
     pub persist: Vec<String>,
     /// Whether the application stores data in files at an unknown path.
-    pub keeps_files: bool,
+    #[serde(rename = "keeps_files")]
+    pub stores_data_in_files: bool,
     /// Whether such applications often write among their source files, at paths that differ between
     /// projects.
-    pub hides_data: bool,
+    #[serde(rename = "hides_data")]
+    pub writes_among_sources: bool,
     pub user: Option<String>,
     pub secrets: Option<String>,
 
@@ -136,12 +142,14 @@ pub(super) struct FrameworkRule {
     pub unknown: Vec<String>,
     pub warns: Vec<String>,
     /// Like `unknown`, but about `run`. Dropped if the project declares its command.
-    pub doubts_of_command: Vec<String>,
+    #[serde(rename = "doubts_of_command")]
+    pub unknown_about_command: Vec<String>,
     /// Warnings that apply only without a Dockerfile, because an image may fix the defect in its
     /// own way.
     pub warns_without_image: Vec<String>,
     /// Assumptions that hold for every project of this kind. They become comments in `baton.toml`.
-    pub stock: Vec<String>,
+    #[serde(rename = "stock")]
+    pub standard_assumptions: Vec<String>,
 }
 
 /// What the proposed release is: a process, files for a web server, or a container image.
@@ -183,7 +191,8 @@ pub(super) struct Search {
     pub all: Option<String>,
     /// Name of the fact that receives placeholder variables: `NAME=${NAME:-1}` for each match of
     /// the group `name`, in all files.
-    pub dummies: Option<String>,
+    #[serde(rename = "dummies")]
+    pub placeholders_fact: Option<String>,
     /// Instead of searching for a file, requires the project to be a workspace member.
     pub member: bool,
     /// Instead of searching for a file, requires this package in a manifest.
@@ -198,11 +207,11 @@ pub(super) struct Search {
 
 impl FrameworkCatalog {
     pub(super) fn load() -> Result<Self, toml::de::Error> {
-        RULE_FILES.iter().try_fold(Self::default(), |mut all, text| {
+        RULE_FILES.iter().try_fold(Self::default(), |mut catalog, text| {
             let Self { frameworks, shared } = toml::from_str(text)?;
-            all.frameworks.extend(frameworks);
-            all.shared.extend(shared);
-            Ok(all)
+            catalog.frameworks.extend(frameworks);
+            catalog.shared.extend(shared);
+            Ok(catalog)
         })
     }
 
@@ -210,21 +219,23 @@ impl FrameworkCatalog {
     ///
     /// # Errors
     /// No entry has that name. The message lists the valid names.
-    pub(super) fn find_by_name(&self, typed: &str) -> Result<Vec<&FrameworkRule>, String> {
-        let key = |name: &str| {
+    pub(super) fn find_by_name(&self, input: &str) -> Result<Vec<&FrameworkRule>, String> {
+        let normalize = |name: &str| {
             let name = name.trim().to_ascii_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
             name.trim_end_matches("js").to_owned()
         };
-        let keys =
-            |rule: &FrameworkRule| Vec::from_iter(rule.cli_names().iter().map(|name| key(name)));
-        let found =
-            Vec::from_iter(self.frameworks.iter().filter(|it| keys(it).contains(&key(typed))));
-        if !found.is_empty() {
-            return Ok(found);
+        let normalized_names = |rule: &FrameworkRule| {
+            Vec::from_iter(rule.cli_names().iter().map(|name| normalize(name)))
+        };
+        let matching_rules = Vec::from_iter(
+            self.frameworks.iter().filter(|it| normalized_names(it).contains(&normalize(input))),
+        );
+        if !matching_rules.is_empty() {
+            return Ok(matching_rules);
         }
         let names = self.frameworks.iter().flat_map(FrameworkRule::cli_names).collect_set();
         Err(format!(
-            "baton knows no framework {typed:?}. It knows: {}",
+            "baton knows no framework {input:?}. It knows: {}",
             Vec::from_iter(names).join(", ")
         ))
     }

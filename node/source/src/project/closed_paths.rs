@@ -26,53 +26,55 @@ impl ServiceProposal {
         if self.kind() != ProposalKind::Files {
             return;
         }
-        let excluded = gitignore_matcher(&self.excluded());
+        let exclusion_matcher = gitignore_matcher(&self.exclude_patterns());
         let mut files = DirectoryScan::ignoring_exclusions(directory).files;
         // An excluded directory may return as a `persist` path, so its `.htaccess` still counts.
         files.retain(|file| {
-            !excluded.matched_path_or_any_parents(file, false).is_ignore()
+            !exclusion_matcher.matched_path_or_any_parents(file, false).is_ignore()
                 || file.ends_with(".htaccess")
-                    && self.merged.persist.iter().any(|kept| file.starts_with(kept))
+                    && self.merged.persist.iter().any(|persist_path| file.starts_with(persist_path))
         });
-        let all = &mut self.merged;
+        let merged = &mut self.merged;
+        // A release of files has a `user` only if it is a PHP site.
         let has_index =
-            |root: &&str| all.user.is_some() && directory.join(root).join("index.php").is_file();
-        let root = all
+            |root: &&str| merged.user.is_some() && directory.join(root).join("index.php").is_file();
+        let root = merged
             .root
             .as_deref()
             .or_else(|| ["public", "webroot", "web"].into_iter().find(has_index));
-        let htaccess::HtaccessReview { closed: mut denied, mut gaps } =
+        let htaccess::HtaccessReview { closed_paths: mut denied_paths, uncovered_rules: mut gaps } =
             htaccess::review(directory, root.unwrap_or_default(), &files);
-        let is_closed = |path: &str| all.closed.iter().any(|entry| blocks(entry, path));
+        let is_closed = |path: &str| merged.closed.iter().any(|entry| blocks(entry, path));
         // Outside the document root, keep only top-level paths. They matter again after a rollback
         // to a release with a wider root.
-        denied.retain(|path| {
+        denied_paths.retain(|path| {
             root.is_none_or(|root| {
                 !blocks(path, root)
                     && (path.starts_with(&format!("{root}/"))
                         || path.starts_with(ANY_DIRECTORY)
-                        || !path.contains('/') && all.root.is_some())
+                        || !path.contains('/') && merged.root.is_some())
             }) && !is_closed(path)
         });
-        gaps.retain(|gap| !is_closed(&gap.file.to_string_lossy()));
-        denied.sort_by_key(|path| path.trim_start_matches(ANY_DIRECTORY).matches('/').count());
-        let room = CLOSED_MAX.saturating_sub(all.closed.len());
-        if denied.len() > room {
-            all.warns.push(format!(
-                ".htaccess closes {} paths, and closed under [files] has room for {room}. Replace some by patterns, such as **/*.txt. baton deploy names the others",
-                denied.len()
+        gaps.retain(|rule| !is_closed(&rule.file.to_string_lossy()));
+        denied_paths
+            .sort_by_key(|path| path.trim_start_matches(ANY_DIRECTORY).matches('/').count());
+        let free_entries = CLOSED_MAX.saturating_sub(merged.closed.len());
+        if denied_paths.len() > free_entries {
+            merged.warns.push(format!(
+                ".htaccess closes {} paths, and closed under [files] has room for {free_entries}. Replace some by patterns, such as **/*.txt. baton deploy names the others",
+                denied_paths.len()
             ));
         }
-        if !denied.is_empty() {
-            all.assumes.push("no visitor needs the paths of closed under [files], which are those that .htaccess denies or rewrites".to_owned());
+        if !denied_paths.is_empty() {
+            merged.assumes.push("no visitor needs the paths of closed under [files], which are those that .htaccess denies or rewrites".to_owned());
         }
-        all.closed.extend(denied.into_iter().take(room));
-        let mut grouped = BTreeMap::<_, Vec<_>>::new();
-        for gap in &gaps {
-            grouped.entry((gap.reason, &gap.file)).or_default().push(gap);
+        merged.closed.extend(denied_paths.into_iter().take(free_entries));
+        let mut rules_by_reason_and_file = BTreeMap::<_, Vec<_>>::new();
+        for rule in &gaps {
+            rules_by_reason_and_file.entry((rule.reason, &rule.file)).or_default().push(rule);
         }
-        for ((reason, file), gaps) in grouped {
-            let rules = format!("{}{}", file.display(), format_lines(&gaps));
+        for ((reason, file), uncovered_rules) in rules_by_reason_and_file {
+            let rules = format!("{}{}", file.display(), format_lines(&uncovered_rules));
             let consequence = match reason {
                 UncoveredReason::WholeSite => {
                     "The whole site will be public. Protect it with --lines"
@@ -96,26 +98,31 @@ impl ServiceProposal {
                     "closed under [files] lets nobody in there. To let some clients in, use --lines instead"
                 }
                 UncoveredReason::NoProtection => {
-                    self.unused.push(format!(
+                    self.unused_declarations.push(format!(
                         "{rules}. If the site needs that, write it for nginx, and use --lines"
                     ));
                     continue;
                 }
             };
-            all.warns.push(format!("nginx ignores {rules}. {consequence}"));
+            merged.warns.push(format!("nginx ignores {rules}. {consequence}"));
         }
     }
 }
 
 /// Formats the rules of one file for a warning.
-fn format_lines(gaps: &[&UncoveredRule]) -> String {
-    let named = gaps.iter().filter(|gap| gap.line.number > 0).enumerate().map(|(index, gap)| {
-        match index < QUOTED_MAX {
-            true => {
-                format!(", line {} `{}`", gap.line.number, shorten(&gap.line.text, QUOTE_BYTES_MAX))
-            }
-            false => format!(", {}", gap.line.number),
-        }
-    });
-    named.collect()
+fn format_lines(uncovered_rules: &[&UncoveredRule]) -> String {
+    let line_references =
+        uncovered_rules.iter().filter(|rule| rule.line.number > 0).enumerate().map(
+            |(index, rule)| match index < QUOTED_MAX {
+                true => {
+                    format!(
+                        ", line {} `{}`",
+                        rule.line.number,
+                        shorten(&rule.line.text, QUOTE_BYTES_MAX)
+                    )
+                }
+                false => format!(", {}", rule.line.number),
+            },
+        );
+    line_references.collect()
 }

@@ -42,16 +42,18 @@ impl Dependencies {
             }
         }
         let read = |files| project.find(files).into_iter().filter_map(|it| project.read(&it).ok());
-        let lists = String::from_iter(read("requirements*.txt requirements/*.txt"));
+        let requirements_text = String::from_iter(read("requirements*.txt requirements/*.txt"));
         let pyproject = project.read_structured("pyproject.toml");
-        for line in lists.lines().chain(texts(pyproject.pointer("/project/dependencies"))) {
-            let is_end = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
-            names.extend(line.trim().split(is_end).next().map(str::to_owned));
+        for line in
+            requirements_text.lines().chain(texts(pyproject.pointer("/project/dependencies")))
+        {
+            let ends_name = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
+            names.extend(line.trim().split(ends_name).next().map(str::to_owned));
         }
-        let others = String::from_iter(read(UNPARSED_MANIFESTS));
-        for line in others.lines().filter(|line| !line.ends_with("// indirect")) {
-            let is_gap = |c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c);
-            names.extend(line.split(is_gap).map(str::to_owned));
+        let unparsed_text = String::from_iter(read(UNPARSED_MANIFESTS));
+        for line in unparsed_text.lines().filter(|line| !line.ends_with("// indirect")) {
+            let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c);
+            names.extend(line.split(is_separator).map(str::to_owned));
         }
         // Prisma includes the driver for the provider in its schema.
         let schema = String::from_iter(read("prisma/*.prisma prisma/schema/*.prisma"));

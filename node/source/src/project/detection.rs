@@ -1,5 +1,6 @@
-//! Detects a project's framework by applying the rules in `frameworks/`. See `catalog` for their
-//! format, and for what a fact is.
+//! Detects a project's framework by applying the rules in `frameworks/`. An entry is the top-level
+//! rule for one framework. A fact is a named value that a rule has found, and that replaces
+//! `<name>` in the texts of later rules. See `catalog` for the format.
 
 use std::collections::BTreeMap;
 
@@ -30,15 +31,18 @@ pub(super) fn multiline_regex(text: &str) -> Result<Regex, String> {
 
 /// Replaces each `<name>` in a text by its fact.
 fn substitute_facts(facts: &Facts, text: &str) -> Result<String, String> {
-    let mut missing = None;
-    let filled =
-        multiline_regex(r"<(\w+)(?:\.(\w+))?>")?.replace_all(text, |found: &Captures<'_>| {
-            let part = |number| found.get(number).map_or("", |it| it.as_str());
-            let Some(value) = facts.get(part(1)) else {
-                missing = Some(format!("baton's entry for this kind of project lacks {}", part(0)));
+    let mut missing_fact_error = None;
+    let substituted_text =
+        multiline_regex(r"<(\w+)(?:\.(\w+))?>")?.replace_all(text, |captures: &Captures<'_>| {
+            let capture_group = |number| captures.get(number).map_or("", |it| it.as_str());
+            let Some(value) = facts.get(capture_group(1)) else {
+                missing_fact_error = Some(format!(
+                    "baton's entry for this kind of project lacks {}",
+                    capture_group(0)
+                ));
                 return String::new();
             };
-            match part(2) {
+            match capture_group(2) {
                 "module" => {
                     let path = value.trim_end_matches(".py").trim_end_matches("/__init__");
                     let is_package = |module_path: &&str| {
@@ -57,7 +61,7 @@ fn substitute_facts(facts: &Facts, text: &str) -> Result<String, String> {
                 _ => value.clone(),
             }
         });
-    missing.map_or(Ok(filled.into_owned()), Err)
+    missing_fact_error.map_or(Ok(substituted_text.into_owned()), Err)
 }
 
 impl<'a> FrameworkDetector<'a> {
@@ -179,10 +183,12 @@ impl<'a> FrameworkDetector<'a> {
         if let Some(name) = &search.dependency {
             return Ok(self.dependencies.has(name));
         }
-        if let Some(start) = &search.script {
+        if let Some(prefix) = &search.script {
             let file = self.project.read_structured("package.json");
             let scripts = file.get("scripts").and_then(|it| it.as_object());
-            return Ok(scripts.is_some_and(|all| all.keys().any(|name| name.starts_with(start))));
+            return Ok(
+                scripts.is_some_and(|table| table.keys().any(|name| name.starts_with(prefix)))
+            );
         }
         if let Some(name) = &search.variable {
             let value =
@@ -194,7 +200,7 @@ impl<'a> FrameworkDetector<'a> {
             self.project.find(&substitute_facts(facts, &search.file)?),
             search.has.as_deref().map(multiline_regex).transpose()?,
         );
-        if let Some((fact, regex)) = search.dummies.as_ref().zip(regex.as_ref()) {
+        if let Some((fact, regex)) = search.placeholders_fact.as_ref().zip(regex.as_ref()) {
             let text = String::from_iter(paths.iter().filter_map(|it| self.project.read(it).ok()));
             let names = regex
                 .captures_iter(&text)
@@ -209,15 +215,15 @@ impl<'a> FrameworkDetector<'a> {
         for path in paths.iter().filter(|path| !search.tracked || self.project.is_tracked(path)) {
             if let Some(regex) = &regex {
                 let text = self.project.read(path)?;
-                let Some(found) = regex.captures(&text) else { continue };
-                let named = regex.capture_names().flatten().filter_map(|name| {
-                    Some((name.to_owned(), found.name(name)?.as_str().to_owned()))
+                let Some(captures) = regex.captures(&text) else { continue };
+                let captured_facts = regex.capture_names().flatten().filter_map(|name| {
+                    Some((name.to_owned(), captures.name(name)?.as_str().to_owned()))
                 });
-                let named = Vec::from_iter(named);
-                if !named.iter().all(|(_, value)| is_shell_safe(value)) {
+                let captured_facts = Vec::from_iter(captured_facts);
+                if !captured_facts.iter().all(|(_, value)| is_shell_safe(value)) {
                     continue;
                 }
-                facts.extend(named);
+                facts.extend(captured_facts);
             }
             facts.extend(search.first.clone().map(|name| (name, path.clone())));
             facts.extend(search.all.clone().map(|name| (name, paths.join(" "))));

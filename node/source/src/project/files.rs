@@ -29,8 +29,8 @@ const MANIFESTS: [&str; 10] = [
     "mix.exs",
 ];
 
-/// Source directory of an application. The second field is its path from the workspace root, if it
-/// is a workspace member.
+/// An application's sources: their directory, and their path from the workspace root if the
+/// application is a workspace member.
 pub(crate) struct Project(pub PathBuf, pub Option<String>);
 
 /// Returns whether a text can appear unquoted in a shell command, and contains no `..` that could
@@ -73,16 +73,18 @@ impl Project {
     pub(crate) fn find(&self, patterns: &str) -> Vec<String> {
         let expand = |pattern: &str| {
             let pattern = match pattern.strip_prefix('/') {
-                Some(inner) if self.1.is_some() => &format!("{}/{inner}", self.workspace_root()),
-                inner => inner.unwrap_or(pattern),
+                Some(path_from_root) if self.1.is_some() => {
+                    &format!("{}/{path_from_root}", self.workspace_root())
+                }
+                path_from_root => path_from_root.unwrap_or(pattern),
             };
             pattern.split('/').fold(vec![PathBuf::new()], |parents, name| {
-                let below = |parent: &PathBuf| {
+                let matching_children = |parent: &PathBuf| {
                     Vec::from_iter(
                         self.matching_names(parent, name).iter().map(|it| parent.join(it)),
                     )
                 };
-                parents.iter().flat_map(below).take(MATCHES_MAX).collect()
+                parents.iter().flat_map(matching_children).take(MATCHES_MAX).collect()
             })
         };
         patterns.split_whitespace().flat_map(expand).map(|it| it.display().to_string()).collect()
@@ -133,9 +135,9 @@ impl Project {
     pub(super) fn read_whole(&self, path: &str) -> Result<String, String> {
         let path = Some(self.0.join(path)).filter(|it| it.is_file()).ok_or("it is no file")?;
         let mut bytes = Vec::new();
-        let read =
+        let read_result =
             File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-        match read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
+        match read_result.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
             true => Err(format!("it has more than {FILE_BYTES_MAX} bytes")),
             false => Ok(decode(&bytes)),
         }
@@ -153,7 +155,7 @@ impl Project {
     /// Returns the sorted names in a directory that match a pattern.
     fn matching_names(&self, directory: &Path, pattern: &str) -> Vec<String> {
         let directory = self.0.join(directory);
-        let Some((start, end)) = pattern.split_once('*') else {
+        let Some((prefix, suffix)) = pattern.split_once('*') else {
             return Vec::from_iter(directory.join(pattern).exists().then(|| pattern.to_owned()));
         };
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -165,7 +167,7 @@ impl Project {
             is_project_file
                 && is_shell_safe(name)
                 && !name.contains(' ')
-                && name.strip_prefix(start).is_some_and(|it| it.ends_with(end))
+                && name.strip_prefix(prefix).is_some_and(|it| it.ends_with(suffix))
         });
         names.sort();
         names
@@ -176,21 +178,21 @@ impl Project {
     /// # Errors
     /// The file cannot be read, or is a manifest with invalid syntax. The message names the file.
     pub(super) fn read(&self, path: &str) -> Result<String, String> {
-        let (full, mut bytes) = (self.0.join(path), Vec::new());
-        if !full.is_file() {
+        let (full_path, mut bytes) = (self.0.join(path), Vec::new());
+        if !full_path.is_file() {
             return Ok(String::new());
         }
-        let read =
-            File::open(&full).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-        let is_whole = read.map_err(|error| format!("{path} cannot be read: {error}"))?
+        let read_result = File::open(&full_path)
+            .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+        let is_complete = read_result.map_err(|error| format!("{path} cannot be read: {error}"))?
             < FILE_BYTES_MAX as usize;
         let text = decode(&bytes);
         let text = text.as_str();
         let syntax_error = match path {
-            "package.json" | "composer.json" if is_whole => {
+            "package.json" | "composer.json" if is_complete => {
                 serde_json::from_str::<Value>(text).err().map(|it| it.to_string())
             }
-            "Cargo.toml" | "pyproject.toml" if is_whole => {
+            "Cargo.toml" | "pyproject.toml" if is_complete => {
                 text.parse::<toml::Table>().err().map(|it| it.to_string())
             }
             _ => None,

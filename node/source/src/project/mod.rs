@@ -3,23 +3,23 @@
 //! A proposal draws on two things: the framework that baton detects, and what the project declares
 //! for other tools, such as a Procfile or a Compose file. Declarations take precedence.
 //!
-//! - Inputs: `files` (file access), `declarations` (files of other tools), `image` (Dockerfiles),
-//!   `dependencies`, `versions` (of runtimes), `workspace` (monorepos)
+//! - Inputs: `files` (file access), `declarations` (files of other tools), `dockerfile_candidates`
+//!   (Dockerfiles), `dependencies`, `versions` (of runtimes), `workspace` (monorepos)
 //! - Framework detection: `frameworks/` has the rules, `catalog` their schema, and `detection`
 //!   applies them
-//! - Refinements: `overrides` and `web_command` (declared commands), `data` (persistent
+//! - Refinements: `overrides` and `web_command` (declared commands), `data_dirs` (persistent
 //!   directories), `requirements` (checks for any framework), `closed_paths` (`.htaccess` rules)
 //! - Outputs: `proposal` (the file), `notes` (notes for the user), [`setup`] (the commands that
 //!   create the group)
 
 mod catalog;
 mod closed_paths;
-mod data;
+mod data_dirs;
 mod declarations;
 mod dependencies;
 mod detection;
+mod dockerfile_candidates;
 mod files;
-mod image;
 mod notes;
 mod overrides;
 mod proposal;
@@ -45,8 +45,8 @@ use baton_files::runnable::SERVICE_FILE;
 use catalog::FrameworkCatalog;
 use declarations::Declarations;
 use detection::FrameworkDetector;
+use dockerfile_candidates::{DockerfileCandidate, Suitability};
 pub(crate) use files::Project;
-use image::{DockerfileCandidate, Suitability};
 pub use proposal::ServiceProposal;
 pub(crate) use versions::satisfies_range;
 use web_command::WebCommand;
@@ -75,85 +75,93 @@ pub fn propose(
     framework_name: Option<&str>,
     choice: DockerfileChoice<'_>,
 ) -> Result<ServiceProposal, CommandError> {
-    let refused =
+    let project_error =
         |reason: String| CommandError::refused(format!("{}: {reason}", directory.display()));
-    let path = directory.canonicalize().map_err(|it| refused(it.to_string()))?;
+    let path = directory.canonicalize().map_err(|it| project_error(it.to_string()))?;
     let project = Project(path.clone(), workspace::member_path(&path));
-    let (declared, catalog) =
+    let (declarations, catalog) =
         (declarations::read_all(&project), FrameworkCatalog::load().map_err(CommandError::error)?);
     let framework = match framework_name {
-        Some(name) => {
-            Ok(Some(named_framework(&project, &catalog, &declared, name).map_err(refused)?))
-        }
-        None => detect_framework(&project, &catalog, &declared),
+        Some(name) => Ok(Some(
+            named_framework(&project, &catalog, &declarations, name).map_err(project_error)?,
+        )),
+        None => detect_framework(&project, &catalog, &declarations),
     };
     let members = describe_members(&project, &catalog);
     // The scripts at the top of a workspace usually run those of its members.
     let is_workspace_script = |proposal: &ServiceProposal| {
-        members.is_some() && proposal.merged.vague && framework_name.is_none()
+        members.is_some() && proposal.merged.is_weak_match && framework_name.is_none()
     };
-    let framework = framework.map(|found| found.filter(|it| !is_workspace_script(it)));
-    let (mut candidates, mut skipped) = (Vec::new(), Vec::new());
-    for path in image::find_dockerfiles(&project) {
-        match DockerfileCandidate::read(&project, &path, &declared) {
+    let framework =
+        framework.map(|detected_proposal| detected_proposal.filter(|it| !is_workspace_script(it)));
+    let (mut candidates, mut skipped_dockerfiles) = (Vec::new(), Vec::new());
+    for path in dockerfile_candidates::find_dockerfiles(&project) {
+        match DockerfileCandidate::read(&project, &path, &declarations) {
             Ok(candidate) => candidates.push(candidate),
-            Err(reason) => skipped.push(format!("{path}, which cannot be read: {reason}")),
+            Err(reason) => {
+                skipped_dockerfiles.push(format!("{path}, which cannot be read: {reason}"))
+            }
         }
     }
     candidates.sort_by_key(DockerfileCandidate::rank);
-    let is_good = |candidate: &DockerfileCandidate| match candidate.suitability {
+    let is_acceptable = |candidate: &DockerfileCandidate| match candidate.suitability {
         Suitability::Suitable => true,
         Suitability::Doubtful(_) => matches!(framework, Ok(None)),
         Suitability::Unsuitable(_) => false,
     };
-    let chosen = match choice {
-        DockerfileChoice::Best if candidates.first().is_some_and(is_good) => {
+    let chosen_dockerfile = match choice {
+        DockerfileChoice::Best if candidates.first().is_some_and(is_acceptable) => {
             Some(candidates.remove(0))
         }
         DockerfileChoice::Best | DockerfileChoice::Plain => None,
         DockerfileChoice::Named(path) => {
-            let inside = declarations::join_paths("", path).filter(|_| !path.starts_with('/'));
-            let path = inside.ok_or_else(|| {
-                refused(format!("--dockerfile {path} is not a path inside the project"))
+            let relative_path =
+                declarations::join_paths("", path).filter(|_| !path.starts_with('/'));
+            let path = relative_path.ok_or_else(|| {
+                project_error(format!("--dockerfile {path} is not a path inside the project"))
             })?;
             candidates.retain(|it| it.build.dockerfile != path);
             Some(
-                DockerfileCandidate::read(&project, &path, &declared)
-                    .map_err(|reason| refused(format!("{path}: {reason}")))?,
+                DockerfileCandidate::read(&project, &path, &declarations)
+                    .map_err(|reason| project_error(format!("{path}: {reason}")))?,
             )
         }
     };
-    skipped.extend(candidates.iter().map(
-        |DockerfileCandidate { build, suitability: fitness, .. }| match fitness {
+    skipped_dockerfiles.extend(candidates.iter().map(
+        |DockerfileCandidate { build, suitability, .. }| match suitability {
             Suitability::Suitable => build.dockerfile.clone(),
             Suitability::Doubtful(reason) | Suitability::Unsuitable(reason) => {
                 format!("{}, which {reason}", build.dockerfile)
             }
         },
     ));
-    let skipped = (!skipped.is_empty())
-        .then(|| format!("{}. To build one: baton new --dockerfile PATH", skipped.join("; ")));
-    let mut proposal = match chosen {
-        Some(chosen) => {
-            ServiceProposal::for_image(&project, chosen, &declared, framework.unwrap_or_default())
-        }
+    let skipped_note = (!skipped_dockerfiles.is_empty()).then(|| {
+        format!("{}. To build one: baton new --dockerfile PATH", skipped_dockerfiles.join("; "))
+    });
+    let mut proposal = match chosen_dockerfile {
+        Some(dockerfile) => ServiceProposal::for_image(
+            &project,
+            dockerfile,
+            &declarations,
+            framework.unwrap_or_default(),
+        ),
         None => {
-            let mut proposal = framework.map_err(refused)?.ok_or_else(|| {
+            let mut proposal = framework.map_err(project_error)?.ok_or_else(|| {
                 if let Some(members) = &members {
-                    return refused(format!("this is a workspace, and each of its applications gets a baton.toml of its own. Run baton new in one of: {members}"));
+                    return project_error(format!("this is a workspace, and each of its applications gets a baton.toml of its own. Run baton new in one of: {members}"));
                 }
-                refused(format!(
+                project_error(format!(
                     "baton does not know how this project runs in production. Write its command as `web: …` into a Procfile, or name its framework with --framework. Or begin with: \
                      baton config example baton.toml >baton.toml{}",
-                    skipped.as_ref().map(|it| format!("\nNot used: {it}")).unwrap_or_default()
+                    skipped_note.as_ref().map(|it| format!("\nNot used: {it}")).unwrap_or_default()
                 ))
             })?;
-            proposal.apply_declarations(&project, &declared, &candidates);
-            proposal.add_data_dirs(&project, &declared, candidates.first());
+            proposal.apply_declarations(&project, &declarations, &candidates);
+            proposal.add_data_dirs(&project, &declarations, candidates.first());
             proposal.require_php(&project);
             proposal.warn_of_migrations(&project);
-            let ignored = WorkingCopy::new(&project.0).and_then(|it| it.ignored());
-            proposal.exclude_ignored(&ignored.map_err(|it| refused(it.to_string()))?);
+            let ignored_paths = WorkingCopy::new(&project.0).and_then(|it| it.ignored_paths());
+            proposal.exclude_ignored(&ignored_paths.map_err(|it| project_error(it.to_string()))?);
             proposal.close_htaccess_paths(&project.0);
             proposal.choose_versions(&project, &candidates);
             if let Some(member) = &project.1 {
@@ -166,10 +174,11 @@ pub fn propose(
             proposal
         }
     };
-    let context = proposal.image.as_ref().and_then(|build| build.context.as_ref());
-    proposal.warn_of_sqlite(&Project::standalone(&path.join(context.map_or("", String::as_str))));
-    proposal.unused.extend(skipped);
-    proposal.unused.extend(members.map(|list| {
+    let build_context = proposal.image.as_ref().and_then(|build| build.context.as_ref());
+    proposal
+        .warn_of_sqlite(&Project::standalone(&path.join(build_context.map_or("", String::as_str))));
+    proposal.unused_declarations.extend(skipped_note);
+    proposal.unused_declarations.extend(members.map(|list| {
         format!(
             "the members {list} of this workspace. To deploy one by itself, run baton new there"
         )
@@ -181,55 +190,58 @@ pub fn propose(
 }
 
 /// Returns the variable values that the project declares, and that apply to every kind of release.
-fn declared_settings(declared: &[Declarations]) -> BTreeMap<String, String> {
-    declared.iter().flat_map(|file| file.settings.clone()).collect_map()
+fn declared_settings(declarations: &[Declarations]) -> BTreeMap<String, String> {
+    declarations.iter().flat_map(|file| file.settings.clone()).collect_map()
 }
 
-/// Returns the proposal for the matching framework. A command in the Procfile wins over a `vague`
+/// Returns the proposal for the matching framework. A command in the Procfile wins over a weak
 /// match, which rests only on a script in `package.json`.
 fn detect_framework(
     project: &Project,
     catalog: &FrameworkCatalog,
-    declared: &[Declarations],
+    declarations: &[Declarations],
 ) -> Result<Option<ServiceProposal>, String> {
-    let settings = declared_settings(declared);
-    let found = FrameworkDetector::new(project, catalog, &settings).detect()?;
-    let web = WebCommand::from_declarations(declared).filter(|web| web.blocker(project).is_none());
+    let settings = declared_settings(declarations);
+    let detected_proposal = FrameworkDetector::new(project, catalog, &settings).detect()?;
+    let web_command = WebCommand::from_declarations(declarations)
+        .filter(|web| web.rejection_reason(project).is_none());
     let is_better = |web: &WebCommand| {
-        found.as_ref().is_none_or(|proposal| {
-            proposal.merged.vague && !(web.is_start_script() && proposal.merged.run.is_some())
+        detected_proposal.as_ref().is_none_or(|proposal| {
+            proposal.merged.is_weak_match
+                && !(web.is_start_script() && proposal.merged.run.is_some())
         })
     };
-    match web.filter(is_better) {
+    match web_command.filter(is_better) {
         Some(_) => {
             FrameworkDetector::new(project, catalog, &settings).detect_from_procfile().map(Some)
         }
-        None => Ok(found),
+        None => Ok(detected_proposal),
     }
 }
 
 fn named_framework(
     project: &Project,
     catalog: &FrameworkCatalog,
-    declared: &[Declarations],
+    declarations: &[Declarations],
     name: &str,
 ) -> Result<ServiceProposal, String> {
-    FrameworkDetector::new(project, catalog, &declared_settings(declared))
+    FrameworkDetector::new(project, catalog, &declared_settings(declarations))
         .detect_among(&catalog.find_by_name(name)?)
 }
 
 /// Lists the workspace members that baton can run, each with its framework, for a message.
 fn describe_members(project: &Project, catalog: &FrameworkCatalog) -> Option<String> {
-    let known = workspace::members(project).into_iter().filter_map(|path| {
+    let descriptions = workspace::members(project).into_iter().filter_map(|path| {
         let member = Project(project.0.join(&path), Some(path.clone()));
-        let found = FrameworkDetector::new(&member, catalog, &BTreeMap::new()).detect().ok()??;
+        let proposal =
+            FrameworkDetector::new(&member, catalog, &BTreeMap::new()).detect().ok()??;
         // A build script alone does not make an application: libraries have one too.
-        let is_library = found.merged.vague
-            && found.merged.kind == Some(catalog::ProposalKind::Files)
-            && !found.merged.unknown.is_empty();
-        Some(format!("{path} ({})", found.merged.name.filter(|_| !is_library)?))
+        let is_library = proposal.merged.is_weak_match
+            && proposal.merged.kind == Some(catalog::ProposalKind::Files)
+            && !proposal.merged.unknown.is_empty();
+        Some(format!("{path} ({})", proposal.merged.name.filter(|_| !is_library)?))
     });
-    known.reduce(|all, next| format!("{all}, {next}"))
+    descriptions.reduce(|list, next| format!("{list}, {next}"))
 }
 
 /// Converts a text to a valid name for a service, a worker or a task.
@@ -246,10 +258,10 @@ fn sanitize_name(text: &str) -> Option<String> {
 /// The project has a `baton.toml` already, or it cannot be written.
 pub fn write(directory: &Path, proposal: &ServiceProposal) -> Result<PathBuf, CommandError> {
     let path = directory.join(SERVICE_FILE);
-    let written = FileAccess::Public
+    let result = FileAccess::Public
         .create_new_file(&path)
-        .and_then(|mut it| it.write_all(proposal.to_toml().as_bytes()));
-    written.map_err(|error| match error.kind() {
+        .and_then(|mut file| file.write_all(proposal.to_toml().as_bytes()));
+    result.map_err(|error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => CommandError::refused(format!(
             "{} exists, and stays as it is. To see the proposal: baton new --dry-run",
             path.display()

@@ -1,7 +1,7 @@
 //! Notes for the user about a proposal: warnings, assumptions and open questions.
 //!
-//! Notes that are specific to the project are printed as one list. Stock notes, which hold for
-//! every project of its kind, become comments in `baton.toml`.
+//! Notes that are specific to the project are printed as one list. Standard assumptions, which hold
+//! for every project of its kind, become comments in `baton.toml`.
 
 use super::catalog::ProposalKind;
 use super::declarations::is_secret_name;
@@ -22,10 +22,16 @@ fn in_one_line(text: &str) -> String {
 }
 
 impl ServiceProposal {
-    fn stock_assumptions(&self) -> Vec<String> {
-        let writes = "the application writes only below the paths of `persist` and `writable`";
+    fn standard_assumptions(&self) -> Vec<String> {
+        let write_assumption =
+            "the application writes only below the paths of `persist` and `writable`";
         let has_code = self.kind() == ProposalKind::Process || self.merged.user.is_some();
-        self.merged.stock.iter().cloned().chain(has_code.then(|| writes.to_owned())).collect()
+        self.merged
+            .standard_assumptions
+            .iter()
+            .cloned()
+            .chain(has_code.then(|| write_assumption.to_owned()))
+            .collect()
     }
 
     fn lacks_health_check(&self) -> bool {
@@ -34,19 +40,19 @@ impl ServiceProposal {
 
     /// Returns what baton has assumed without proof in the files, and what the servers need.
     pub fn assumptions(&self) -> Vec<String> {
-        [self.merged.assumes.clone(), self.stock_assumptions()].concat()
+        [self.merged.assumes.clone(), self.standard_assumptions()].concat()
     }
 
     /// Returns what the files do not reveal. Each text completes the sentence "baton does not
     /// know".
     pub fn unknown(&self) -> Vec<String> {
-        let page = self.lacks_health_check().then(|| NO_HEALTH_CHECK.to_owned());
+        let health_check_note = self.lacks_health_check().then(|| NO_HEALTH_CHECK.to_owned());
         self.merged
-            .doubts_of_command
+            .unknown_about_command
             .iter()
             .chain(&self.merged.unknown)
             .cloned()
-            .chain(page)
+            .chain(health_check_note)
             .collect()
     }
 
@@ -57,14 +63,14 @@ impl ServiceProposal {
 
     /// Returns all notes about this project, the most serious first.
     pub fn notes(&self, setup: &SetupPlan) -> Vec<String> {
-        let all = &self.merged;
-        let unknown = all.doubts_of_command.iter().chain(&all.unknown);
-        let lines = (setup.warnings.iter().chain(&all.warns).cloned())
-            .chain(unknown.map(|doubt| format!("baton does not know {doubt}")))
+        let merged = &self.merged;
+        let open_questions = merged.unknown_about_command.iter().chain(&merged.unknown);
+        let lines = (setup.warnings.iter().chain(&merged.warns).cloned())
+            .chain(open_questions.map(|question| format!("baton does not know {question}")))
             .chain(self.variables_hint())
             .chain(setup.reasons.iter().cloned())
-            .chain(all.assumes.iter().map(|choice| format!("assumed: {choice}")))
-            .chain(self.unused.iter().map(|thing| format!("not used: {thing}")));
+            .chain(merged.assumes.iter().map(|choice| format!("assumed: {choice}")))
+            .chain(self.unused_declarations.iter().map(|thing| format!("not used: {thing}")));
         let mut notes = Vec::new();
         for line in lines.map(|line| in_one_line(&line)) {
             notes.extend((!notes.contains(&line)).then_some(line));
@@ -77,38 +83,39 @@ impl ServiceProposal {
     fn sorted_variables(&self) -> Vec<&str> {
         let mut names = Vec::from_iter(self.variables.iter().map(String::as_str));
         names.sort_by_key(|name| {
-            let is_usual =
+            let is_common_secret =
                 ["APP_KEY", "DATABASE_URL"].contains(name) || name.contains("SECRET_KEY");
-            (!is_usual, !is_secret_name(name))
+            (!is_common_secret, !is_secret_name(name))
         });
         names
     }
 
     fn variables_hint(&self) -> Option<String> {
         let names = self.sorted_variables();
-        let more = names
+        let overflow_note = names
             .len()
             .checked_sub(LISTED_VARIABLES_MAX + 1)
             .map(|rest| format!(", and {} more that baton.toml lists", rest + 1));
-        let named = (!names.is_empty()).then(|| {
-            let first = Vec::from_iter(names.iter().take(LISTED_VARIABLES_MAX).copied()).join(", ");
-            format!(". The project names {first}{}", more.unwrap_or_default())
+        let names_sentence = (!names.is_empty()).then(|| {
+            let listed_names =
+                Vec::from_iter(names.iter().take(LISTED_VARIABLES_MAX).copied()).join(", ");
+            format!(". The project names {listed_names}{}", overflow_note.unwrap_or_default())
         });
-        let required = self
+        let required_variables = self
             .merged
             .secrets
             .as_deref()
-            .or(named.as_ref().map(|_| "the variables that it needs"))?;
+            .or(names_sentence.as_ref().map(|_| "the variables that it needs"))?;
         Some(format!(
-            "write {required} into {VARIABLES_FILE}, with the values for production, and keep that file out of git{}",
-            named.unwrap_or_default()
+            "write {required_variables} into {VARIABLES_FILE}, with the values for production, and keep that file out of git{}",
+            names_sentence.unwrap_or_default()
         ))
     }
 
     /// Returns the comments for the top of the file.
     pub(super) fn comments(&self) -> String {
         let mut lines =
-            Vec::from_iter(self.stock_assumptions().iter().map(|it| format!("Assumed: {it}.")));
+            Vec::from_iter(self.standard_assumptions().iter().map(|it| format!("Assumed: {it}.")));
         lines.extend(
             self.lacks_health_check().then(|| format!("baton does not know {NO_HEALTH_CHECK}.")),
         );

@@ -13,12 +13,12 @@ use baton_spec::container::check_variable;
 use regex_lite::Regex;
 
 use super::catalog::{FrameworkRule, ProposalKind};
-use super::data;
+use super::data_dirs;
 use super::declarations::{
     Declarations, has_word, join_paths, mask_passwords, parse_health_check, quote_command,
 };
+use super::dockerfile_candidates::{DockerfileCandidate, PROXY_NAMES, Suitability};
 use super::files::{Project, is_shell_safe};
-use super::image::{DockerfileCandidate, PROXY_NAMES, Suitability};
 use super::proposal::ServiceProposal;
 use super::sanitize_name;
 use super::versions::{self, VersionChoice};
@@ -64,15 +64,15 @@ impl ServiceProposal {
     /// Returns the proposal for a Dockerfile. `framework` is what baton would propose without one.
     pub(super) fn for_image(
         project: &Project,
-        chosen: DockerfileCandidate,
-        declared: &[Declarations],
+        candidate: DockerfileCandidate,
+        declarations: &[Declarations],
         framework: Option<Self>,
     ) -> Self {
-        let DockerfileCandidate { mut build, dockerfile, stage, suitability: fitness, .. } = chosen;
+        let DockerfileCandidate { mut build, dockerfile, stage, suitability, .. } = candidate;
         let (file, context) = (build.dockerfile.clone(), build.context.clone().unwrap_or_default());
         // The detected framework describes the project's root, so it does not apply to another
         // build context.
-        let known = framework
+        let framework_rule = framework
             .map(|it| it.merged)
             .filter(|rule| {
                 context.is_empty()
@@ -80,41 +80,47 @@ impl ServiceProposal {
             })
             .unwrap_or_default();
         let mut proposal = Self::default();
-        let all = &mut proposal.merged;
-        (all.name, all.kind) = (Some("a Dockerfile".to_owned()), Some(ProposalKind::Image));
-        (all.host, all.headers, all.deadline) =
-            (known.host.clone(), known.headers.clone(), known.deadline.clone());
-        all.secrets.clone_from(&known.secrets);
-        (all.warns, all.keeps_files) = (known.warns.clone(), known.keeps_files);
-        if let Suitability::Doubtful(reason) | Suitability::Unsuitable(reason) = fitness {
-            all.warns.push(format!("{file} {reason}"));
+        let merged = &mut proposal.merged;
+        (merged.name, merged.kind) = (Some("a Dockerfile".to_owned()), Some(ProposalKind::Image));
+        (merged.host, merged.headers, merged.deadline) = (
+            framework_rule.host.clone(),
+            framework_rule.headers.clone(),
+            framework_rule.deadline.clone(),
+        );
+        merged.secrets.clone_from(&framework_rule.secrets);
+        (merged.warns, merged.stores_data_in_files) =
+            (framework_rule.warns.clone(), framework_rule.stores_data_in_files);
+        if let Suitability::Doubtful(reason) | Suitability::Unsuitable(reason) = suitability {
+            merged.warns.push(format!("{file} {reason}"));
         }
-        all.warns.extend(
+        merged.warns.extend(
             dockerfile
                 .privileges
                 .iter()
                 .map(|option| format!("{file} has RUN {option}, which baton refuses")),
         );
 
-        let for_production = || declared.iter().filter(|it| !it.is_for_development);
-        let web =
-            for_production().filter(|it| it.file != "Procfile").find_map(|it| it.web.as_ref());
-        let web = web.or(for_production()
+        let production_declarations = || declarations.iter().filter(|it| !it.is_for_development);
+        let web_command = production_declarations()
+            .filter(|it| it.file != "Procfile")
+            .find_map(|it| it.web.as_ref());
+        let web_command = web_command.or(production_declarations()
             .find_map(|it| it.web.as_ref())
             .filter(|_| stage.command.is_none() && stage.entrypoint.is_none()));
-        all.run = web.and_then(|it| command_line(it));
-        let start = Vec::from_iter(
+        merged.run = web_command.and_then(|it| command_line(it));
+        let start_command = Vec::from_iter(
             stage
                 .entrypoint
                 .iter()
                 .cloned()
-                .chain(web.map(|it| it.join(" ")).or(stage.command.clone())),
+                .chain(web_command.map(|it| it.join(" ")).or(stage.command.clone())),
         )
         .join(" ");
         let health_check_target = stage.health.as_deref().and_then(parse_health_check);
         let port_in_command = Regex::new(r"(?:--port[= ]|\s-p ?|0\.0\.0\.0:|\s:)(\d{2,5})\b")
             .ok()
-            .and_then(|regex| regex.captures(&start)?.get(1)?.as_str().parse().ok());
+            .and_then(|regex| regex.captures(&start_command)?.get(1)?.as_str().parse().ok());
+        // The ports that the image suggests, the most reliable first.
         let image_ports = [
             health_check_target.as_ref().and_then(|it| it.0),
             port_in_command.filter(|port| stage.ports.is_empty() || stage.ports.contains(port)),
@@ -133,40 +139,45 @@ impl ServiceProposal {
                 .or(declaration.ports.first())
                 .copied()
         };
-        let port =
-            for_production().find_map(declared_port).or(image_ports.into_iter().flatten().next());
-        let guessed_port = declared
+        let port = production_declarations()
+            .find_map(declared_port)
+            .or(image_ports.into_iter().flatten().next());
+        let guessed_port = declarations
             .iter()
             .find_map(|it| Some((declared_port(it)?, &it.file)))
             .filter(|_| port.is_none());
-        all.assumes.extend(guessed_port.map(|(port, file)| {
+        merged.assumes.extend(guessed_port.map(|(port, file)| {
             format!("the image listens at port {port}, as the one of {file} does")
         }));
         let port = port.or(guessed_port.map(|it| it.0)).filter(|it| *it > 0);
-        all.port = port.map(|it| it.to_string());
+        merged.port = port.map(|it| it.to_string());
         if port.is_none() {
-            all.env.insert("PORT".to_owned(), "${port}".to_owned());
-            all.unknown.push("the port at which the image listens. Unless it reads the variable PORT, set port under [container]".to_owned());
+            merged.env.insert("PORT".to_owned(), "${port}".to_owned());
+            merged.unknown.push("the port at which the image listens. Unless it reads the variable PORT, set port under [container]".to_owned());
         }
-        if let Some(port) = port.filter(|_| start.contains("$PORT") || start.contains("${PORT")) {
-            all.env.insert("PORT".to_owned(), port.to_string());
+        if let Some(port) =
+            port.filter(|_| start_command.contains("$PORT") || start_command.contains("${PORT"))
+        {
+            merged.env.insert("PORT".to_owned(), port.to_string());
         }
         if has_word(&stage.base, &["fpm"]) && port.is_none_or(|it| it == 9000) {
-            all.warns.push(format!("{file} begins with PHP-FPM, which speaks no HTTP. The image needs a web server, too"));
+            merged.warns.push(format!("{file} begins with PHP-FPM, which speaks no HTTP. The image needs a web server, too"));
         }
-        let probe = declared
+        let probe = declarations
             .iter()
             .filter_map(|it| it.probe.as_ref())
             .chain(health_check_target.as_ref().map(|it| &it.1))
             .find(is_url_path);
-        all.probe = probe
+        merged.probe = probe
             .cloned()
-            .or(known.probe.clone())
+            .or(framework_rule.probe.clone())
             .or((port == Some(80) && has_word(&stage.base, &PROXY_NAMES)).then(|| "/".to_owned()));
-        proposal.unused.extend(stage.health.iter().filter(|_| health_check_target.is_none()).map(
-            |check| format!("HEALTHCHECK {} of {file}", quote_command(std::slice::from_ref(check))),
-        ));
-        proposal.unused.extend(
+        proposal.unused_declarations.extend(
+            stage.health.iter().filter(|_| health_check_target.is_none()).map(|check| {
+                format!("HEALTHCHECK {} of {file}", quote_command(std::slice::from_ref(check)))
+            }),
+        );
+        proposal.unused_declarations.extend(
             stage
                 .ports
                 .iter()
@@ -174,71 +185,77 @@ impl ServiceProposal {
                 .map(|port| format!("EXPOSE {port} of {file}")),
         );
 
-        for declaration in declared {
-            let others = declaration.ports.iter().filter(|it| Some(**it) != port).collect_set();
-            proposal.unused.extend(
-                others.iter().map(|port| format!("the port {port} of {}", declaration.file)),
+        for declaration in declarations {
+            let unused_ports =
+                declaration.ports.iter().filter(|it| Some(**it) != port).collect_set();
+            proposal.unused_declarations.extend(
+                unused_ports.iter().map(|port| format!("the port {port} of {}", declaration.file)),
             );
         }
 
-        let scripts = start_scripts(project, &context, &start);
+        let scripts = start_scripts(project, &context, &start_command);
         // Procfile lines are complete commands, but an entry point would receive them as arguments.
-        let entry = stage.entrypoint.as_ref().filter(|entrypoint| {
+        let custom_entrypoint = stage.entrypoint.as_ref().filter(|entrypoint| {
             !entrypoint.is_empty() && !has_word(entrypoint, &["tini", "init", "env"])
         });
-        let ignores_arguments = entry.is_some_and(|entrypoint| {
+        let ignores_arguments = custom_entrypoint.is_some_and(|entrypoint| {
             let script = start_scripts(project, &context, entrypoint);
-            !["$@", "${@", "$*", "$1", "${1"].iter().any(|all| script.contains(all))
+            !["$@", "${@", "$*", "$1", "${1"]
+                .iter()
+                .any(|argument_variable| script.contains(argument_variable))
         });
         // Commands from other files are written as arguments for this entry point.
-        let has_arguments = for_production().any(|declaration| {
+        let has_arguments = production_declarations().any(|declaration| {
             !declaration.runs_without_container
                 && declaration.workers.len() + declaration.tasks.len() > 0
         });
         proposal.bypasses_entrypoint = ignores_arguments && !has_arguments;
         // The image may run its Procfile itself, through a process manager.
-        let has_manager =
+        let has_process_manager =
             has_word(&scripts, &["Procfile", "foreman", "honcho", "overmind", "hivemind"]);
         proposal.merge_commands(
-            declared,
+            declarations,
             |declaration| {
                 !(declaration.is_for_development
-                    || has_manager && declaration.runs_without_container)
+                    || has_process_manager && declaration.runs_without_container)
             },
             command_line,
         );
-        for declaration in declared {
-            proposal.unused.extend(declaration.web.iter().filter(|it| Some(*it) != web).map(
-                |command| format!("the command {} of {}", quote_command(command), declaration.file),
-            ));
+        for declaration in declarations {
+            proposal.unused_declarations.extend(
+                declaration.web.iter().filter(|it| Some(*it) != web_command).map(|command| {
+                    format!("the command {} of {}", quote_command(command), declaration.file)
+                }),
+            );
         }
         proposal.choose_persist_paths(
             project,
-            declared,
-            &known,
+            declarations,
+            &framework_rule,
             (&stage.volumes, stage.directory.as_deref()),
         );
-        proposal.note_undeclared_steps(&project.0.join(&context), &known, &scripts);
-        let steps = String::from_iter(
+        proposal.note_undeclared_steps(&project.0.join(&context), &framework_rule, &scripts);
+        let dockerfile_steps = String::from_iter(
             dockerfile
                 .text()
                 .lines()
                 .filter(|it| !it.trim_start().starts_with('#'))
                 .flat_map(|it| [it, "\n"]),
         );
+        // Without a JavaScript build step, the image may lack what a `build` script produces.
         if !has_word(
-            &steps,
+            &dockerfile_steps,
             &["node", "nodejs", "npm", "pnpm", "yarn", "bun", "deno", "precompile"],
         ) {
-            let lists = project.find(
+            let manifests = project.find(
                 &["package.json", "*/package.json"]
-                    .map(|it| join_paths(&context, it).unwrap_or_default())
+                    .map(|pattern| join_paths(&context, pattern).unwrap_or_default())
                     .join(" "),
             );
-            let built = lists
+            let manifest_with_build = manifests
                 .iter()
                 .find(|manifest| project.read(manifest).is_ok_and(|it| it.contains("\"build\"")));
-            proposal.merged.unknown.extend(built.map(|manifest| format!("whether the image needs what {manifest} builds. {file} has no such step, and baton runs none before it")));
+            proposal.merged.unknown.extend(manifest_with_build.map(|manifest| format!("whether the image needs what {manifest} builds. {file} has no such step, and baton runs none before it")));
         }
 
         build.args.retain(|name, value| {
@@ -261,12 +278,12 @@ impl ServiceProposal {
                 "the build reads the secrets {secrets}. To give it one: baton env set NAME --build"
             )
         }));
-        let last =
+        let last_stage_name =
             stage.name.filter(|_| build.target.is_none() && dockerfile.stage_names().len() > 1);
-        proposal.merged.stock.extend(last.map(|stage_name| format!("the last stage, {stage_name}, is the one for production. Name another as target under [build]")));
-        proposal.merged.stock.push(format!("a server builds {file}. For a plain process, delete this file, and run: baton new --dockerfile none"));
+        proposal.merged.standard_assumptions.extend(last_stage_name.map(|stage_name| format!("the last stage, {stage_name}, is the one for production. Name another as target under [build]")));
+        proposal.merged.standard_assumptions.push(format!("a server builds {file}. For a plain process, delete this file, and run: baton new --dockerfile none"));
         proposal.image = Some(build);
-        proposal.merge_variables(declared);
+        proposal.merge_variables(declarations);
         proposal
     }
 
@@ -275,49 +292,50 @@ impl ServiceProposal {
     pub(super) fn apply_declarations(
         &mut self,
         project: &Project,
-        declared: &[Declarations],
-        skipped: &[DockerfileCandidate],
+        declarations: &[Declarations],
+        unused_dockerfiles: &[DockerfileCandidate],
     ) {
-        let health = skipped.iter().find_map(|it| it.stage.health.as_deref());
-        let mut probes = declared
+        let health_check = unused_dockerfiles.iter().find_map(|it| it.stage.health.as_deref());
+        let mut probes = declarations
             .iter()
             .filter_map(|it| it.probe.clone())
-            .chain(health.and_then(parse_health_check).map(|it| it.1));
+            .chain(health_check.and_then(parse_health_check).map(|it| it.1));
         self.merged.probe =
             probes.find(|it| is_url_path(&it) && it != "/").or(self.merged.probe.take());
         self.merged.warns.append(&mut self.merged.warns_without_image);
         let has_venv = self.has_venv();
         self.merge_commands(
-            declared,
+            declarations,
             |declaration| declaration.runs_without_container,
             |args| release_command_line(has_venv, args),
         );
-        let lines = declared
+        let command_names = declarations
             .iter()
             .filter(|it| it.runs_without_container)
             .flat_map(|it| it.workers.keys().chain(it.tasks.keys()));
-        if let (Some(output), Some(names)) =
-            (&self.merged.output, lines.cloned().reduce(|all, next| format!("{all}, {next}")))
-        {
+        if let (Some(output), Some(names)) = (
+            &self.merged.output,
+            command_names.cloned().reduce(|list, next| format!("{list}, {next}")),
+        ) {
             self.merged.unknown.push(format!("whether the release has the programs for {names}. It has only what the build writes into {output}"));
         }
-        let rejection = WebCommand::from_declarations(declared)
+        let rejection = WebCommand::from_declarations(declarations)
             .and_then(|web| self.use_web_command(project, &web).err());
-        for Declarations { file, web, runs_without_container: is_for_process, .. } in declared {
-            let reason = if *is_for_process {
+        for Declarations { file, web, runs_without_container, .. } in declarations {
+            let reason = if *runs_without_container {
                 rejection.map(|reason| format!(", {reason}"))
             } else {
                 Some(String::new())
             };
-            self.unused.extend(web.iter().zip(reason).map(|(command, reason)| {
+            self.unused_declarations.extend(web.iter().zip(reason).map(|(command, reason)| {
                 format!("the command {} of {file}{reason}", quote_command(command))
             }));
         }
-        self.merge_variables(declared);
+        self.merge_variables(declarations);
     }
 
     fn has_venv(&self) -> bool {
-        self.merged.results.iter().any(|it| it == "/venv")
+        self.merged.build_results.iter().any(|it| it == "/venv")
     }
 
     /// Returns the command line that runs a declared command in this release.
@@ -326,17 +344,23 @@ impl ServiceProposal {
     }
 
     /// Chooses a version for each runtime tool from what the project declares, including the base
-    /// images of the unused Dockerfiles (`skipped`).
-    pub(super) fn choose_versions(&mut self, project: &Project, skipped: &[DockerfileCandidate]) {
-        let images = Vec::from_iter(skipped.iter().flat_map(|it| it.dockerfile.bases()));
+    /// images of its unused Dockerfiles.
+    pub(super) fn choose_versions(
+        &mut self,
+        project: &Project,
+        unused_dockerfiles: &[DockerfileCandidate],
+    ) {
+        let images = Vec::from_iter(unused_dockerfiles.iter().flat_map(|it| it.dockerfile.bases()));
         for tool in self.merged.runtime.clone().collect_set() {
             let VersionChoice { version, source, unused } =
                 versions::choose(project, tool, &images);
             let name = tool.name();
-            self.unused.extend(unused);
+            self.unused_declarations.extend(unused);
             match source {
-                Some(declared) => self.features.push(format!("{name} {version} ({declared})")),
-                None => self.merged.stock.push(format!(
+                Some(version_source) => {
+                    self.features.push(format!("{name} {version} ({version_source})"))
+                }
+                None => self.merged.standard_assumptions.push(format!(
                     "{name} {version} fits, as the project names no version. See [runtime]"
                 )),
             }
@@ -348,9 +372,9 @@ impl ServiceProposal {
     /// replace the framework's commands that run the same executable.
     fn merge_commands(
         &mut self,
-        declared: &[Declarations],
+        declarations: &[Declarations],
         is_applicable: impl Fn(&Declarations) -> bool,
-        line: impl Fn(&[String]) -> Option<String>,
+        to_command_line: impl Fn(&[String]) -> Option<String>,
     ) {
         type Commands = fn(&Declarations) -> &BTreeMap<String, Vec<String>>;
         let kinds: [(_, _, Commands, _); 2] = [
@@ -358,22 +382,25 @@ impl ServiceProposal {
             ("release command", &mut self.merged.tasks, |it| &it.tasks, TASKS_MAX),
         ];
         for (kind, commands, commands_of, max_count) in kinds {
-            let first = declared.iter().find(|it| is_applicable(it) && !commands_of(it).is_empty());
-            let taken = first.map(commands_of).cloned().unwrap_or_default();
-            let text = Vec::from_iter(taken.values().map(|it| it.join(" "))).join(" ");
-            self.merged.jobs.retain(|name, _| !has_word(&text, &[name]));
+            let first_declaration = declarations.iter().find(|declaration| {
+                is_applicable(declaration) && !commands_of(declaration).is_empty()
+            });
+            let declared_commands = first_declaration.map(commands_of).cloned().unwrap_or_default();
+            let commands_text =
+                Vec::from_iter(declared_commands.values().map(|it| it.join(" "))).join(" ");
+            self.merged.jobs.retain(|name, _| !has_word(&commands_text, &[name]));
             commands.retain(|name, _| {
                 // A process for Celery's beat does not replace a Celery worker.
-                let is_replaced =
-                    has_word(&text, &[name]) && (name != "celery" || has_word(&text, &["worker"]));
-                let has_beat = name == "beat" && text.split(' ').any(|word| word == "-B");
-                !is_replaced && !has_beat && (name != "migrate" || taken.is_empty())
+                let is_replaced = has_word(&commands_text, &[name])
+                    && (name != "celery" || has_word(&commands_text, &["worker"]));
+                let has_beat = name == "beat" && commands_text.split(' ').any(|word| word == "-B");
+                !is_replaced && !has_beat && (name != "migrate" || declared_commands.is_empty())
             });
-            for (file, (name, args)) in declared.iter().flat_map(|declaration| {
+            for (file, (name, args)) in declarations.iter().flat_map(|declaration| {
                 commands_of(declaration).iter().map(move |command| (declaration, command))
             }) {
-                let is_first = first.is_some_and(|it| std::ptr::eq(it, file));
-                match sanitize_name(name).zip(line(args)).filter(|(name, _)| {
+                let is_first = first_declaration.is_some_and(|it| std::ptr::eq(it, file));
+                match sanitize_name(name).zip(to_command_line(args)).filter(|(name, _)| {
                     is_first && commands.len() < max_count && !commands.contains_key(name)
                 }) {
                     Some((sanitized_name, line)) => {
@@ -384,22 +411,24 @@ impl ServiceProposal {
                         self.worker_env.entry(sanitized_name.clone()).or_default().extend(env);
                         commands.insert(sanitized_name, line);
                     }
-                    None if !is_first && taken.values().any(|it| it == args) => {}
-                    None => self.unused.push(format!(
+                    None if !is_first && declared_commands.values().any(|it| it == args) => {}
+                    None => self.unused_declarations.push(format!(
                         "the {kind} {} of {}",
                         quote_command(args),
                         file.file
                     )),
                 }
             }
-            self.features.extend(first.map(|declaration| match taken.len() {
-                1 => format!("a {kind} ({})", declaration.file),
-                _ => format!(
-                    "the {kind}s {} ({})",
-                    Vec::from_iter(taken.keys().map(String::as_str)).join(" and "),
-                    declaration.file
-                ),
-            }));
+            self.features.extend(first_declaration.map(
+                |declaration| match declared_commands.len() {
+                    1 => format!("a {kind} ({})", declaration.file),
+                    _ => format!(
+                        "the {kind}s {} ({})",
+                        Vec::from_iter(declared_commands.keys().map(String::as_str)).join(" and "),
+                        declaration.file
+                    ),
+                },
+            ));
         }
     }
 
@@ -408,57 +437,67 @@ impl ServiceProposal {
     fn choose_persist_paths(
         &mut self,
         project: &Project,
-        declared: &[Declarations],
-        known: &FrameworkRule,
+        declarations: &[Declarations],
+        framework_rule: &FrameworkRule,
         (volumes, directory): (&[String], Option<&str>),
     ) {
-        let mut kept = volumes.to_vec();
-        let is_in =
-            |kept: &[String], path: &str| kept.iter().any(|it| Path::new(path).starts_with(it));
-        for declaration in declared {
-            for path in declaration.volumes.iter().filter(|it| !is_in(volumes, it)) {
+        let mut persist_paths = volumes.to_vec();
+        let is_below_any = |parents: &[String], path: &str| {
+            parents.iter().any(|it| Path::new(path).starts_with(it))
+        };
+        for declaration in declarations {
+            for path in declaration.volumes.iter().filter(|it| !is_below_any(volumes, it)) {
                 match declaration.is_for_development || !is_shell_safe(path) {
-                    true if data::has_data_dir_name(path) => {
-                        self.merged.keeps_files = true;
+                    true if data_dirs::has_data_dir_name(path) => {
+                        self.merged.stores_data_in_files = true;
                         self.merged.unknown.push(format!("whether the service keeps data in {path}, as it does with {} for development. If so, add that to --persist, or each start loses the data", declaration.file));
                     }
-                    true => self.unused.push(format!(
+                    true => self.unused_declarations.push(format!(
                         "the volume {path} of {}, which is for development",
                         declaration.file
                     )),
-                    false if data::hides_code(project, path, directory) => {
-                        self.unused.push(data::hides_code_note(path, &declaration.file));
+                    false if data_dirs::hides_code(project, path, directory) => {
+                        self.unused_declarations
+                            .push(data_dirs::hides_code_note(path, &declaration.file));
                     }
-                    false => kept.extend((!is_in(&kept, path)).then(|| path.clone())),
+                    false => persist_paths
+                        .extend((!is_below_any(&persist_paths, path)).then(|| path.clone())),
                 }
             }
         }
-        let mut ignored = data::ignored_data_dirs(project);
-        ignored.retain(|path| project.0.join(path).is_dir() && !known.persist.contains(path));
-        ignored.dedup();
-        let guessed = known
+        let mut ignored_dirs = data_dirs::ignored_data_dirs(project);
+        ignored_dirs
+            .retain(|path| project.0.join(path).is_dir() && !framework_rule.persist.contains(path));
+        ignored_dirs.dedup();
+        let guessed_paths = framework_rule
             .persist
             .iter()
-            .chain(&ignored)
-            .filter(|path| kept.is_empty() && !has_word(path, &["log", "logs", "env", "php"]))
-            .filter(|path| !data::has_code(project, path));
+            .chain(&ignored_dirs)
+            .filter(|path| {
+                persist_paths.is_empty() && !has_word(path, &["log", "logs", "env", "php"])
+            })
+            .filter(|path| !data_dirs::has_code(project, path));
         let (files, directories): (Vec<_>, Vec<_>) =
-            guessed.partition(|it| Path::new(it).extension().is_some());
-        kept.extend(
+            guessed_paths.partition(|it| Path::new(it).extension().is_some());
+        persist_paths.extend(
             directories
                 .iter()
                 .filter_map(|path| Some(format!("/{}", join_paths(directory?, path)?))),
         );
-        let lost = files.iter().map(|file| format!("the application may keep its data in the file {file}, and a container keeps only directories. Put it into one, and add that to --persist"));
-        self.merged.warns.extend(lost);
-        for declaration in declared {
-            for path in declaration.unsupported_volumes.iter().filter(|it| !is_in(&kept, it)) {
-                self.merged.keeps_files = true;
+        let data_loss_warnings = files.iter().map(|file| format!("the application may keep its data in the file {file}, and a container keeps only directories. Put it into one, and add that to --persist"));
+        self.merged.warns.extend(data_loss_warnings);
+        for declaration in declarations {
+            for path in declaration
+                .unsupported_volumes
+                .iter()
+                .filter(|it| !is_below_any(&persist_paths, it))
+            {
+                self.merged.stores_data_in_files = true;
                 self.merged.warns.push(format!("{} keeps data in {path}, and a container keeps only directories with plain names. Put the data into one, and add that to --persist", declaration.file));
             }
         }
         // Keep the variables that tell the application where its volume is.
-        let values = declared.iter().filter(|it| !it.is_for_development).flat_map(|it| &it.env);
+        let values = declarations.iter().filter(|it| !it.is_for_development).flat_map(|it| &it.env);
         for (name, value) in values.filter_map(|(name, it)| Some((name, it.as_ref()?))) {
             let path = value
                 .find('/')
@@ -467,25 +506,31 @@ impl ServiceProposal {
             let is_port = name == "PORT" && self.merged.port.as_ref() == Some(value);
             if is_shell_safe(name)
                 && is_shell_safe(value)
-                && (is_port || path.is_some_and(|it| is_in(&kept, &it)))
+                && (is_port || path.is_some_and(|it| is_below_any(&persist_paths, &it)))
             {
                 self.merged.env.entry(name.clone()).or_insert_with(|| value.clone());
             }
         }
-        self.merged.keeps_files |= !kept.is_empty() || !files.is_empty();
-        match kept.as_slice() {
-            [] => self.merged.stock.push("the service keeps no data in files: each start loses all that it has written. Name directories with data in --persist".to_owned()),
-            kept => self.merged.assumes.push(format!("all data lies in {}. Each start loses other files; name their directories in --persist", kept.join(", "))),
+        self.merged.stores_data_in_files |= !persist_paths.is_empty() || !files.is_empty();
+        match persist_paths.as_slice() {
+            [] => self.merged.standard_assumptions.push("the service keeps no data in files: each start loses all that it has written. Name directories with data in --persist".to_owned()),
+            paths => self.merged.assumes.push(format!("all data lies in {}. Each start loses other files; name their directories in --persist", paths.join(", "))),
         }
-        self.merged.persist = kept.into_iter().skip(volumes.len()).collect();
+        self.merged.persist = persist_paths.into_iter().skip(volumes.len()).collect();
     }
 
     /// Notes the migrations, jobs and workers that the image may need, but that nothing declares.
     /// `scripts` is the text of its start command and scripts.
-    fn note_undeclared_steps(&mut self, context: &Path, known: &FrameworkRule, scripts: &str) {
+    fn note_undeclared_steps(
+        &mut self,
+        context: &Path,
+        framework_rule: &FrameworkRule,
+        scripts: &str,
+    ) {
         let example = |command: &String| format!(" such as `{}`", command.replace("venv/bin/", ""));
-        let (task, directory) = (known.tasks.values().next(), migrations::find_directory(context));
-        let doubt = format!(
+        let (task, directory) =
+            (framework_rule.tasks.values().next(), migrations::find_directory(context));
+        let open_question = format!(
             "whether {}. Unless the image does that at its start, add a [[task]]{}",
             directory.as_ref().map_or("a database must be migrated".to_owned(), |path| format!(
                 "anything applies the migrations in {path}"
@@ -498,18 +543,18 @@ impl ServiceProposal {
                 .assumes
                 .push("the image migrates its database itself, at each start".to_owned()),
             (true, false) if task.is_some() || directory.is_some() => {
-                self.merged.unknown.push(doubt)
+                self.merged.unknown.push(open_question)
             }
             (true, false) => self
                 .merged
-                .stock
+                .standard_assumptions
                 .push("no database must be migrated. Otherwise add a [[task]]".to_owned()),
             (false, _) => {}
         }
-        for command in known.jobs.values().filter(|_| !scripts.contains("schedule")) {
+        for command in framework_rule.jobs.values().filter(|_| !scripts.contains("schedule")) {
             self.merged.unknown.push(format!("whether the image runs the schedule itself. Otherwise add a [[job]] for each minute{}", example(command)));
         }
-        for (name, command) in known
+        for (name, command) in framework_rule
             .workers
             .iter()
             .filter(|(name, _)| self.merged.workers.is_empty() && !scripts.contains(*name))
@@ -521,14 +566,16 @@ impl ServiceProposal {
         }
     }
 
-    fn merge_variables(&mut self, declared: &[Declarations]) {
+    fn merge_variables(&mut self, declarations: &[Declarations]) {
         let is_name = |name: &&String| {
             !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
         };
-        for (name, value) in declared.iter().flat_map(|it| &it.settings) {
+        for (name, value) in declarations.iter().flat_map(|it| &it.settings) {
             match is_name(&name) && check_variable(name, value).is_ok() && name != "PORT" {
                 true => _ = self.merged.env.insert(name.clone(), value.replace("${", "$${")),
-                false => self.unused.push(format!("the value of {name:?} in app.json")),
+                false => {
+                    self.unused_declarations.push(format!("the value of {name:?} in app.json"))
+                }
             }
         }
         let commands =
@@ -540,11 +587,12 @@ impl ServiceProposal {
             )
         }));
         self.merged.warns.extend(secret_warnings);
-        self.random_variables
-            .extend(declared.iter().flat_map(|it| &it.random_variables).filter(is_name).cloned());
-        let names = declared.iter().flat_map(|it| it.env.keys()).filter(is_name);
+        self.random_variables.extend(
+            declarations.iter().flat_map(|it| &it.random_variables).filter(is_name).cloned(),
+        );
+        let names = declarations.iter().flat_map(|it| it.env.keys()).filter(is_name);
         self.variables.extend(names.filter(|it| !self.merged.env.contains_key(*it)).cloned());
-        self.unused.extend(declared.iter().flat_map(|it| it.unused.clone()));
+        self.unused_declarations.extend(declarations.iter().flat_map(|it| it.unused.clone()));
     }
 }
 
@@ -552,7 +600,7 @@ impl ServiceProposal {
 fn start_scripts(project: &Project, context: &str, command: &str) -> String {
     let scripts = command
         .split_whitespace()
-        .filter(|it| it.contains(['/', '.']) && is_shell_safe(it))
+        .filter(|token| token.contains(['/', '.']) && is_shell_safe(token))
         .filter_map(|word| {
             let name = word.rsplit('/').next()?;
             let patterns = ["", "*/", "*/*/"]

@@ -36,7 +36,7 @@ pub struct ServiceProposal {
     /// Relative path to the workspace root, if the project is a member.
     pub(super) root: Option<String>,
     /// Declarations of the project that the proposal does not use.
-    pub unused: Vec<String>,
+    pub unused_declarations: Vec<String>,
     /// Variables that the project mentions, and that the proposal does not set.
     pub variables: BTreeSet<String>,
     /// Variables that need a randomly generated value.
@@ -51,9 +51,12 @@ pub(super) fn toml_array<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> I
     value(words.into_iter().map(|word| word.as_ref().to_owned()).collect::<Array>())
 }
 
-pub(super) fn toml_inline_table(all: &BTreeMap<String, String>) -> Item {
+pub(super) fn toml_inline_table(entries: &BTreeMap<String, String>) -> Item {
     value(
-        all.iter().map(|(name, text)| (name.as_str(), Value::from(text))).collect::<InlineTable>(),
+        entries
+            .iter()
+            .map(|(name, text)| (name.as_str(), Value::from(text)))
+            .collect::<InlineTable>(),
     )
 }
 
@@ -73,9 +76,15 @@ pub(super) fn toml_table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Ite
 /// Returns whether a command is a scheduler, so that a second instance would run every job twice.
 fn is_scheduler(command: &str) -> bool {
     let words = Vec::from_iter(command.split([' ', '/', '\'', '"']));
-    let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
-    (has(&["celery"]) && has(&["beat", "--beat", "-B"]))
-        || has(&["clockwork", "clock.py", "rqscheduler", "resque:scheduler", "schedule:work"])
+    let has_any_word = |names: &[&str]| words.iter().any(|word| names.contains(word));
+    (has_any_word(&["celery"]) && has_any_word(&["beat", "--beat", "-B"]))
+        || has_any_word(&[
+            "clockwork",
+            "clock.py",
+            "rqscheduler",
+            "resque:scheduler",
+            "schedule:work",
+        ])
 }
 
 pub(super) fn gitignore_matcher<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Gitignore {
@@ -91,43 +100,43 @@ impl ServiceProposal {
         rule: &FrameworkRule,
         fill: impl Fn(&str) -> Result<String, String>,
     ) -> Result<(), String> {
-        let all = &mut self.merged;
+        let merged = &mut self.merged;
         for (to, from) in [
-            (&mut all.name, &rule.name),
-            (&mut all.output, &rule.output),
-            (&mut all.root, &rule.root),
-            (&mut all.fallback, &rule.fallback),
-            (&mut all.run, &rule.run),
-            (&mut all.port, &rule.port),
-            (&mut all.probe, &rule.probe),
-            (&mut all.host, &rule.host),
-            (&mut all.interval, &rule.interval),
-            (&mut all.deadline, &rule.deadline),
-            (&mut all.user, &rule.user),
-            (&mut all.secrets, &rule.secrets),
+            (&mut merged.name, &rule.name),
+            (&mut merged.output, &rule.output),
+            (&mut merged.root, &rule.root),
+            (&mut merged.fallback, &rule.fallback),
+            (&mut merged.run, &rule.run),
+            (&mut merged.port, &rule.port),
+            (&mut merged.probe, &rule.probe),
+            (&mut merged.host, &rule.host),
+            (&mut merged.interval, &rule.interval),
+            (&mut merged.deadline, &rule.deadline),
+            (&mut merged.user, &rule.user),
+            (&mut merged.secrets, &rule.secrets),
         ] {
             *to = from.as_deref().map(&fill).transpose()?.or(to.take());
         }
         for (to, from) in [
-            (&mut all.build, &rule.build),
-            (&mut all.install, &rule.install),
-            (&mut all.install_from, &rule.install_from),
-            (&mut all.packages, &rule.packages),
-            (&mut all.build_packages, &rule.build_packages),
-            (&mut all.closed, &rule.closed),
-            (&mut all.assets, &rule.assets),
-            (&mut all.writable, &rule.writable),
-            (&mut all.exclude, &rule.exclude),
-            (&mut all.releases, &rule.releases),
-            (&mut all.results, &rule.results),
-            (&mut all.persist, &rule.persist),
-            (&mut all.assumes, &rule.assumes),
-            (&mut all.unknown, &rule.unknown),
-            (&mut all.warns, &rule.warns),
-            (&mut all.warns_without_image, &rule.warns_without_image),
-            (&mut all.doubts_of_command, &rule.doubts_of_command),
-            (&mut all.stock, &rule.stock),
-            (&mut all.build_tools, &rule.build_tools),
+            (&mut merged.build, &rule.build),
+            (&mut merged.install, &rule.install),
+            (&mut merged.install_from, &rule.install_from),
+            (&mut merged.packages, &rule.packages),
+            (&mut merged.build_packages, &rule.build_packages),
+            (&mut merged.closed, &rule.closed),
+            (&mut merged.assets, &rule.assets),
+            (&mut merged.writable, &rule.writable),
+            (&mut merged.exclude, &rule.exclude),
+            (&mut merged.released_patterns, &rule.released_patterns),
+            (&mut merged.build_results, &rule.build_results),
+            (&mut merged.persist, &rule.persist),
+            (&mut merged.assumes, &rule.assumes),
+            (&mut merged.unknown, &rule.unknown),
+            (&mut merged.warns, &rule.warns),
+            (&mut merged.warns_without_image, &rule.warns_without_image),
+            (&mut merged.unknown_about_command, &rule.unknown_about_command),
+            (&mut merged.standard_assumptions, &rule.standard_assumptions),
+            (&mut merged.build_tools, &rule.build_tools),
         ] {
             for text in from {
                 let text = fill(text)?.replace("  ", " ");
@@ -135,55 +144,63 @@ impl ServiceProposal {
             }
         }
         for (to, from) in [
-            (&mut all.env, &rule.env),
-            (&mut all.tasks, &rule.tasks),
-            (&mut all.workers, &rule.workers),
-            (&mut all.jobs, &rule.jobs),
-            (&mut all.headers, &rule.headers),
+            (&mut merged.env, &rule.env),
+            (&mut merged.tasks, &rule.tasks),
+            (&mut merged.workers, &rule.workers),
+            (&mut merged.jobs, &rule.jobs),
+            (&mut merged.headers, &rule.headers),
         ] {
             for (name, text) in from {
                 to.insert(name.clone(), fill(text)?);
             }
         }
-        all.runtime.extend(&rule.runtime);
-        all.kind = rule.kind.or(all.kind);
-        all.each_server |= rule.each_server;
-        all.keeps_files |= rule.keeps_files;
-        all.hides_data |= rule.hides_data;
-        all.grpc |= rule.grpc;
-        all.statuses.extend(&rule.statuses);
-        all.vague |= rule.vague;
-        self.features.extend(rule.with.clone());
+        merged.runtime.extend(&rule.runtime);
+        merged.kind = rule.kind.or(merged.kind);
+        merged.each_server |= rule.each_server;
+        merged.stores_data_in_files |= rule.stores_data_in_files;
+        merged.writes_among_sources |= rule.writes_among_sources;
+        merged.grpc |= rule.grpc;
+        merged.statuses.extend(&rule.statuses);
+        merged.is_weak_match |= rule.is_weak_match;
+        self.features.extend(rule.feature.clone());
         Ok(())
     }
 
     /// Adds the paths that git ignores to `exclude`, except for build output. Each path comes with
     /// whether it is a directory.
     pub(super) fn exclude_ignored(&mut self, ignored: &[(PathBuf, bool)]) {
-        let all = &self.merged;
+        let merged = &self.merged;
         // With `output`, `exclude` applies to that directory, which holds only build output.
-        if all.output.is_some() {
+        if merged.output.is_some() {
             return;
         }
-        let results = Vec::from_iter(
-            all.results.iter().cloned().chain(all.assets.iter().map(|it| format!("/{it}"))),
+        let build_outputs = Vec::from_iter(
+            merged
+                .build_results
+                .iter()
+                .cloned()
+                .chain(merged.assets.iter().map(|it| format!("/{it}"))),
         );
-        let usual =
-            COMMON_BUILD_OUTPUTS.map(str::to_owned).into_iter().filter(|_| !all.build.is_empty());
-        let results = Vec::from_iter(results.into_iter().chain(usual));
-        let covered = gitignore_matcher(
-            results.iter().chain(&self.excluded()).chain([&"__pycache__".to_owned()]),
+        let common_outputs = COMMON_BUILD_OUTPUTS
+            .map(str::to_owned)
+            .into_iter()
+            .filter(|_| !merged.build.is_empty());
+        let build_outputs = Vec::from_iter(build_outputs.into_iter().chain(common_outputs));
+        let covered_matcher = gitignore_matcher(
+            build_outputs.iter().chain(&self.exclude_patterns()).chain([&"__pycache__".to_owned()]),
         );
         let patterns = ignored.iter().filter_map(|(path, is_directory)| {
             let name = format!("/{}{}", path.to_str()?, if *is_directory { "/" } else { "" });
-            let is_covered = covered.matched_path_or_any_parents(path, *is_directory).is_ignore();
-            let has_result = *is_directory && results.iter().any(|it| it.starts_with(&name));
+            let is_covered =
+                covered_matcher.matched_path_or_any_parents(path, *is_directory).is_ignore();
+            let contains_build_output =
+                *is_directory && build_outputs.iter().any(|it| it.starts_with(&name));
             let escape = |c: char| "\\*?[]{} ".contains(c).then_some('\\').into_iter().chain([c]);
             // Keep such a directory, empty: if the release contains its `persist` directory, the
             // servers need no second copy of the tree.
             let stays_empty =
-                *is_directory && all.build.contains(&format!("mkdir -p {}", path.display()));
-            (!is_covered && !has_result && !name.contains(char::is_control)).then(|| {
+                *is_directory && merged.build.contains(&format!("mkdir -p {}", path.display()));
+            (!is_covered && !contains_build_output && !name.contains(char::is_control)).then(|| {
                 name.chars().flat_map(escape).chain(stays_empty.then_some('*')).collect::<String>()
             })
         });
@@ -202,7 +219,7 @@ impl ServiceProposal {
         }
     }
 
-    pub(super) fn excluded(&self) -> Vec<String> {
+    pub(super) fn exclude_patterns(&self) -> Vec<String> {
         // Keeps `.env` files on the laptop. `.dockerignore` decides what goes into the image.
         if self.kind() == ProposalKind::Image {
             return ALWAYS_EXCLUDED
@@ -211,18 +228,18 @@ impl ServiceProposal {
                 .map(str::to_owned)
                 .collect();
         }
-        let usual = ALWAYS_EXCLUDED
+        let default_patterns = ALWAYS_EXCLUDED
             .map(str::to_owned)
             .into_iter()
-            .filter(|it| !self.merged.releases.contains(it));
+            .filter(|it| !self.merged.released_patterns.contains(it));
         // A pattern that is anchored at the source root would match something else in the output
         // directory.
-        let custom = self
+        let framework_patterns = self
             .merged
             .exclude
             .iter()
             .filter(|pattern| self.merged.output.is_none() || !pattern.starts_with('/'));
-        usual.chain(custom.cloned()).collect()
+        default_patterns.chain(framework_patterns.cloned()).collect()
     }
 
     pub(super) fn kind(&self) -> ProposalKind {
@@ -245,27 +262,30 @@ impl ServiceProposal {
     }
 
     fn ready_table(&self) -> Table {
-        let all = &self.merged;
-        let mut ready = match all.grpc {
+        let merged = &self.merged;
+        let mut ready = match merged.grpc {
             true => toml_table([("grpc", Some(value("127.0.0.1:${port}")))]),
             false => toml_table([
                 (
                     "http",
                     Some(value(format!(
                         "http://127.0.0.1:${{port}}{}",
-                        all.probe.as_deref().unwrap_or("/")
+                        merged.probe.as_deref().unwrap_or("/")
                     ))),
                 ),
                 (
                     "status",
-                    all.probe.is_none().then(|| value(Array::from_iter(all.statuses.clone()))),
+                    merged
+                        .probe
+                        .is_none()
+                        .then(|| value(Array::from_iter(merged.statuses.clone()))),
                 ),
-                ("host", all.host.as_ref().map(value)),
-                ("headers", Some(toml_inline_table(&all.headers))),
+                ("host", merged.host.as_ref().map(value)),
+                ("headers", Some(toml_inline_table(&merged.headers))),
             ]),
         };
-        all.interval.as_ref().map(|it| ready.insert("interval", value(it)));
-        all.deadline.as_ref().map(|it| ready.insert("deadline", value(it)));
+        merged.interval.as_ref().map(|it| ready.insert("interval", value(it)));
+        merged.deadline.as_ref().map(|it| ready.insert("deadline", value(it)));
         ready
     }
 
@@ -280,29 +300,32 @@ impl ServiceProposal {
     }
 
     pub fn to_toml(&self) -> String {
-        let all = &self.merged;
-        let words = |command: &String| toml_array(shlex::split(command).unwrap_or_default());
+        let merged = &self.merged;
+        let args_array = |command: &String| toml_array(shlex::split(command).unwrap_or_default());
         type Keys<'a> = Vec<(&'a str, Option<Item>)>;
-        let commands = |named: &BTreeMap<String, String>,
-                        keys: &dyn Fn(&str, &str) -> Keys<'static>| {
-            let entry = |(name, command): (&String, &String)| {
-                let first = [("name", Some(value(name))), ("command", Some(words(command)))];
-                toml_table(first.into_iter().chain(keys(name, command)))
+        let command_tables =
+            |commands_by_name: &BTreeMap<String, String>,
+             extra_keys: &dyn Fn(&str, &str) -> Keys<'static>| {
+                let entry = |(name, command): (&String, &String)| {
+                    let common_keys =
+                        [("name", Some(value(name))), ("command", Some(args_array(command)))];
+                    toml_table(common_keys.into_iter().chain(extra_keys(name, command)))
+                };
+                (!commands_by_name.is_empty())
+                    .then(|| commands_by_name.iter().map(entry).collect::<ArrayOfTables>().into())
             };
-            (!named.is_empty()).then(|| named.iter().map(entry).collect::<ArrayOfTables>().into())
-        };
-        let env = ("env", Some(toml_inline_table(&all.env)));
-        let run = toml_table([("command", all.run.as_ref().map(words)), env.clone()]);
-        let beside_image =
+        let env = ("env", Some(toml_inline_table(&merged.env)));
+        let run = toml_table([("command", merged.run.as_ref().map(args_array)), env.clone()]);
+        let image_run_table =
             (self.kind() == ProposalKind::Image && !run.is_empty()).then(|| run.clone().into());
         let (section, service) = match self.kind() {
             ProposalKind::Process => ("run", run),
             ProposalKind::Files => (
                 "files",
                 toml_table([
-                    ("root", all.root.as_ref().map(value)),
-                    ("closed", Some(toml_array(&all.closed))),
-                    ("fallback", all.fallback.as_ref().map(value)),
+                    ("root", merged.root.as_ref().map(value)),
+                    ("closed", Some(toml_array(&merged.closed))),
+                    ("fallback", merged.fallback.as_ref().map(value)),
                     env,
                 ]),
             ),
@@ -311,7 +334,8 @@ impl ServiceProposal {
                 toml_table([
                     (
                         "port",
-                        all.port
+                        merged
+                            .port
                             .as_ref()
                             .and_then(|it| it.parse::<u16>().ok())
                             .map(|it| value(i64::from(it))),
@@ -320,9 +344,10 @@ impl ServiceProposal {
                 ]),
             ),
         };
-        let installs = |step: &&str| all.install.iter().any(|it| step.starts_with(it.as_str()));
+        let is_install_step =
+            |step: &&str| merged.install.iter().any(|it| step.starts_with(it.as_str()));
         let (install, steps): (Vec<_>, Vec<_>) =
-            all.build.iter().map(String::as_str).partition(installs);
+            merged.build.iter().map(String::as_str).partition(is_install_step);
         let script = |steps: &[&str]| {
             (!steps.is_empty()).then(|| toml_array(["sh", "-c", &steps.join(" && ")]))
         };
@@ -343,42 +368,46 @@ impl ServiceProposal {
                 ("install", script(&install)),
                 (
                     "install_from",
-                    Some(toml_array(all.install_from.iter().flat_map(|it| it.split(' ')))),
+                    Some(toml_array(merged.install_from.iter().flat_map(|it| it.split(' ')))),
                 ),
                 ("command", script(&steps)),
-                ("output", all.output.as_ref().filter(|_| !all.build.is_empty()).map(value)),
-                ("packages", Some(toml_array(&all.build_packages))),
+                ("output", merged.output.as_ref().filter(|_| !merged.build.is_empty()).map(value)),
+                ("packages", Some(toml_array(&merged.build_packages))),
                 ("root", self.root.as_ref().map(value)),
             ]),
         };
         let names =
             Vec::from_iter(self.versions.iter().map(|(tool, version)| (tool.name(), version)));
         let versions = names.iter().map(|(name, version)| (name.as_str(), Some(value(*version))));
-        let runtime = toml_table(versions.chain([("packages", Some(toml_array(&all.packages)))]));
+        let runtime =
+            toml_table(versions.chain([("packages", Some(toml_array(&merged.packages)))]));
         // `[ready]` comes last, so that the user can append keys to it.
         let file = toml_table([
             ("service", Some(value(&self.service))),
-            ("exclude", Some(toml_array(self.excluded()))),
-            ("assets", Some(toml_array(&all.assets))),
-            ("writable", Some(toml_array(&all.writable))),
+            ("exclude", Some(toml_array(self.exclude_patterns()))),
+            ("assets", Some(toml_array(&merged.assets))),
+            ("writable", Some(toml_array(&merged.writable))),
             (section, Some(service.into())),
-            ("run", beside_image),
+            ("run", image_run_table),
             ("runtime", (!runtime.is_empty()).then(|| runtime.into())),
             ("build", (!build.is_empty()).then(|| build.into())),
             (
                 "task",
-                commands(&all.tasks, &|_, _| {
-                    vec![("each_server", all.each_server.then(|| value(true)))]
+                command_tables(&merged.tasks, &|_, _| {
+                    vec![("each_server", merged.each_server.then(|| value(true)))]
                 }),
             ),
             (
                 "worker",
-                commands(&all.workers, &|name, command| {
+                command_tables(&merged.workers, &|name, command| {
                     let once = ("once", is_scheduler(command).then(|| value(true)));
                     vec![once, ("env", self.worker_env.get(name).map(toml_inline_table))]
                 }),
             ),
-            ("job", commands(&all.jobs, &|_, _| vec![("schedule", Some(value("* * * * *")))])),
+            (
+                "job",
+                command_tables(&merged.jobs, &|_, _| vec![("schedule", Some(value("* * * * *")))]),
+            ),
             ("ready", Some(self.ready_table().into())),
         ]);
         format!(

@@ -32,9 +32,9 @@ impl ServiceProposal {
                 "A release is read-only, so add the database or its directory to --persist"
             }
         };
-        let has_choice = dependencies.has_server_driver();
-        self.merged.keeps_files |= !has_choice;
-        let condition = if has_choice { ", if it is used in production" } else { "" };
+        let has_server_driver = dependencies.has_server_driver();
+        self.merged.stores_data_in_files |= !has_server_driver;
+        let condition = if has_server_driver { ", if it is used in production" } else { "" };
         self.merged
             .warns
             .insert(0, format!("the project has a SQLite driver, {driver}. {remedy}{condition}"));
@@ -43,6 +43,7 @@ impl ServiceProposal {
     /// Adds the packages for the required PHP extensions, and warns if Debian's PHP version does
     /// not match.
     pub(super) fn require_php(&mut self, project: &Project) {
+        // Only for a PHP site, which is a release of files with a `user`.
         if self.kind() != ProposalKind::Files || self.merged.user.is_none() {
             return;
         }
@@ -61,9 +62,10 @@ impl ServiceProposal {
     /// Warns about migrations that no command applies.
     pub(super) fn warn_of_migrations(&mut self, project: &Project) {
         let is_static = self.is_static();
-        let is_done = !self.merged.tasks.is_empty()
+        let applies_migrations = !self.merged.tasks.is_empty()
             || self.merged.run.as_deref().is_some_and(migrations::is_migration_command);
-        let directory = migrations::find_directory(&project.0).filter(|_| !is_static && !is_done);
+        let directory =
+            migrations::find_directory(&project.0).filter(|_| !is_static && !applies_migrations);
         self.merged.warns.extend(directory.as_deref().map(migrations::warning));
     }
 }

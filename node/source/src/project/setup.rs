@@ -70,30 +70,34 @@ impl MeshOverview {
     /// Returns the servers that can run a service. Those that only balance or build are used only
     /// if there are no others.
     fn candidate_servers(&self) -> Vec<&str> {
-        let has_other_work = |node: &NodeView| {
-            let is_named = |group: &GroupView| {
+        let is_balancer_or_builder = |node: &NodeView| {
+            let uses_node = |group: &GroupView| {
                 group.watchers.contains(&node.name)
                     || group.settings.builder.as_ref() == Some(&node.name)
             };
-            node.groups.is_empty() && self.groups.iter().any(is_named)
+            node.groups.is_empty() && self.groups.iter().any(uses_node)
         };
         let members =
             self.nodes.iter().filter(|node| node.role != MemberRole::Witness && node.connected);
-        let (others, free): (Vec<_>, Vec<_>) = members.partition(|node| has_other_work(node));
-        let chosen = if free.is_empty() { others } else { free };
-        chosen.into_iter().map(|node| node.name.as_str()).collect()
+        let (balancers_and_builders, other_servers): (Vec<_>, Vec<_>) =
+            members.partition(|node| is_balancer_or_builder(node));
+        let candidates =
+            if other_servers.is_empty() { balancers_and_builders } else { other_servers };
+        candidates.into_iter().map(|node| node.name.as_str()).collect()
     }
 
     /// Returns the balancer options for a new group. Reuses the balancer of the other groups, or
-    /// else picks a witness, or else the server `first`.
-    fn balancer_options(&self, first: &str) -> String {
+    /// else picks a witness (a server that only votes), or else the given server.
+    fn balancer_options(&self, first_server: &str) -> String {
         let settings = || self.groups.iter().map(|group| &group.settings);
-        let with_site = settings().filter(|settings| settings.has_balancer_site());
-        let named = with_site.chain(settings()).map(|it| &it.balancers).find(|it| !it.is_empty());
-        if let Some(behind) =
-            settings().find_map(|it| it.behind.as_ref()).filter(|_| named.is_none())
+        let settings_with_site = settings().filter(|settings| settings.has_balancer_site());
+        let existing_balancers =
+            settings_with_site.chain(settings()).map(|it| &it.balancers).find(|it| !it.is_empty());
+        if let Some(external_balancer) =
+            settings().find_map(|it| it.behind.as_ref()).filter(|_| existing_balancers.is_none())
         {
-            let networks = Vec::from_iter(behind.networks.iter().map(ToString::to_string));
+            let networks =
+                Vec::from_iter(external_balancer.networks.iter().map(ToString::to_string));
             return format!(
                 "--behind {} --front-port {}",
                 networks.join(","),
@@ -102,14 +106,14 @@ impl MeshOverview {
         }
         let witness =
             self.nodes.iter().find(|node| node.role == MemberRole::Witness && node.connected);
-        let balancers = match named {
-            Some(named) => Vec::from_iter(named.iter().map(String::as_str)).join(","),
-            None => witness.map_or(first, |node| &node.name).to_owned(),
+        let balancers = match existing_balancers {
+            Some(names) => Vec::from_iter(names.iter().map(String::as_str)).join(","),
+            None => witness.map_or(first_server, |node| &node.name).to_owned(),
         };
         format!("--balancer {balancers} --domain {DOMAIN_PLACEHOLDER}")
     }
 
-    fn is_taken(&self, port: u16) -> bool {
+    fn is_port_taken(&self, port: u16) -> bool {
         let mut settings = self.groups.iter().map(|group| &group.settings);
         self.listening_ports.contains(&port)
             || settings.any(|group| {
@@ -119,17 +123,19 @@ impl MeshOverview {
     }
 
     /// Returns a free port whose successor is also free. Each group reserves the next port for its
-    /// second slot.
+    /// second slot, in which a second instance runs during an update.
     fn free_port(&self, from: u16) -> u16 {
         let mut ports = (from..u16::MAX).step_by(2);
-        ports.find(|port| !self.is_taken(*port) && !self.is_taken(port + 1)).unwrap_or(from)
+        ports
+            .find(|port| !self.is_port_taken(*port) && !self.is_port_taken(port + 1))
+            .unwrap_or(from)
     }
 }
 
 /// Returns the first of `name`, `name-2` and so on that is not taken.
 pub fn free_name(name: &str, is_taken: impl Fn(&str) -> bool) -> String {
-    let further = (2..u16::MAX).map(|number| format!("{name}-{number}"));
-    [name.to_owned()].into_iter().chain(further).find(|it| !is_taken(it)).unwrap_or_default()
+    let numbered_names = (2..u16::MAX).map(|number| format!("{name}-{number}"));
+    [name.to_owned()].into_iter().chain(numbered_names).find(|it| !is_taken(it)).unwrap_or_default()
 }
 
 impl ServiceProposal {
@@ -166,36 +172,37 @@ impl ServiceProposal {
                 mesh.nodes.iter().any(|node| node.name == *name && node.groups.contains(&group))
             });
         } else {
-            if fixed_port.is_some_and(|port| mesh.is_taken(port)) {
+            if fixed_port.is_some_and(|port| mesh.is_port_taken(port)) {
                 setup.warnings.push(format!("another program has port {port}, at which the service always listens. Let it read the variable PORT"));
             }
             servers.truncate(if self.keeps_files() { 1 } else { usize::MAX });
-            let is_alone = self.keeps_files() || servers.len() == 1;
+            let has_one_server = self.keeps_files() || servers.len() == 1;
             let names = match servers.as_slice() {
-                [] if is_alone => "SERVER".to_owned(),
+                [] if has_one_server => "SERVER".to_owned(),
                 [] => "SERVER,…".to_owned(),
                 names => names.join(","),
             };
-            let has_slots = is_alone && self.kind() != ProposalKind::Files && fixed_port.is_none();
-            let second = has_slots.then(|| format!(" --second-port {}", port + 1));
+            let has_two_slots =
+                has_one_server && self.kind() != ProposalKind::Files && fixed_port.is_none();
+            let second_port_option = has_two_slots.then(|| format!(" --second-port {}", port + 1));
             setup.commands.push(format!(
                 "{baton} group create {group}{} --servers {names} --port {port}{}{persist} {}",
                 self.kind_option(),
-                second.unwrap_or_default(),
+                second_port_option.unwrap_or_default(),
                 mesh.balancer_options(servers.first().unwrap_or(&"SERVER"))
             ));
-            setup
-                .reasons
-                .extend(is_alone.then(|| self.single_server_note(&group, has_slots)).flatten());
+            setup.reasons.extend(
+                has_one_server.then(|| self.single_server_note(&group, has_two_slots)).flatten(),
+            );
         }
         setup.commands.extend(self.install_commands(mesh, &servers));
         // Only before the first deployment: a new value would end all sessions of a running
         // service.
-        let random = self
+        let random_variables = self
             .random_variables
             .iter()
             .filter(|_| existing_groups.iter().all(|group| group.version.is_none()));
-        setup.commands.extend(random.map(|name| {
+        setup.commands.extend(random_variables.map(|name| {
             format!("printf %s \"$(openssl rand -hex 32)\" | {baton} env set {name} -g {group}")
         }));
         let is_static = self.is_static();
@@ -218,11 +225,11 @@ impl ServiceProposal {
     }
 
     fn keeps_files(&self) -> bool {
-        self.merged.keeps_files || !self.data_paths().is_empty()
+        self.merged.stores_data_in_files || !self.data_paths().is_empty()
     }
 
     /// Explains why the group has one server, and what that means for updates.
-    fn single_server_note(&self, group: &str, has_slots: bool) -> Option<String> {
+    fn single_server_note(&self, group: &str, has_two_slots: bool) -> Option<String> {
         let paths = Some(self.data_paths().join(", ")).filter(|paths| !paths.is_empty());
         let reason = self.keeps_files().then(|| {
             format!(
@@ -231,7 +238,7 @@ impl ServiceProposal {
             )
         });
         let downtime = format!("baton group set {group} --allow-downtime");
-        let update = match (self.kind(), has_slots) {
+        let update = match (self.kind(), has_two_slots) {
             (ProposalKind::Files, _) => None,
             (_, true) if self.keeps_files() => Some(format!(
                 "with --second-port, an update briefly runs two instances, which share the files. If the application cannot do that, leave the option out, and run: {downtime}"
@@ -279,10 +286,10 @@ impl ServiceProposal {
     /// Returns the commands that install system packages. Build packages go only to the first of
     /// `servers`, which is where the build runs.
     fn install_commands(&self, mesh: &MeshOverview, servers: &[&str]) -> Vec<String> {
-        let all = &self.merged;
+        let merged = &self.merged;
         let lines = servers.iter().enumerate().filter_map(|(number, server)| {
-            let build_packages = all.build_packages.iter().chain(&all.build_tools).filter(|_| number == 0);
-            let packages = all.packages.iter().chain(build_packages).map(String::as_str).collect_set();
+            let build_packages = merged.build_packages.iter().chain(&merged.build_tools).filter(|_| number == 0);
+            let packages = merged.packages.iter().chain(build_packages).map(String::as_str).collect_set();
             let as_root = mesh.root_prefixes.get(*server).filter(|_| !packages.is_empty())?;
             Some(format!(
                 "{as_root} apt-get -qq update && {as_root} apt-get -qq install --no-install-recommends {}",
@@ -294,7 +301,7 @@ impl ServiceProposal {
 
     /// Returns the lines for the `node.toml` of each server.
     fn node_toml(&self, group: &str, port: u16) -> String {
-        let (all, service) = (&self.merged, &self.service);
+        let (merged, service) = (&self.merged, &self.service);
         let (port, parent) =
             if self.kind() == ProposalKind::Files { (80, "/var/www") } else { (port, "/srv") };
         let is_image = self.kind() == ProposalKind::Image;
@@ -304,10 +311,10 @@ impl ServiceProposal {
                 Some(toml_inline_table(&BTreeMap::from([("port".to_owned(), port.to_string())]))),
             ),
             ("directory", (!is_image).then(|| value(format!("{parent}/{service}")))),
-            ("persist", (!is_image).then(|| toml_array(&all.persist))),
-            ("user", all.user.as_ref().map(value)),
+            ("persist", (!is_image).then(|| toml_array(&merged.persist))),
+            ("user", merged.user.as_ref().map(value)),
         ]);
-        let secrets = all
+        let secrets = merged
             .secrets
             .as_ref()
             .map(|description| format!("env_file = \"/etc/{service}.env\" # with {description}\n"));

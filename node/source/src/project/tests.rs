@@ -76,7 +76,7 @@ fn django_probe_uses_its_health_check_and_an_allowed_host() {
     let spec = file.spec.unwrap();
     assert_eq!(spec.run.command.last().unwrap(), "mysite.wsgi");
     assert_eq!(spec.assets[0].as_str(), "public");
-    assert!(spec.tasks[0].title.each_server);
+    assert!(spec.tasks[0].summary.each_server);
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
             file.build.as_ref().and_then(|it| it.output()).map_or("", |it| it.as_str()),
             output
         );
-        assert!(!spec.needs_custom_unit() && !spec.ready.question.accepts(302), "{text}");
+        assert!(!spec.needs_custom_unit() && !spec.ready.http_options.accepts(302), "{text}");
         assert_eq!(file.exclude.contains(&".env".to_owned()), kind != "Symfony");
     }
 }

@@ -101,7 +101,7 @@ impl VersionFormat {
     /// `names`.
     fn read(self, project: &Project, path: &str, names: &[&str]) -> Option<String> {
         let text = || project.read(path).ok();
-        let found = match self {
+        let version = match self {
             Self::Word => text()?
                 .split(|c: char| c.is_whitespace() || c == '#')
                 .find(|word| !word.is_empty())?
@@ -124,7 +124,7 @@ impl VersionFormat {
                 multiline_regex(regex).ok()?.captures(&text()?)?.get(1)?.as_str().to_owned()
             }
         };
-        Some(found.trim().to_owned()).filter(|found| !found.is_empty())
+        Some(version.trim().to_owned()).filter(|text| !text.is_empty())
     }
 }
 
@@ -134,7 +134,7 @@ fn version_of(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
-        Value::Array(all) => version_of(all.first()?),
+        Value::Array(items) => version_of(items.first()?),
         other => version_of(other.get("version")?),
     }
 }
@@ -162,8 +162,8 @@ fn normalize(tool: RuntimeTool, declared: &str) -> Option<String> {
         RuntimeTool::Java => r"(?:[a-z][a-z0-9]*-)*(?:1\.)?".to_owned(),
         _ => format!("(?:v|{}-|prefix:)?", tool.name()),
     };
-    let found = multiline_regex(&format!(r"\A{prefix}(\d+(?:\.\d+)*)")).ok()?.captures(&text)?;
-    Some(found.get(1)?.as_str().to_owned())
+    let captures = multiline_regex(&format!(r"\A{prefix}(\d+(?:\.\d+)*)")).ok()?.captures(&text)?;
+    Some(captures.get(1)?.as_str().to_owned())
 }
 
 /// Returns three things about a tool:
@@ -198,25 +198,29 @@ pub(crate) fn satisfies_range(version: &str, range: &str) -> bool {
     let Ok(comparison) = multiline_regex(r"(>=|<=|~>|~=|!=|==|[<>^~=])?\s*v?(\d[\d.]*)") else {
         return false;
     };
-    let newest = Vec::from_iter(numbers(version).into_iter().chain([u32::MAX]));
-    range.split('|').filter(|all| !all.is_empty()).any(|all| {
-        comparison.captures_iter(&all.replace(" - ", " <=")).all(|found| {
+    let newest_release = Vec::from_iter(numbers(version).into_iter().chain([u32::MAX]));
+    range.split('|').filter(|alternative| !alternative.is_empty()).any(|alternative| {
+        comparison.captures_iter(&alternative.replace(" - ", " <=")).all(|captures| {
             let (operator, bound) = (
-                found.get(1).map_or("=", |it| it.as_str()),
-                numbers(found.get(2).map_or("", |it| it.as_str())),
+                captures.get(1).map_or("=", |it| it.as_str()),
+                numbers(captures.get(2).map_or("", |it| it.as_str())),
             );
             let shares_prefix = |count: usize| {
-                newest.iter().zip(&bound).take(count.min(newest.len() - 1)).all(|(a, b)| a == b)
+                newest_release
+                    .iter()
+                    .zip(&bound)
+                    .take(count.min(newest_release.len() - 1))
+                    .all(|(a, b)| a == b)
             };
             match operator {
-                "=" if all.contains(" - ") => newest >= bound,
-                ">=" | ">" => newest >= bound,
-                "<" => newest < bound,
-                "<=" => newest < bound || shares_prefix(bound.len()),
+                "=" if alternative.contains(" - ") => newest_release >= bound,
+                ">=" | ">" => newest_release >= bound,
+                "<" => newest_release < bound,
+                "<=" => newest_release < bound || shares_prefix(bound.len()),
                 "!=" => bound.len() > 2 || !shares_prefix(bound.len()),
-                "^" => newest >= bound && shares_prefix(1),
-                "~" => newest >= bound && shares_prefix(2),
-                "~>" | "~=" => newest >= bound && shares_prefix(bound.len().max(2) - 1),
+                "^" => newest_release >= bound && shares_prefix(1),
+                "~" => newest_release >= bound && shares_prefix(2),
+                "~>" | "~=" => newest_release >= bound && shares_prefix(bound.len().max(2) - 1),
                 _ => shares_prefix(bound.len()),
             }
         })
@@ -233,17 +237,17 @@ pub(super) struct VersionChoice {
 
 /// Chooses the version of a tool. `images` are the base images of the project's Dockerfiles.
 pub(super) fn choose(project: &Project, tool: RuntimeTool, images: &[&str]) -> VersionChoice {
-    let (sources, names, usual) = tool_info(tool);
-    let (first, others) = sources.split_at(sources.len().min(1));
-    let (mut found, spellings) = (Vec::new(), Vec::from_iter(names.split_terminator('|')));
-    for (files, form) in first.iter().chain(&VERSION_MANAGERS).chain(others) {
+    let (sources, names, candidate_versions) = tool_info(tool);
+    let (primary_source, other_sources) = sources.split_at(sources.len().min(1));
+    let (mut declarations, spellings) = (Vec::new(), Vec::from_iter(names.split_terminator('|')));
+    for (files, format) in primary_source.iter().chain(&VERSION_MANAGERS).chain(other_sources) {
         // A workspace member inherits the declarations at the workspace root.
         let paths = files.split(' ').flat_map(|it| [it.to_owned(), format!("/{it}")]);
         for path in paths.flat_map(|it| project.find(&it)) {
-            let Some(declared) = form.read(project, &path, &spellings) else { continue };
+            let Some(declared) = format.read(project, &path, &spellings) else { continue };
             let source = format!("{} in {path}", shorten(&declared, QUOTE_LEN_MAX));
             let entry = (normalize(tool, &declared), source);
-            found.extend((!found.contains(&entry)).then_some(entry));
+            declarations.extend((!declarations.contains(&entry)).then_some(entry));
         }
     }
     let from_image = || {
@@ -253,15 +257,17 @@ pub(super) fn choose(project: &Project, tool: RuntimeTool, images: &[&str]) -> V
         let version = images.iter().find_map(|it| regex.captures(it)?.get(1))?.as_str();
         Some((version.to_owned(), format!("{version} in the Dockerfile")))
     };
-    let readable = found.iter().find_map(|(range, source)| Some((range.clone()?, source.clone())));
-    let (version, source) = match readable.or_else(from_image) {
+    let first_supported =
+        declarations.iter().find_map(|(range, source)| Some((range.clone()?, source.clone())));
+    let (version, source) = match first_supported.or_else(from_image) {
         Some((range, source)) => (resolve_range(project, tool, &range), Some(source)),
         None => {
-            let default = version_from_lock_file(project, tool).or(usual.first().copied());
+            let default =
+                version_from_lock_file(project, tool).or(candidate_versions.first().copied());
             (default.unwrap_or("latest").to_owned(), None)
         }
     };
-    let unused = found.into_iter().filter(|(_, it)| Some(it) != source.as_ref());
+    let unused = declarations.into_iter().filter(|(_, it)| Some(it) != source.as_ref());
     let unused = unused.filter_map(|(range, source)| match range {
         None => {
             Some(format!("{source}, which is no version of {} that baton can install", tool.name()))
@@ -274,8 +280,8 @@ pub(super) fn choose(project: &Project, tool: RuntimeTool, images: &[&str]) -> V
 
 /// Turns a declared version or range into the version for `[runtime]`.
 fn resolve_range(project: &Project, tool: RuntimeTool, declared: &str) -> String {
-    let usual = tool_info(tool).2;
-    let default = usual.first().copied().unwrap_or("latest");
+    let candidate_versions = tool_info(tool).2;
+    let default = candidate_versions.first().copied().unwrap_or("latest");
     let is_exact = declared.chars().all(|it| it.is_ascii_digit() || it == '.');
     // Bundler and the package managers insist on their exact version. For other tools any patch
     // release is accepted, because not every one is available.
@@ -297,11 +303,11 @@ fn resolve_range(project: &Project, tool: RuntimeTool, declared: &str) -> String
     );
     let lower_bound =
         Vec::from_iter(lower_bound.iter().take(precision).map(u32::to_string)).join(".");
-    let fitting = usual.iter().find(|version| {
+    let matching_version = candidate_versions.iter().find(|version| {
         (!is_exact || (precision == 2 && !lower_bound.contains('.')))
             && satisfies_range(version, declared)
     });
-    fitting.map_or_else(
+    matching_version.map_or_else(
         || if lower_bound.is_empty() { default.to_owned() } else { lower_bound },
         |it| (*it).to_owned(),
     )
@@ -309,7 +315,7 @@ fn resolve_range(project: &Project, tool: RuntimeTool, declared: &str) -> String
 
 /// Returns the package manager version that the format of the project's lock file requires.
 fn version_from_lock_file(project: &Project, tool: RuntimeTool) -> Option<&'static str> {
-    let (file, marks): (_, &[_]) = match tool {
+    let (file, format_markers): (_, &[_]) = match tool {
         RuntimeTool::Pnpm => {
             ("/pnpm-lock.yaml", &[("lockfileVersion: '6", "8"), ("lockfileVersion: 5", "7")])
         }
@@ -317,5 +323,5 @@ fn version_from_lock_file(project: &Project, tool: RuntimeTool) -> Option<&'stat
         _ => return None,
     };
     let text = project.read(project.find(file).first()?).ok()?;
-    marks.iter().find(|(mark, _)| text.contains(mark)).map(|(_, version)| *version)
+    format_markers.iter().find(|(marker, _)| text.contains(marker)).map(|(_, version)| *version)
 }

@@ -4,8 +4,8 @@ use regex_lite::Regex;
 
 use super::catalog::ProposalKind;
 use super::declarations::{Declarations, command_args};
+use super::dockerfile_candidates::is_development_server;
 use super::files::Project;
-use super::image::is_development_server;
 use super::proposal::ServiceProposal;
 
 /// Stands for the port until the command has been quoted.
@@ -22,10 +22,10 @@ const INTERPRETERS: [&str; 7] = ["python", "python3", "-m", "php", "bundle", "ex
 pub(super) struct WebCommand(String);
 
 impl WebCommand {
-    pub(super) fn from_declarations(declared: &[Declarations]) -> Option<Self> {
-        match declared
+    pub(super) fn from_declarations(declarations: &[Declarations]) -> Option<Self> {
+        match declarations
             .iter()
-            .find(|it| it.runs_without_container && it.web.is_some())?
+            .find(|declaration| declaration.runs_without_container && declaration.web.is_some())?
             .web
             .as_deref()?
         {
@@ -35,16 +35,16 @@ impl WebCommand {
     }
 
     /// Returns why the line cannot run on a server, if it cannot.
-    pub(super) fn blocker(&self, project: &Project) -> Option<&'static str> {
+    pub(super) fn rejection_reason(&self, project: &Project) -> Option<&'static str> {
         // Heroku's buildpacks install their executables in `bin`.
-        let is_foreign = |word: &str| {
+        let needs_other_platform = |word: &str| {
             let name = word.rsplit('/').next().unwrap_or_default();
             let is_missing = word.starts_with("bin/") && project.find(word).is_empty();
             name.starts_with("heroku-")
                 || word.starts_with("/app/")
                 || (is_missing && (name == "boot" || name.starts_with("start-")))
         };
-        if self.0.split_whitespace().any(is_foreign) {
+        if self.0.split_whitespace().any(needs_other_platform) {
             return Some("which needs a program of another platform");
         }
         is_development_server(&self.0).then_some("which starts a server for development")
@@ -77,7 +77,7 @@ impl ServiceProposal {
         project: &Project,
         web: &WebCommand,
     ) -> Result<(), &'static str> {
-        web.blocker(project).map_or(Ok(()), Err)?;
+        web.rejection_reason(project).map_or(Ok(()), Err)?;
         if self.merged.kind == Some(ProposalKind::Files) {
             return Err("because nginx serves these files");
         }
@@ -92,33 +92,34 @@ impl ServiceProposal {
                 .ok_or("because the release has only the output of the build")?,
         };
         let line = self.with_variable_port(line);
-        let port =
+        let port_variable =
             Regex::new(r"\$\{PORT(?::?-\d+)?\}|\$PORT\b").map_err(|_| "which cannot be read")?;
-        let command =
-            match command_args(&port.replace_all(&line, PORT_PLACEHOLDER).into_owned().into()) {
-                Some(command) if command.get(1).is_none_or(|option| option != "-c") => command,
-                _ => vec!["sh".to_owned(), "-c".to_owned(), with_exec(&line)],
-            };
+        let command = match command_args(
+            &port_variable.replace_all(&line, PORT_PLACEHOLDER).into_owned().into(),
+        ) {
+            Some(command) if command.get(1).is_none_or(|option| option != "-c") => command,
+            _ => vec!["sh".to_owned(), "-c".to_owned(), with_exec(&line)],
+        };
         let run = self.release_command_line(&command).ok_or("which cannot be read")?;
         self.merged.run = Some(run.replace(PORT_PLACEHOLDER, "${port}"));
         self.merged.env.insert("PORT".to_owned(), "${port}".to_owned());
-        self.merged.doubts_of_command.clear();
+        self.merged.unknown_about_command.clear();
         self.features.push("its command (Procfile)".to_owned());
         Ok(())
     }
 
     /// Replaces a single literal listen port by `$PORT`, because the group chooses the port.
     fn with_variable_port(&mut self, line: String) -> String {
-        let Ok(fixed) = Regex::new(FIXED_PORT_PATTERN) else { return line };
+        let Ok(fixed_port) = Regex::new(FIXED_PORT_PATTERN) else { return line };
         if line.contains("$PORT")
             || line.contains("${PORT")
             || line.contains('\'')
-            || fixed.find_iter(&line).count() != 1
+            || fixed_port.find_iter(&line).count() != 1
         {
             return line;
         }
         self.merged.assumes.push("the number in the Procfile's line web is its port, so the group's port takes its place".to_owned());
-        fixed.replace(&line, "${1}$$PORT").into_owned()
+        fixed_port.replace(&line, "${1}$$PORT").into_owned()
     }
 
     /// Splits a line at `&&` and `;`, and drops the leading steps that the build or a task already
@@ -131,13 +132,14 @@ impl ServiceProposal {
         let mut steps =
             Vec::from_iter(line.split("&&").flat_map(|it| it.split(';')).map(str::trim));
         steps.retain(|step| !step.is_empty());
-        let last = steps.pop();
+        let last_step = steps.pop();
         steps.retain(|step| {
-            let (gist, mut existing_commands) =
+            let (step_core, mut existing_commands) =
                 (core_command(step), self.merged.build.iter().chain(self.merged.tasks.values()));
-            !gist.contains(' ') || !existing_commands.any(|command| command.contains(&gist))
+            !step_core.contains(' ')
+                || !existing_commands.any(|command| command.contains(&step_core))
         });
-        steps.into_iter().chain(last).collect()
+        steps.into_iter().chain(last_step).collect()
     }
 
     /// Rewrites the line for a release that contains only one binary or JAR, which baton has named
@@ -163,15 +165,20 @@ impl ServiceProposal {
 /// Runs the last command of a line with `exec`, so that it replaces the shell and receives the stop
 /// signal.
 fn with_exec(line: &str) -> String {
-    let (first, last) =
-        line.rsplit_once(" && ").map_or((None, line), |(first, last)| (Some(first), last));
-    let program = last.split_whitespace().next().unwrap_or_default();
-    if last.contains(['&', '|', ';'])
+    let (earlier_steps, last_step) = line
+        .rsplit_once(" && ")
+        .map_or((None, line), |(earlier_steps, last_step)| (Some(earlier_steps), last_step));
+    let program = last_step.split_whitespace().next().unwrap_or_default();
+    // Leave the line alone if it already uses `exec`, or is too complex to split safely.
+    if last_step.contains(['&', '|', ';'])
         || program == "exec"
-        || first.is_some_and(|it| it.contains(['\'', '"', '(']))
+        || earlier_steps.is_some_and(|it| it.contains(['\'', '"', '(']))
     {
         return line.to_owned();
     }
     let exec = if program.contains('=') { "exec env" } else { "exec" };
-    format!("{}{exec} {last}", first.map(|first| format!("{first} && ")).unwrap_or_default())
+    format!(
+        "{}{exec} {last_step}",
+        earlier_steps.map(|earlier_steps| format!("{earlier_steps} && ")).unwrap_or_default()
+    )
 }

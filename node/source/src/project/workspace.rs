@@ -30,22 +30,22 @@ pub(super) fn members(project: &Project) -> Vec<String> {
         .filter_map(Value::as_str)
         .filter(|pattern| !pattern.starts_with(['!', '/']) && !pattern.contains(".."));
     let patterns = patterns.map(|pattern| pattern.trim_start_matches("./").trim_end_matches('/'));
-    let mut found = Vec::from_iter(
+    let mut member_dirs = Vec::from_iter(
         patterns
             .flat_map(|pattern| [pattern.replace("**", "*"), pattern.replace("**", "*/*")])
             .flat_map(|it| project.find(&it)),
     );
-    found.retain(|it| it != "." && project.has_manifest(it));
-    found.sort();
-    found.dedup();
-    found
+    member_dirs.retain(|it| it != "." && project.has_manifest(it));
+    member_dirs.sort();
+    member_dirs.dedup();
+    member_dirs
 }
 
 /// Returns the directory's path from the workspace root, if it is a workspace member.
 pub(super) fn member_path(directory: &Path) -> Option<String> {
-    directory.ancestors().skip(1).take(DEPTH_MAX).find_map(|top| {
-        let inside = directory.strip_prefix(top).ok()?.to_str()?;
-        members(&Project::standalone(top)).into_iter().find(|it| it == inside)
+    directory.ancestors().skip(1).take(DEPTH_MAX).find_map(|root| {
+        let relative_path = directory.strip_prefix(root).ok()?.to_str()?;
+        members(&Project::standalone(root)).into_iter().find(|it| it == relative_path)
     })
 }
 
@@ -53,32 +53,38 @@ impl ServiceProposal {
     /// Makes a member's paths and commands relative to the workspace root. `root` is the path from
     /// the member to there.
     pub(super) fn rebase_on_workspace_root(&mut self, member: &str, root: &str, is_hoisted: bool) {
-        let all = &mut self.merged;
-        all.build.insert(0, format!("cd {member}"));
+        let merged = &mut self.merged;
+        merged.build.insert(0, format!("cd {member}"));
         self.root = Some(root.to_owned());
-        all.assumes.push(format!("the build gets the whole workspace, with its lock file. The paths in baton.toml begin at its top, {root}"));
-        let inside = |path: &mut String| *path = format!("{member}/{path}");
-        if let Some(output) = &mut all.output {
-            return inside(output);
+        merged.assumes.push(format!("the build gets the whole workspace, with its lock file. The paths in baton.toml begin at its top, {root}"));
+        let prefix_with_member = |path: &mut String| *path = format!("{member}/{path}");
+        if let Some(output) = &mut merged.output {
+            return prefix_with_member(output);
         }
-        all.assets.iter_mut().chain(&mut all.writable).chain(&mut all.persist).for_each(inside);
-        all.exclude
+        merged
+            .assets
+            .iter_mut()
+            .chain(&mut merged.writable)
+            .chain(&mut merged.persist)
+            .for_each(prefix_with_member);
+        merged
+            .exclude
             .iter_mut()
             .filter(|it| it.starts_with('/'))
             .for_each(|it| it.insert_str(0, &format!("/{member}")));
-        for command in all
+        for command in merged
             .run
             .iter_mut()
-            .chain(all.tasks.values_mut())
-            .chain(all.workers.values_mut())
-            .chain(all.jobs.values_mut())
+            .chain(merged.tasks.values_mut())
+            .chain(merged.workers.values_mut())
+            .chain(merged.jobs.values_mut())
         {
             // npm and Yarn hoist the packages of all members to the workspace root.
-            let hoisted = is_hoisted
+            let hoisted_command = is_hoisted
                 .then(|| command.replace("node_modules/", &format!("{root}/node_modules/")));
-            *command = format!("env -C {member} {}", hoisted.as_ref().unwrap_or(command));
+            *command = format!("env -C {member} {}", hoisted_command.as_ref().unwrap_or(command));
         }
-        all.warns.extend((all.kind == Some(ProposalKind::Files)).then(|| {
+        merged.warns.extend((merged.kind == Some(ProposalKind::Files)).then(|| {
             format!("the release has the whole workspace. Set output under [build] to {member}")
         }));
     }

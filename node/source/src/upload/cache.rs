@@ -1,5 +1,5 @@
 //! Server side of an upload: a cache of chunks and file lists, each stored in a file that is named
-//! after its hash.
+//! after its hash. Each deploy key (the credential of a CI job) has a separate cache with a quota.
 //!
 //! Every file is verified when it is read. So nothing needs an fsync, and the directory may be
 //! deleted at any time.
@@ -68,7 +68,8 @@ impl UploadCache {
             .map_err(|error| CommandError::error(format!("{}: {error}", directory.display())))
     }
 
-    /// Deletes the old chunks of all keys, including keys that have stopped uploading. Blocks.
+    /// Deletes the old chunks of all keys, including keys that have stopped uploading. Does
+    /// blocking I/O.
     pub fn trim_keys() {
         for key in
             fs::read_dir(Path::new(UPLOAD_CACHE_DIR).join("keys")).into_iter().flatten().flatten()
@@ -78,22 +79,22 @@ impl UploadCache {
         }
     }
 
-    /// Returns whether a chunk is missing or damaged. Blocks.
+    /// Returns whether a chunk is missing or damaged. Does blocking I/O.
     pub fn is_missing(&self, hash: ChunkHash) -> bool {
         self.get(hash).is_none()
     }
 
-    /// Stores chunks of a key, within its quota. Blocks.
+    /// Stores chunks of a key, within its quota. Does blocking I/O.
     pub fn put_for_key(&self, chunks: &[impl AsRef<[u8]>]) -> io::Result<()> {
-        let new: u64 =
+        let new_bytes: u64 =
             chunks.iter().map(|chunk| (chunk.as_ref().len() as u64).max(BLOCK_BYTES)).sum();
-        if self.trim(SystemTime::now(), CACHE_BYTES_MAX)? + new > KEY_BYTES_MAX {
+        if self.trim(SystemTime::now(), CACHE_BYTES_MAX)? + new_bytes > KEY_BYTES_MAX {
             return Err(io::Error::other(format!(
                 "a key may upload {} in an hour",
                 format_bytes(KEY_BYTES_MAX)
             )));
         }
-        self.check_disk_space(new + RESERVED_BYTES)?;
+        self.check_disk_space(new_bytes + RESERVED_BYTES)?;
         chunks.iter().try_for_each(|chunk| self.put(chunk.as_ref()))
     }
 
@@ -120,7 +121,7 @@ impl UploadCache {
         file.persist(self.path(ChunkRef::from_bytes(bytes).hash)).map(drop).map_err(Into::into)
     }
 
-    /// Receives one upload. Blocks.
+    /// Receives one upload. Does blocking I/O.
     ///
     /// # Errors
     /// The input is truncated or malformed, or the disk is too full.
@@ -140,16 +141,17 @@ impl UploadCache {
                 "this baton does not know its form. Install the same version on both machines",
             ));
         }
+        // The length of the file list is a big-endian `u64`.
         let len = read(8, 8)?.into_iter().fold(0, |len, byte| len << 8 | u64::from(byte));
-        let encoded = read(len, MANIFEST_BYTES_MAX)?;
-        let list: FileList = codec::decode_large(&encoded).map_err(io::Error::other)?;
+        let encoded_list = read(len, MANIFEST_BYTES_MAX)?;
+        let list: FileList = codec::decode_large(&encoded_list).map_err(io::Error::other)?;
         let chunks =
             Vec::from_iter(list.chunks().into_iter().map(|it| (it, self.get(it.hash).is_none())));
         self.trim(SystemTime::now(), CACHE_BYTES_MAX)?;
-        let missing = chunks.iter().filter(|(_, is_missing)| *is_missing).map(|(it, _)| it);
+        let missing_chunks = chunks.iter().filter(|(_, is_missing)| *is_missing).map(|(it, _)| it);
         self.check_disk_space(
-            missing.clone().map(|it| u64::from(it.len).max(BLOCK_BYTES)).sum::<u64>()
-                + list.bytes(),
+            missing_chunks.clone().map(|it| u64::from(it.len).max(BLOCK_BYTES)).sum::<u64>()
+                + list.total_bytes(),
         )?;
         writeln!(
             responses,
@@ -157,14 +159,14 @@ impl UploadCache {
             String::from_iter(chunks.iter().map(|(_, it)| if *it { '1' } else { '0' }))
         )?;
         responses.flush()?;
-        for chunk in missing {
+        for chunk in missing_chunks {
             let bytes = read(chunk.len.into(), CHUNK_BYTES_MAX)?;
             if !chunk.matches(&bytes) {
                 return Err(io::Error::other("a chunk has arrived damaged"));
             }
             self.put(&bytes)?;
         }
-        self.put(&encoded)?;
+        self.put(&encoded_list)?;
         writeln!(responses, "{RECEIVED_LINE}")
     }
 
@@ -193,35 +195,35 @@ impl UploadCache {
                 entry.path(),
             ))
         });
-        let (mut files, mut sum, mut kept) = (Vec::from_iter(files), 0, 0);
+        let (mut files, mut total_bytes, mut kept_bytes) = (Vec::from_iter(files), 0, 0);
         files.sort();
         for (age, size, path) in files {
-            sum += size;
-            if age > CHUNK_RETENTION_MIN && (sum > max_bytes || age > CHUNK_RETENTION) {
+            total_bytes += size;
+            if age > CHUNK_RETENTION_MIN && (total_bytes > max_bytes || age > CHUNK_RETENTION) {
                 // A concurrent upload may have deleted it already.
                 let _ = fs::remove_file(path);
             } else {
-                kept += size;
+                kept_bytes += size;
             }
         }
-        Ok(kept)
+        Ok(kept_bytes)
     }
 
-    /// Reconstructs the files of an upload in a temporary directory. Blocks.
+    /// Reconstructs the files of an upload in a temporary directory. Does blocking I/O.
     pub fn assemble(&self, upload: ChunkHash) -> Result<ReleaseSource, CommandError> {
         self.unpack(self.read_list(&[upload]).map_err(unpack_error)?)
     }
 
     /// Like [`Self::assemble`], for the sources that a deploy key has uploaded. `list` holds the
-    /// chunks of their file list. Blocks.
+    /// chunks of their file list. Does blocking I/O.
     pub fn assemble_for_key(&self, list: &[ChunkHash]) -> Result<ReleaseSource, CommandError> {
         if list.len() > LIST_CHUNKS_MAX {
             return Err(CommandError::refused("the list of the sources is too long"));
         }
         let list = self.read_list(list).map_err(unpack_error)?;
-        list.check_for_key()?;
+        list.check_deploy_key_limits()?;
         self.check_disk_space(
-            list.bytes() + list.entries.len() as u64 * BLOCK_BYTES + RESERVED_BYTES,
+            list.total_bytes() + list.entries.len() as u64 * BLOCK_BYTES + RESERVED_BYTES,
         )
         .map_err(unpack_error)?;
         self.unpack(list)

@@ -57,20 +57,20 @@ enum UploadKind {
 impl FileList {
     /// Returns each chunk once, in the order in which they are sent.
     fn chunks(&self) -> Vec<ChunkRef> {
-        let mut seen = BTreeSet::new();
+        let mut seen_chunks = BTreeSet::new();
         self.entries
             .iter()
             .flat_map(|it| it.kind.chunks())
             .copied()
-            .filter(|it| seen.insert(*it))
+            .filter(|it| seen_chunks.insert(*it))
             .collect()
     }
 
-    fn check_for_key(&self) -> Result<(), CommandError> {
-        if self.bytes() > SOURCE_BYTES_MAX || self.entries.len() > SOURCE_ENTRIES_MAX {
+    fn check_deploy_key_limits(&self) -> Result<(), CommandError> {
+        if self.total_bytes() > SOURCE_BYTES_MAX || self.entries.len() > SOURCE_ENTRIES_MAX {
             return Err(CommandError::refused(format!(
                 "the sources have {} in {} files and directories, and a build on another machine takes at most {} in {SOURCE_ENTRIES_MAX}. Let git ignore what the build does not need",
-                format_bytes(self.bytes()),
+                format_bytes(self.total_bytes()),
                 self.entries.len(),
                 format_bytes(SOURCE_BYTES_MAX)
             )));
@@ -80,7 +80,7 @@ impl FileList {
             .ok_or_else(|| CommandError::refused("the upload has no sources"))
     }
 
-    fn bytes(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         self.entries.iter().flat_map(|it| it.kind.chunks()).map(|it| u64::from(it.len)).sum()
     }
 }

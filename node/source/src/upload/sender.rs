@@ -25,7 +25,7 @@ const NOISE_BYTES_MAX: u64 = 1024 * 1024;
 /// Source that has been split into chunks, ready to send.
 pub struct Upload {
     list: FileList,
-    encoded: Vec<u8>,
+    encoded_list: Vec<u8>,
     /// File and offset of each chunk.
     locations: BTreeMap<ChunkRef, (PathBuf, u64)>,
 }
@@ -39,17 +39,20 @@ pub struct UploadStats {
 }
 
 impl Upload {
-    /// Reads and chunks the files of a source. Blocks.
+    /// Reads and chunks the files of a source. Does blocking I/O.
     pub fn from_source(source: &ReleaseSource) -> Result<Self, CommandError> {
-        let (root, file) =
+        let (root, empty_file) =
             (&source.path, || EntryKind::File { mode: 0o644, size: 0, chunks: Vec::new() });
-        let single = |name: &str, path: PathBuf| {
+        let single_file_entry = |name: &str, path: PathBuf| {
             Ok::<_, CommandError>((
-                ManifestEntry { path: name.parse().map_err(CommandError::error)?, kind: file() },
+                ManifestEntry {
+                    path: name.parse().map_err(CommandError::error)?,
+                    kind: empty_file(),
+                },
                 path,
             ))
         };
-        let listed = |exclusions: &Exclusions| {
+        let list_entries = |exclusions: &Exclusions| {
             let entries = baton_files::walk::list(root, &[], exclusions)
                 .map_err(CommandError::refused)?
                 .entries;
@@ -58,18 +61,18 @@ impl Upload {
             ))
         };
         let (kind, mut files) = match (root.is_dir(), source.is_commit) {
-            (false, _) => (UploadKind::File, vec![single("upload", root.clone())?]),
+            (false, _) => (UploadKind::File, vec![single_file_entry("upload", root.clone())?]),
             // No exclusions yet: `exclude` applies to the build's output.
-            (true, true) => (UploadKind::Sources, listed(&Exclusions::default())?),
+            (true, true) => (UploadKind::Sources, list_entries(&Exclusions::default())?),
             (true, false) => (
                 UploadKind::Directory,
-                listed(&Exclusions::load(root).map_err(CommandError::refused)?)?,
+                list_entries(&Exclusions::load(root).map_err(CommandError::refused)?)?,
             ),
         };
         if let Some(path) =
             definition::inherited_definition_path(root).filter(|_| kind == UploadKind::Directory)
         {
-            files.push(single(SERVICE_FILE, path)?);
+            files.push(single_file_entry(SERVICE_FILE, path)?);
         }
         let (mut entries, mut locations) = (Vec::new(), BTreeMap::new());
         for (mut entry, path) in files {
@@ -90,12 +93,12 @@ impl Upload {
             origin: source.origin.clone(),
             version: source.version.clone(),
         };
-        Ok(Self { encoded: codec::encode(&list), list, locations })
+        Ok(Self { encoded_list: codec::encode(&list), list, locations })
     }
 
     /// Returns the hash that identifies the upload on the server.
     pub fn id(&self) -> ChunkHash {
-        ChunkRef::from_bytes(&self.encoded).hash
+        ChunkRef::from_bytes(&self.encoded_list).hash
     }
 
     /// Returns the encoded file list in chunks, for a build that a deploy key requests.
@@ -103,7 +106,9 @@ impl Upload {
     /// # Errors
     /// The upload exceeds the limits for keys, or is not a source for a build.
     pub fn list_for_key(&self) -> Result<Vec<&[u8]>, CommandError> {
-        self.list.check_for_key().map(|()| self.encoded.chunks(ChunkParams::SMALL.max()).collect())
+        self.list
+            .check_deploy_key_limits()
+            .map(|()| self.encoded_list.chunks(ChunkParams::SMALL.max()).collect())
     }
 
     /// Returns each chunk of the files once.
@@ -112,7 +117,7 @@ impl Upload {
     }
 
     /// Sends the chunks that the server is missing, and calls `progress` with the bytes sent and
-    /// the bytes to send in total. Blocks.
+    /// the bytes to send in total. Does blocking I/O.
     ///
     /// # Errors
     /// The server has closed the connection, or a file has changed during the upload
@@ -124,7 +129,8 @@ impl Upload {
         progress: impl Fn(u64, u64),
     ) -> io::Result<UploadStats> {
         server.write_all(
-            &[&GREETING[..], &(self.encoded.len() as u64).to_be_bytes(), &self.encoded].concat(),
+            &[&GREETING[..], &(self.encoded_list.len() as u64).to_be_bytes(), &self.encoded_list]
+                .concat(),
         )?;
         server.flush()?;
         let chunks = self.list.chunks();
@@ -132,30 +138,31 @@ impl Upload {
             .take(NOISE_BYTES_MAX + chunks.len() as u64)
             .split(b'\n')
             .map_while(Result::ok);
-        let mut next = |start: &str| {
+        let mut read_response = |prefix: &str| {
             let rest =
-                responses.find_map(|line| line.strip_prefix(start.as_bytes()).map(<[u8]>::to_vec));
+                responses.find_map(|line| line.strip_prefix(prefix.as_bytes()).map(<[u8]>::to_vec));
             rest.ok_or(io::ErrorKind::UnexpectedEof)
         };
-        let missing = Vec::from_iter(
+        let missing_chunks = Vec::from_iter(
             chunks
                 .iter()
-                .zip(next(MISSING_PREFIX)?)
+                .zip(read_response(MISSING_PREFIX)?)
                 .filter(|(_, it)| *it == b'1')
                 .map(|(it, _)| it),
         );
-        let (new, mut done) = (missing.iter().map(|it| u64::from(it.len)).sum(), 0);
-        for chunk in missing {
+        let (missing_bytes, mut sent_bytes) =
+            (missing_chunks.iter().map(|it| u64::from(it.len)).sum(), 0);
+        for chunk in missing_chunks {
             server.write_all(&self.read(chunk)?)?;
-            done += u64::from(chunk.len);
-            progress(done, new);
+            sent_bytes += u64::from(chunk.len);
+            progress(sent_bytes, missing_bytes);
         }
         server.flush()?;
-        next(RECEIVED_LINE)?;
-        Ok(UploadStats { sent_bytes: new, total_bytes: self.list.bytes() })
+        read_response(RECEIVED_LINE)?;
+        Ok(UploadStats { sent_bytes: missing_bytes, total_bytes: self.list.total_bytes() })
     }
 
-    /// Reads a chunk from its file. Blocks.
+    /// Reads a chunk from its file. Does blocking I/O.
     pub fn read(&self, chunk: &ChunkRef) -> io::Result<Vec<u8>> {
         let (path, offset) = self.locations.get(chunk).ok_or(io::ErrorKind::NotFound)?;
         let mut bytes = vec![0; chunk.len as usize];

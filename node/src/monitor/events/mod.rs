@@ -34,8 +34,10 @@ struct EventLogState {
     #[serde(default)]
     problems: VecDeque<NumberedEvent>,
     /// Id of the newest event that was dropped.
-    forgotten: EventId,
-    /// State of the observer after it had detected exactly these events.
+    #[serde(rename = "forgotten")]
+    last_dropped: EventId,
+    /// State of the observer (which derives events from the cluster state) after it had detected
+    /// exactly these events.
     observer: Option<Observer>,
     /// For each notification destination, the last event that was sent or dropped.
     notified: BTreeMap<String, EventId>,
@@ -58,9 +60,9 @@ impl EventLog {
     /// error only loses the old events.
     pub(crate) fn open(directory: &Path) -> Self {
         let file = directory.join("events.json");
-        let read =
+        let read_result =
             FileAccess::Private.ensure_directory(directory).and_then(|()| std::fs::read(&file));
-        let mut state = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+        let mut state = read_result.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot read {}; earlier events are lost", file.display());
             }
@@ -80,12 +82,12 @@ impl EventLog {
     }
 
     /// Returns the events after `last`, oldest first.
-    pub(crate) fn after(&self, last: EventId) -> Vec<NumberedEvent> {
+    pub(crate) fn events_after(&self, last: EventId) -> Vec<NumberedEvent> {
         self.state.borrow().events.iter().filter(|it| it.id > last).cloned().collect()
     }
 
     /// Waits for the first event after `last`.
-    pub(crate) async fn next(&self, last: EventId) -> NumberedEvent {
+    pub(crate) async fn wait_for_next(&self, last: EventId) -> NumberedEvent {
         let mut state = self.state.subscribe();
         loop {
             if let Some(next) = state.borrow_and_update().events.iter().find(|it| it.id > last) {
@@ -97,7 +99,7 @@ impl EventLog {
 
     /// Returns whether a client that has seen `last` can no longer get all later events.
     pub(crate) fn has_gap_after(&self, last: EventId) -> bool {
-        last != EventId::default() && last < self.state.borrow().forgotten
+        last != EventId::default() && last < self.state.borrow().last_dropped
     }
 
     /// Returns the number of events of a kind since the daemon's start.
@@ -151,8 +153,8 @@ impl EventLog {
                 state.events.push_back(NumberedEvent { id: EventId(id), event });
             }
             let excess = state.events.len().saturating_sub(EVENTS_MAX);
-            state.forgotten =
-                state.events.drain(..excess).next_back().map_or(state.forgotten, |it| it.id);
+            state.last_dropped =
+                state.events.drain(..excess).next_back().map_or(state.last_dropped, |it| it.id);
         })
         .await;
     }
@@ -164,13 +166,15 @@ impl EventLog {
         let file = self.file.lock().await;
         let (mut state, path) = (self.state.borrow().clone(), file.clone());
         change(&mut state);
-        let mut stored = state.clone();
-        (stored.problems, stored.events) = stored.events.into_iter().partition(|numbered| {
-            matches!(numbered.event.kind, EventKind::Problem | EventKind::ProblemEnded)
-        });
-        let bytes = serde_json::to_vec(&stored).unwrap_or_default();
-        let written = tokio::task::spawn_blocking(move || write_atomically(&path, &bytes)).await;
-        if let Ok(Err(error)) = written {
+        let mut file_state = state.clone();
+        (file_state.problems, file_state.events) =
+            file_state.events.into_iter().partition(|numbered| {
+                matches!(numbered.event.kind, EventKind::Problem | EventKind::ProblemEnded)
+            });
+        let bytes = serde_json::to_vec(&file_state).unwrap_or_default();
+        let write_result =
+            tokio::task::spawn_blocking(move || write_atomically(&path, &bytes)).await;
+        if let Ok(Err(error)) = write_result {
             tracing::warn!(%error, "cannot store events; after a restart, some may come again");
         }
         self.state.send_replace(state);
@@ -199,10 +203,10 @@ mod tests {
         let seen = log.last_id();
         append(&log, 2).await;
         let log = EventLog::open(directory.path());
-        assert_eq!(log.after(seen).len(), 2);
+        assert_eq!(log.events_after(seen).len(), 2);
         assert!(!log.has_gap_after(seen));
         append(&log, EVENTS_MAX).await;
-        assert_eq!(log.after(seen).len(), EVENTS_MAX);
+        assert_eq!(log.events_after(seen).len(), EVENTS_MAX);
         assert!(log.has_gap_after(seen));
     }
 

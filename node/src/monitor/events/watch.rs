@@ -1,5 +1,5 @@
-//! Polls the cluster state and the presence of members, and records the events that the observer
-//! derives from them.
+//! Polls the cluster state and the reachability of members, and records the events that the
+//! [`Observer`] derives from changes in them.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -25,17 +25,19 @@ const QUERIES_PER_LOSS_TIMEOUT: u32 = 12;
 pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
     let mut observer = monitor.events.observer();
     let mut poller =
-        PresencePoller { last_query_at: Instant::ZERO, last_response_at: clock::now() };
+        ReachabilityPoller { last_query_at: Instant::ZERO, last_response_at: clock::now() };
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let (was_new, presence) = (observer.is_none(), poller.poll(&monitor, lost_after).await);
-        let observed = monitor.node.inspect(move |state, _| {
-            let events = observe(&mut observer, state, presence.as_ref(), lost_after);
+        let (is_new_observer, reachability) =
+            (observer.is_none(), poller.poll(&monitor, lost_after).await);
+        let observation = monitor.node.inspect(move |state, _| {
+            let events = observe(&mut observer, state, reachability.as_ref(), lost_after);
             (observer, events)
         });
-        let Some((observed, events)) = observed.await else { return };
-        observer = observed;
-        if let Some(observer) = observer.as_ref().filter(|_| was_new || !events.is_empty()) {
+        let Some((updated_observer, events)) = observation.await else { return };
+        observer = updated_observer;
+        if let Some(observer) = observer.as_ref().filter(|_| is_new_observer || !events.is_empty())
+        {
             monitor.events.append(Some(observer.clone()), events).await;
         }
     }
@@ -44,7 +46,7 @@ pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
 fn observe(
     observer: &mut Option<Observer>,
     state: &Node,
-    presence: Option<&MemberReachability>,
+    reachability: Option<&MemberReachability>,
     lost_after: Duration,
 ) -> Vec<MonitorEvent> {
     let (cluster, now) = (state.cluster(), clock::wall());
@@ -54,10 +56,10 @@ fn observe(
     }
     let observer = observer.get_or_insert_with(|| Observer::new(cluster, now));
     let mut events = observer.observe_log(cluster, now);
-    if let Some(presence) = presence {
+    if let Some(reachability) = reachability {
         events.extend(observer.observe_reachability(
             (cluster, state.id()),
-            presence,
+            reachability,
             lost_after,
             now,
         ));
@@ -66,12 +68,12 @@ fn observe(
 }
 
 /// Queries the leader for unreachable members.
-struct PresencePoller {
+struct ReachabilityPoller {
     last_query_at: Instant,
     last_response_at: Instant,
 }
 
-impl PresencePoller {
+impl ReachabilityPoller {
     /// Returns which members respond, if a query is due. Only voters and nodes with a listener send
     /// it, so that thousands of nodes do not load the leader for nothing.
     async fn poll(
@@ -87,16 +89,16 @@ impl PresencePoller {
         let snapshot = monitor.node.inspect(|state, now| {
             (state.cluster().is_voter(state.id()), LeaderQuery::unreachable_members(state, now))
         });
-        let (votes, local) = snapshot.await?;
-        if !votes && !monitor.events.has_listener.load(Relaxed) {
+        let (is_voter, local_outages) = snapshot.await?;
+        if !is_voter && !monitor.events.has_listener.load(Relaxed) {
             self.last_response_at = now;
             return None;
         }
-        let silent: Option<Vec<MemberOutage>> = match local {
+        let outages: Option<Vec<MemberOutage>> = match local_outages {
             None => monitor.node.query_leader(&LeaderQuery::Silent).await,
             local => local,
         };
-        let Some(silent) = silent else {
+        let Some(outages) = outages else {
             // During an upgrade, the leader may be too old to know this query.
             if monitor.node.query_leader::<IgnoredAny>(&LeaderQuery::Maintenance).await.is_some() {
                 self.last_response_at = now;
@@ -104,11 +106,11 @@ impl PresencePoller {
             let missing = monitor.node.inspect(|state, _| missing_voters(state)).await?;
             return Some(MemberReachability::NoLeader {
                 duration: now.since(self.last_response_at),
-                missing,
+                missing_voters: missing,
             });
         };
         self.last_response_at = now;
-        Some(MemberReachability::Known(silent))
+        Some(MemberReachability::Known(outages))
     }
 }
 

@@ -30,11 +30,11 @@ pub(super) async fn problems(
     for (group, members) in groups {
         let (balancer, mut faults) = if config.balancer.nginx.contains(group) {
             let faults_in_sample =
-                |sample: BalancerReading| faults(members, &sample.status, &BTreeMap::new());
+                |sample: BalancerReading| find_faults(members, &sample.status, &BTreeMap::new());
             (BalancerKind::Nginx, samples.remove(group).map(faults_in_sample).unwrap_or_default())
         } else {
             let (status, weights) = haproxy.inspect(group).await;
-            let mut faults = faults(members, &status, &weights);
+            let mut faults = find_faults(members, &status, &weights);
             add_addresses(haproxy, group, &mut faults).await;
             (BalancerKind::Haproxy, faults)
         };
@@ -42,11 +42,11 @@ pub(super) async fn problems(
         if let Some(upstream) = &upstream {
             add_ports(&upstream.list, &mut faults);
         }
-        let unfollowed = upstream
+        let server_list_problems = upstream
             .into_iter()
             .filter(|_| config.balancer.manages_backends)
             .flat_map(|it| it.problems);
-        let faults = unfollowed
+        let faults = server_list_problems
             .map(|(problem, fix)| BalancerFault::NotFollowed { problem, fix })
             .chain(faults);
         problems.extend(faults.map(|fault| BalancerProblem {
@@ -60,18 +60,21 @@ pub(super) async fn problems(
 
 /// Returns the warnings about the balancer's configuration that apply to their groups.
 pub(super) fn warnings(node: &Node) -> Vec<BalancerWarning> {
-    let all =
-        node.agent().remarks().iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
+    let all_warnings = node
+        .agent()
+        .config_warnings()
+        .iter()
+        .flat_map(|(name, group_warnings)| group_warnings.iter().map(move |it| (name, it)));
     let matters = |(name, warning): &(&GroupName, &BalancerConfigWarning)| {
         node.cluster().groups().get(*name).is_some_and(|group| warning.concerns(group))
     };
-    let view = |(name, warning): (&GroupName, &BalancerConfigWarning)| BalancerWarning {
+    let to_api_warning = |(name, warning): (&GroupName, &BalancerConfigWarning)| BalancerWarning {
         group: name.to_string(),
         problem: warning.problem.clone(),
         fix: warning.fix.clone(),
-        may_be_meant: !matches!(warning.effect, ConfigImpact::Harm | ConfigImpact::Unused),
+        may_be_meant: !matches!(warning.impact, ConfigImpact::Harm | ConfigImpact::Unused),
     };
-    all.filter(matters).map(view).collect()
+    all_warnings.filter(matters).map(to_api_warning).collect()
 }
 
 /// Adds the ports and the address from the server list to each fault about an unreachable agent.
@@ -80,9 +83,9 @@ fn add_ports(list: &ServerList, faults: &mut [BalancerFault]) {
         if let BalancerFault::AgentUnreachable { server, address, ports } = fault
             && let Some(entry) = server.parse().ok().and_then(|name| list.get(&name))
         {
-            let of_service =
+            let service_ports =
                 entry.ports.balanced_slots().filter_map(|slot| entry.ports.for_slot(slot));
-            *ports = entry.ports.agent_check.into_iter().chain(of_service).collect();
+            *ports = entry.ports.agent_check.into_iter().chain(service_ports).collect();
             *address = address.or(entry.ip);
         }
     }
@@ -102,7 +105,7 @@ async fn add_addresses(haproxy: &HaProxy, group: &GroupName, faults: &mut [Balan
     }
 }
 
-fn faults(
+fn find_faults(
     members: &BTreeSet<ServerName>,
     status: &BalancerStatus,
     weights: &BTreeMap<ServerName, u32>,
@@ -115,10 +118,10 @@ fn faults(
     };
     let fault = |name: &ServerName| {
         let server = name.to_string();
-        let Some(seen) = servers.get(name) else {
+        let Some(backend_server) = servers.get(name) else {
             return Some(BalancerFault::MissingServer { server });
         };
-        match (seen.agent, weights.get(name)) {
+        match (backend_server.agent_check, weights.get(name)) {
             (AgentCheckState::Missing, _) => Some(BalancerFault::NoAgentCheck { server }),
             (AgentCheckState::Unreachable, _) => {
                 (name.slot == Slot::First).then_some(BalancerFault::AgentUnreachable {
@@ -148,7 +151,7 @@ mod tests {
 
     #[test]
     fn only_the_first_fault_of_each_member_is_reported() {
-        let server = |agent| BackendServer { agent, ..BackendServer::up() };
+        let server = |agent| BackendServer { agent_check: agent, ..BackendServer::up() };
         let seen = BalancerStatus::Seen(BTreeMap::from([
             (name("web1"), server(AgentCheckState::Works)),
             (name("web2"), server(AgentCheckState::Works)),
@@ -159,7 +162,7 @@ mod tests {
         let weights = BTreeMap::from([(name("web1"), 100), (name("web2"), 1), (name("web3"), 1)]);
         let server = |text: &str| text.to_owned();
         assert_eq!(
-            faults(&members, &seen, &weights),
+            find_faults(&members, &seen, &weights),
             [
                 BalancerFault::Weight { server: server("web2"), weight: 1 },
                 BalancerFault::NoAgentCheck { server: server("web3") },
@@ -176,7 +179,7 @@ mod tests {
     #[test]
     fn unreadable_balancer_is_a_single_fault() {
         let status = BalancerStatus::Unreadable { reason: "no socket".to_owned() };
-        let faults = faults(&[name("web1"), name("web2")].into(), &status, &BTreeMap::new());
+        let faults = find_faults(&[name("web1"), name("web2")].into(), &status, &BTreeMap::new());
         assert_eq!(faults, [BalancerFault::Unreadable { reason: "no socket".to_owned() }]);
     }
 }

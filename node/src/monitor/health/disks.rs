@@ -24,14 +24,16 @@ const CHECKED_PATHS: [&str; 8] = [
 pub(super) fn usage(data_dir: &Path) -> Vec<Disk> {
     let device_of = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     let mut devices = BTreeSet::new();
-    let disk = |path: &Path| {
+    let measure_disk = |path: &Path| {
         let device = device_of(path).filter(|device| devices.insert(*device))?;
         let disk = rustix::fs::statvfs(path)
             .ok()
             .filter(|disk| !disk.f_flag.contains(StatVfsMountFlags::RDONLY))?;
-        let real = path.canonicalize().ok()?;
-        let mount =
-            real.ancestors().take_while(|ancestor| device_of(ancestor) == Some(device)).last()?;
+        let real_path = path.canonicalize().ok()?;
+        let mount = real_path
+            .ancestors()
+            .take_while(|ancestor| device_of(ancestor) == Some(device))
+            .last()?;
         Some(Disk {
             path: mount.display().to_string(),
             has_data: path == data_dir,
@@ -41,5 +43,5 @@ pub(super) fn usage(data_dir: &Path) -> Vec<Disk> {
             free_inodes: disk.f_favail,
         })
     };
-    [data_dir].into_iter().chain(CHECKED_PATHS.map(Path::new)).filter_map(disk).collect()
+    [data_dir].into_iter().chain(CHECKED_PATHS.map(Path::new)).filter_map(measure_disk).collect()
 }

@@ -64,15 +64,15 @@ pub(crate) fn decode_response(response: &[u8]) -> Option<NodeHealth> {
 pub(crate) fn nodes_to_check(node: &Node) -> Vec<(NodeId, String)> {
     let members = node.cluster().members();
     let neighbors = node.connected().chain([node.id()]).collect_set();
-    let queried = |id: &NodeId| members.len() <= FULL_MESH_MAX || neighbors.contains(id);
-    let queried = members.iter().filter(|(id, _)| queried(id));
-    queried.map(|(id, member)| (*id, member.name.to_string())).collect()
+    let is_queried = |id: &NodeId| members.len() <= FULL_MESH_MAX || neighbors.contains(id);
+    let queried_members = members.iter().filter(|(id, _)| is_queried(id));
+    queried_members.map(|(id, member)| (*id, member.name.to_string())).collect()
 }
 
 /// A self-check that has not run yet, with a copy of the node state that it needs.
 pub(crate) struct SelfCheck {
     /// The results that need no I/O.
-    partial: NodeHealth,
+    partial_health: NodeHealth,
     config: Arc<Config>,
     setup: setup::ExpectedSetup,
     scrub: Option<ScrubHandle>,
@@ -81,9 +81,10 @@ pub(crate) struct SelfCheck {
     all_groups: Vec<GroupName>,
     haproxy: HaProxy,
     samples: BTreeMap<GroupName, BalancerReading>,
-    adopted: Vec<GroupName>,
+    /// Groups whose service runs in a systemd unit that an admin wrote.
+    adopted_groups: Vec<GroupName>,
     /// Members of the groups whose balancer this node polls.
-    groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
+    balanced_servers: BTreeMap<GroupName, BTreeSet<ServerName>>,
 }
 
 impl SelfCheck {
@@ -96,22 +97,23 @@ impl SelfCheck {
     ) -> Self {
         let (cluster, local_id) = (node.cluster(), node.id());
         // In a large mesh, a node needs to reach the voters but few other members.
-        let needed = |id: &NodeId| {
+        let must_reach = |id: &NodeId| {
             *id != local_id && (cluster.members().len() <= FULL_MESH_MAX || cluster.is_voter(*id))
         };
         let targets = cluster.members().iter().filter(|(id, member)| {
-            needed(id)
+            must_reach(id)
                 && match dials {
                     DialTargets::All => true,
                     DialTargets::Only(names) => names.contains(member.name.as_str()),
                 }
         });
-        let unvisited = cluster.groups().iter().filter(|(_, group)| {
+        // Groups whose release allows no visit (baton's own test requests to the site).
+        let unvisited_groups = cluster.groups().iter().filter(|(_, group)| {
             let spec =
                 group.stable.and_then(|release| node.agent().release_manager().service(release));
             spec.is_some_and(|spec| spec.ready.pages_to_visit("/", true).is_none())
         });
-        let names = |group: &Group| {
+        let server_names = |group: &Group| {
             let members = group
                 .members
                 .iter()
@@ -132,7 +134,7 @@ impl SelfCheck {
             .iter()
             .filter(|(name, _)| config.balancer.groups().any(|(it, _)| it == *name));
         Self {
-            partial: NodeHealth {
+            partial_health: NodeHealth {
                 node: cluster
                     .members()
                     .get(&local_id)
@@ -144,7 +146,7 @@ impl SelfCheck {
                     .iter()
                     .map(baton_api::with_current_names)
                     .collect(),
-                unvisited: unvisited.map(|(name, _)| name.clone()).collect(),
+                unvisited: unvisited_groups.map(|(name, _)| name.clone()).collect(),
                 undelivered: state.notifier.failures(),
                 notification_errors: state.notifier.errors(),
                 nginx_faults: state.nginx_errors.borrow().clone(),
@@ -152,7 +154,7 @@ impl SelfCheck {
                 lacks_room: state
                     .disk_space
                     .get()
-                    .is_some_and(|room| room.full_disk_message().is_some()),
+                    .is_some_and(|disk_space| disk_space.full_disk_message().is_some()),
                 ..NodeHealth::default()
             },
             config: Arc::clone(config),
@@ -160,28 +162,30 @@ impl SelfCheck {
             scrub: state.scrub.get().cloned(),
             targets: targets.map(|(_, member)| DialTarget::from(member)).collect(),
             all_groups: cluster.groups().keys().cloned().collect(),
-            adopted: adopted.map(|(name, _)| name.clone()).collect(),
+            adopted_groups: adopted.map(|(name, _)| name.clone()).collect(),
             samples: node.agent().report(now).balancers,
             haproxy: HaProxy {
                 socket: config.balancer.haproxy.clone(),
                 backends: backends.clone(),
             },
-            groups: groups.map(|(name, group)| (name.clone(), names(group))).collect_map(),
+            balanced_servers: groups
+                .map(|(name, group)| (name.clone(), server_names(group)))
+                .collect_map(),
         }
     }
 
     /// Runs the check, and returns the encoded response.
     pub(crate) async fn run(self) -> Vec<u8> {
-        let reached = join_all(self.targets.iter().map(DialTarget::dial));
-        let (reached, balancer) = tokio::join!(
-            reached,
-            balancer::problems(&self.haproxy, &self.groups, self.samples, &self.config)
+        let dials = join_all(self.targets.iter().map(DialTarget::dial));
+        let (dial_failures, balancer_problems) = tokio::join!(
+            dials,
+            balancer::problems(&self.haproxy, &self.balanced_servers, self.samples, &self.config)
         );
         let disk = rustix::fs::statvfs(&self.config.data_dir).ok();
         // A unit stays adopted if an admin only deletes it from `node.toml`.
-        let (mounted, mut adopted) = (systemd::drop_in::mounted_links(), self.adopted);
+        let (mounted_links, mut adopted) = (systemd::drop_in::mounted_links(), self.adopted_groups);
         for group in &self.all_groups {
-            if mounted.contains(&current_link(&self.config.data_dir, group))
+            if mounted_links.contains(&current_link(&self.config.data_dir, group))
                 && !adopted.contains(group)
             {
                 adopted.push(group.clone());
@@ -189,15 +193,15 @@ impl SelfCheck {
         }
         let config = Arc::clone(&self.config);
         let variables = tokio::task::spawn_blocking(move || {
-            let all = config
+            let problems_by_group = config
                 .groups
                 .keys()
                 .map(|group| (group.clone(), PreflightFacts::env_file_problems(&config, group)));
-            all.filter(|(_, problems)| !problems.is_empty()).collect_map()
+            problems_by_group.filter(|(_, problems)| !problems.is_empty()).collect_map()
         });
         let (config, groups, setup, scrub) =
             (Arc::clone(&self.config), self.all_groups.clone(), self.setup, self.scrub);
-        let compared = tokio::task::spawn_blocking(move || {
+        let comparison = tokio::task::spawn_blocking(move || {
             (
                 setup.drift(),
                 setup.stopped_sites(),
@@ -206,7 +210,7 @@ impl SelfCheck {
             )
         });
         let (drift, stopped_sites, local_setup, differing_files) =
-            compared.await.unwrap_or_default();
+            comparison.await.unwrap_or_default();
         let health = NodeHealth {
             drift,
             stopped_sites,
@@ -222,33 +226,33 @@ impl SelfCheck {
                 .iter()
                 .map(if_addrs::Interface::ip)
                 .collect(),
-            unreachable: reached.into_iter().flatten().collect(),
-            balancer,
+            unreachable: dial_failures.into_iter().flatten().collect(),
+            balancer: balancer_problems,
             followers: follower_state::load(&self.config.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
             adopted,
             disks: disks::usage(&self.config.data_dir),
             reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink(),
             stopped_followers: self.all_groups.into_iter().filter(has_stopped_follower).collect(),
-            ..self.partial
+            ..self.partial_health
         };
         serde_json::to_vec(&SelfCheckResponse { at_ms: wall_ms(), health }).unwrap_or_default()
     }
 }
 
 fn damaged_releases(node: &Node) -> BTreeMap<String, String> {
-    let library = node.agent().release_manager();
-    let damaged = library.headers().filter_map(|(signed, header)| {
-        let damage = library.damage(signed.id()).filter(|_| library.is_damaged(signed.id()))?;
+    let releases = node.agent().release_manager();
+    let damaged = releases.headers().filter_map(|(signed, header)| {
+        let damage = releases.damage(signed.id()).filter(|_| releases.is_damaged(signed.id()))?;
         Some((format!("{} {}", header.service, header.version), damage.to_owned()))
     });
     damaged.collect_map()
 }
 
-/// Blocks.
+/// Does blocking I/O.
 fn differing_files(scrub: &ScrubHandle) -> Vec<DifferingFile> {
-    let all = scrub.differing_files().into_iter();
-    all.map(|(group, path)| DifferingFile { path: path.display().to_string(), group }).collect()
+    let files = scrub.differing_files().into_iter();
+    files.map(|(group, path)| DifferingFile { path: path.display().to_string(), group }).collect()
 }
 
 fn has_stopped_follower(group: &GroupName) -> bool {
@@ -264,7 +268,7 @@ fn unready_services(node: &Node, now: Instant, config: &Config) -> Vec<ServicePr
     let cluster = node.cluster();
     let was_ready = |group: &GroupName| {
         let member = cluster.groups().get(group).and_then(|group| group.members.get(&node.id()));
-        member.is_some_and(|member| member.standing != MemberState::New)
+        member.is_some_and(|member| member.state != MemberState::New)
     };
     let problem = |(group, service): (GroupName, ServiceReport)| {
         let is_dead = matches!(service.condition, ServiceCondition::Dead { .. });

@@ -29,7 +29,7 @@ struct ExpectedGroup {
     needs_certbot: bool,
     /// The group's config snippets, if this server can read them.
     snippets: Option<ConfigSnippets>,
-    parts: BTreeSet<SnippetTarget>,
+    snippet_targets: BTreeSet<SnippetTarget>,
     site: SiteSettings,
     hops: Vec<NginxHop>,
 }
@@ -37,25 +37,25 @@ struct ExpectedGroup {
 impl ExpectedSetup {
     pub(super) fn new(node: &Node, config: &Config) -> Self {
         let (cluster, local_id) = (node.cluster(), node.id());
-        let relevant = cluster.groups().iter().filter(|(_, group)| {
+        let local_groups = cluster.groups().iter().filter(|(_, group)| {
             group.members.contains_key(&local_id) || group.lists_balancer(local_id)
         });
-        let groups = relevant.map(|(name, group)| {
+        let groups = local_groups.map(|(name, group)| {
             let definition = group.settings.definition.as_ref();
             let domains = definition
                 .and_then(|definition| definition.domains.as_ref())
                 .filter(|_| group.lists_balancer(local_id));
-            let local =
+            let provisioned_kind =
                 config.groups.get(name).and_then(baton_service::settings_support::provisioned_kind);
             let expected = ExpectedGroup {
                 kind: definition
                     .and_then(|definition| definition.layout.kind)
-                    .filter(|kind| local == Some(*kind)),
+                    .filter(|kind| provisioned_kind == Some(*kind)),
                 needs_certbot: domains.is_some_and(|domains| {
                     !domains.names.is_empty() && !domains.has_own_certificate
                 }),
                 snippets: node.snippets(name),
-                parts: group.snippet_targets(local_id),
+                snippet_targets: group.snippet_targets(local_id),
                 site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
                 hops: definition
                     .map(|definition| {
@@ -68,29 +68,29 @@ impl ExpectedSetup {
             };
             (name.clone(), expected)
         });
-        let named = config
+        let configured_groups = config
             .groups
             .keys()
             .chain(config.builds.keys())
             .chain(config.balancer.groups().map(|(name, _)| name));
         Self {
             groups: groups.collect_map(),
-            removed: named
+            removed: configured_groups
                 .filter(|name| cluster.check_joinable(name, local_id).is_err())
                 .cloned()
                 .collect_set(),
         }
     }
 
-    /// Returns what is missing or differs for each group. Blocks.
+    /// Returns what is missing or differs for each group. Does blocking I/O.
     pub(super) fn drift(&self) -> BTreeMap<GroupName, Vec<String>> {
-        let all =
+        let drift_by_group =
             self.groups.iter().map(|(group, expected)| (group.clone(), expected.drift(group)));
-        all.filter(|(_, names)| !names.is_empty()).collect_map()
+        drift_by_group.filter(|(_, names)| !names.is_empty()).collect_map()
     }
 
     /// Returns the groups whose files nginx should serve while nginx is not running. They have no
-    /// probe, so nothing else would show that. Blocks.
+    /// probe, so nothing else would show that. Does blocking I/O.
     pub(super) fn stopped_sites(&self) -> Vec<GroupName> {
         let sites = self
             .groups
@@ -100,9 +100,9 @@ impl ExpectedSetup {
         if sites.is_empty() || is_nginx_running() { Vec::new() } else { sites }
     }
 
-    /// Blocks.
+    /// Returns the settings that exist only on this server's disk. Does blocking I/O.
     pub(super) fn local_setup(&self, config: &Config, all_groups: &[GroupName]) -> LocalSetup {
-        let lines = self.groups.iter().filter_map(|(group, expected)| {
+        let local_only_snippets = self.groups.iter().filter_map(|(group, expected)| {
             let stored = expected.snippets.as_ref()?;
             let paths = Vec::from_iter(
                 snippet_files::read_local(group)
@@ -119,7 +119,7 @@ impl ExpectedSetup {
                 .into_iter()
                 .map(|state| (state.group, state.arguments))
                 .collect_map(),
-            lines: lines.collect_map(),
+            lines: local_only_snippets.collect_map(),
             removed_groups: self.removed.iter().cloned().collect(),
         }
     }
@@ -147,20 +147,28 @@ impl ExpectedGroup {
         let php = (is_php && site::php_fpm().is_none()).then_some("php-fpm");
         let files =
             [is_site.then(|| site::nginx_file(group)), is_php.then(|| site::pool_file(group))];
-        let lines = self.snippets.iter().filter(|lines| !lines.0.is_empty()).flat_map(|lines| {
-            [
-                snippet_files::differing_paths(group, &lines.for_targets(&self.parts)),
-                snippet_files::obsolete_paths(group, lines),
-            ]
-            .concat()
-        });
-        let settings = self
+        let snippet_paths =
+            self.snippets.iter().filter(|snippets| !snippets.0.is_empty()).flat_map(|snippets| {
+                [
+                    snippet_files::differing_paths(
+                        group,
+                        &snippets.for_targets(&self.snippet_targets),
+                    ),
+                    snippet_files::obsolete_paths(group, snippets),
+                ]
+                .concat()
+            });
+        let outdated_settings_files = self
             .hops
             .iter()
             .flat_map(|hop| hop.outdated_files(group, &self.site))
             .map(|(path, _)| path);
-        let files =
-            files.into_iter().flatten().filter(|file| !file.exists()).chain(lines).chain(settings);
+        let files = files
+            .into_iter()
+            .flatten()
+            .filter(|file| !file.exists())
+            .chain(snippet_paths)
+            .chain(outdated_settings_files);
         binaries
             .chain(php)
             .map(str::to_owned)

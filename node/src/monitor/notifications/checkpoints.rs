@@ -11,7 +11,7 @@ use baton_api::monitoring::EventId;
 pub(super) struct Checkpoints {
     monitor: Monitor,
     destination: String,
-    open: Mutex<BTreeSet<EventId>>,
+    positions: Mutex<BTreeSet<EventId>>,
 }
 
 impl Checkpoints {
@@ -19,7 +19,7 @@ impl Checkpoints {
     pub(super) async fn new(monitor: &Monitor, destination: &str, position: EventId) -> Self {
         monitor.events.set_last_notified(destination, position).await;
         let open = Mutex::new(BTreeSet::from([position]));
-        Self { monitor: monitor.clone(), destination: destination.to_owned(), open }
+        Self { monitor: monitor.clone(), destination: destination.to_owned(), positions: open }
     }
 
     pub(super) fn open(&self, position: EventId) {
@@ -29,11 +29,11 @@ impl Checkpoints {
     /// Records that the event after `position` is sent or dropped.
     pub(super) async fn close(&self, position: EventId) {
         self.lock().remove(&position);
-        let first = self.lock().first().copied().unwrap_or(position);
-        self.monitor.events.set_last_notified(&self.destination, first).await;
+        let lowest = self.lock().first().copied().unwrap_or(position);
+        self.monitor.events.set_last_notified(&self.destination, lowest).await;
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<EventId>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.positions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

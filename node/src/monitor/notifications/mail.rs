@@ -34,7 +34,7 @@ impl Mail {
             {
                 self.attempt(server).await
             }
-            sent => sent,
+            result => result,
         }
     }
 
@@ -52,24 +52,24 @@ pub(super) async fn send(
     config: &EmailConfig,
     message: &NotificationMessage<'_>,
 ) -> Result<(), DeliveryError> {
-    let address = |text: &String| {
+    let parse_address = |text: &String| {
         text.trim_matches(['<', '>']).parse::<Address>().map_err(|error| format!("{text}: {error}"))
     };
-    let to = config.to.iter().map(address).collect::<Result<_, _>>()?;
+    let to = config.to.iter().map(parse_address).collect::<Result<_, _>>()?;
     let envelope =
-        Envelope::new(Some(address(&config.from)?), to).map_err(|error| error.to_string())?;
+        Envelope::new(Some(parse_address(&config.from)?), to).map_err(|error| error.to_string())?;
     let (text, (server, login)) = (message.email(config), transport(config)?);
     let mail = Mail { envelope, text, login };
-    let mut sent = mail.deliver(server.clone()).await;
-    if let Err(error) = &sent
+    let mut result = mail.deliver(server.clone()).await;
+    if let Err(error) = &result
         && !needs_tls(config)
         && !can_connect(server.clone()).await
         && can_connect(server.clone().tls(Tls::None)).await
     {
         tracing::warn!(error = root_cause(error), "STARTTLS fails, so the mail is not encrypted");
-        sent = mail.deliver(server.tls(Tls::None)).await;
+        result = mail.deliver(server.tls(Tls::None)).await;
     }
-    sent.map_err(|error| {
+    result.map_err(|error| {
         let kind = match (error.is_permanent(), error.status().map(u16::from)) {
             // These codes concern the connection or the login, not the message. A retry can
             // succeed, for example with a new password file.
@@ -98,11 +98,11 @@ fn transport(
     let url = Url::parse(&config.server).map_err(|error| format!("smtp: {error}"))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let (tls, port) = match (url.scheme(), needs_tls(config)) {
-        ("smtps", _) => (Tls::Wrapper(tls(host, true)?), 465),
-        (_, true) => (Tls::Required(tls(host, true)?), 25),
+        ("smtps", _) => (Tls::Wrapper(tls_parameters(host, true)?), 465),
+        (_, true) => (Tls::Required(tls_parameters(host, true)?), 25),
         // As between mail servers, any certificate is better than no encryption. Many relays have
         // only a self-signed one.
-        (_, false) => (Tls::Opportunistic(tls(host, false)?), 25),
+        (_, false) => (Tls::Opportunistic(tls_parameters(host, false)?), 25),
     };
     // Mail servers reject a client that calls itself localhost, so use the host name. A path in the
     // URL overrides it.
@@ -112,7 +112,7 @@ fn transport(
         .port(url.port().unwrap_or(port))
         .tls(tls)
         .hello_name(ClientId::Domain(name.unwrap_or(hostname)));
-    let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let (user, password) = match (&config.login, url.password()) {
         (Some((user, path)), _) => {
             let password = std::fs::File::open(path)
@@ -120,13 +120,13 @@ fn transport(
                 .map_err(|error| format!("{}: {error}", path.display()))?;
             (user.clone(), password)
         }
-        (None, Some(password)) => (decoded(url.username()), decoded(password)),
+        (None, Some(password)) => (decode(url.username()), decode(password)),
         (None, None) => return Ok((transport, None)),
     };
     Ok((transport, Some(Credentials::new(user, password))))
 }
 
-fn tls(host: &str, is_verified: bool) -> Result<TlsParameters, String> {
+fn tls_parameters(host: &str, is_verified: bool) -> Result<TlsParameters, String> {
     // One certificate that cannot be parsed must not invalidate all the others.
     let is_usable = |certificate: &CertificateDer<'static>| {
         RootCertStore::empty().add(certificate.clone()).is_ok()

@@ -40,9 +40,9 @@ impl NotificationMessage<'_> {
         let escape = |text: &str| {
             text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('`', "'")
         };
-        let sign = if self.event.kind.needs_attention() { ":warning: " } else { "" };
+        let warning_icon = if self.event.kind.needs_attention() { ":warning: " } else { "" };
         let detail = self.event.detail.as_ref().map(|it| format!("\n```\n{}\n```", escape(it)));
-        json!({"text": format!("{sign}{}{}", escape(&self.title()), detail.unwrap_or_default())})
+        json!({"text": format!("{warning_icon}{}{}", escape(&self.title()), detail.unwrap_or_default())})
     }
 
     fn for_teams(&self) -> Value {
@@ -95,6 +95,7 @@ fn encode_header(text: &str) -> String {
     let word = |part: &[char]| {
         format!("=?utf-8?B?{}?=", BASE64.encode(String::from_iter(part).as_bytes()))
     };
+    // Eleven characters have at most 44 bytes, so the word fits even in Base64.
     characters.chunks(11).map(word).collect::<Vec<_>>().join("\r\n ")
 }
 

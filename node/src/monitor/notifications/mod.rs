@@ -117,11 +117,11 @@ impl Notifier {
         let now = clock::wall();
         let summary = format!("{user} is testing this destination");
         let event = MonitorEvent::new(EventKind::Test, &clock::wall_ms().to_string(), now, summary);
-        let trial = async |destination: Destination<'_>| {
+        let test_destination = async |destination: Destination<'_>| {
             let error = self.attempt(monitor, destination, &event).await.err().map(|it| it.reason);
             NotificationTestResult { destination: destination.0.clone(), error }
         };
-        join_all(self.destinations.iter().map(trial)).await
+        join_all(self.destinations.iter().map(test_destination)).await
     }
 
     async fn run_destination(
@@ -130,27 +130,27 @@ impl Notifier {
         destination @ (name, config): Destination<'_>,
     ) {
         monitor.events.register_listener();
-        let (started, mut last) = (Instant::now(), monitor.events.last_notified(name));
-        let checkpoints = Arc::new(Checkpoints::new(monitor, name, last).await);
+        let (started, mut last_event_id) = (Instant::now(), monitor.events.last_notified(name));
+        let checkpoints = Arc::new(Checkpoints::new(monitor, name, last_event_id).await);
         let mut retries = JoinSet::new();
         loop {
-            let next = monitor.events.next(last).await;
-            checkpoints.open(next.id);
-            let checkpoint = std::mem::replace(&mut last, next.id);
+            let next_event = monitor.events.wait_for_next(last_event_id).await;
+            checkpoints.open(next_event.id);
+            let checkpoint = std::mem::replace(&mut last_event_id, next_event.id);
             // An event's time comes from the leader's clock. Only a node that is catching up can
             // have detected an old event.
-            let since = if started.elapsed() < CATCH_UP_DURATION {
-                next.event.at
+            let event_time = if started.elapsed() < CATCH_UP_DURATION {
+                next_event.event.at
             } else {
-                next.id.detected_at()
+                next_event.id.detected_at()
             };
-            let is_done = if !config.events.contains(&next.event.kind) {
+            let is_done = if !config.events.contains(&next_event.event.kind) {
                 true
-            } else if clock::wall().0.saturating_sub(since.0) > EVENT_TTL_SECS {
-                log_dropped(name, &next.event, "it is too old");
+            } else if clock::wall().0.saturating_sub(event_time.0) > EVENT_TTL_SECS {
+                log_dropped(name, &next_event.event, "it is too old");
                 true
             } else {
-                self.deliver(monitor, destination, &next.event, IN_ORDER_FAILURES_MAX).await
+                self.deliver(monitor, destination, &next_event.event, IN_ORDER_FAILURES_MAX).await
             };
             if is_done {
                 checkpoints.close(checkpoint).await;
@@ -161,7 +161,7 @@ impl Notifier {
             }
             let (notifier, monitor, checkpoints) =
                 (self.clone(), monitor.clone(), Arc::clone(&checkpoints));
-            let (name, config, event) = (name.clone(), config.clone(), next.event.clone());
+            let (name, config, event) = (name.clone(), config.clone(), next_event.event.clone());
             retries.spawn(async move {
                 notifier.deliver(&monitor, (&name, &config), &event, usize::MAX).await;
                 checkpoints.close(checkpoint).await;
@@ -179,10 +179,10 @@ impl Notifier {
         max_failures: usize,
     ) -> bool {
         let id = NotificationId::new(&destination.1.channel.identity(), &event.key);
-        let (mut retry, mut failures) = (RETRY_BACKOFF, 0);
+        let (mut backoff, mut failures) = (RETRY_BACKOFF, 0);
         let attempts = async {
             while wait_for_claim(monitor, id, event.kind).await {
-                let Err(DeliveryError { reason: why, kind }) =
+                let Err(DeliveryError { reason: error_text, kind }) =
                     self.attempt(monitor, destination, event).await
                 else {
                     monitor.claim(NotificationClaim::Sent(id)).await;
@@ -190,7 +190,7 @@ impl Notifier {
                 };
                 tracing::warn!(
                     destination = destination.0,
-                    error = why,
+                    error = error_text,
                     "cannot send a notification"
                 );
                 match kind {
@@ -207,7 +207,7 @@ impl Notifier {
                 } else if failures >= max_failures {
                     return false;
                 }
-                sleep(retry.fail()).await;
+                sleep(backoff.fail()).await;
             }
             // Another node has got through, so the destination works again.
             if let Some(deliveries) = self.deliveries().get_mut(destination.0) {
@@ -227,26 +227,25 @@ impl Notifier {
         (name, config): Destination<'_>,
         event: &MonitorEvent,
     ) -> Result<(), DeliveryError> {
-        let message = monitor.node.inspect(|notifier, _| {
-            let mesh =
-                notifier.cluster().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
-            (mesh, notifier.cluster().node_name(notifier.id()))
+        let names = monitor.node.inspect(|state, _| {
+            let mesh = state.cluster().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
+            (mesh, state.cluster().node_name(state.id()))
         });
-        let (mesh, sender) = message.await.ok_or_else(|| "the node is shutting down".to_owned())?;
+        let (mesh, sender) = names.await.ok_or_else(|| "the node is shutting down".to_owned())?;
         let message = NotificationMessage { mesh, sender, event };
-        let sent = timeout(SEND_TIMEOUT, send::send(&config.channel, &message)).await;
+        let result = timeout(SEND_TIMEOUT, send::send(&config.channel, &message)).await;
         let kind = match config.channel {
             NotificationChannel::Command(_) => DeliveryErrorKind::Failed,
             _ => DeliveryErrorKind::Unreachable,
         };
-        let late =
+        let timeout_error =
             |_| Err(DeliveryError { reason: format!("no answer within {SEND_TIMEOUT:?}"), kind });
-        let sent = sent.unwrap_or_else(late);
+        let result = result.unwrap_or_else(timeout_error);
         if let Some(deliveries) = self.deliveries().get_mut(name) {
-            *(if sent.is_ok() { &mut deliveries.sent } else { &mut deliveries.failed }) += 1;
-            deliveries.error = sent.as_ref().err().map(|it| it.reason.clone());
+            *(if result.is_ok() { &mut deliveries.sent } else { &mut deliveries.failed }) += 1;
+            deliveries.error = result.as_ref().err().map(|it| it.reason.clone());
         }
-        sent
+        result
     }
 }
 

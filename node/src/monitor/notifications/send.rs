@@ -62,8 +62,10 @@ async fn post_webhook(
 /// Returns the body if it is an error code like Slack's `channel_is_archived`. Any other text could
 /// contain the secret URL.
 fn safe_reason(body: &str) -> Option<&str> {
-    let is_word = |text: &&str| text.bytes().all(|it| it.is_ascii_lowercase() || it == b'_');
-    Some(body.trim()).filter(|text| (1..=REASON_BYTES_MAX).contains(&text.len())).filter(is_word)
+    let is_error_code = |text: &&str| text.bytes().all(|it| it.is_ascii_lowercase() || it == b'_');
+    Some(body.trim())
+        .filter(|text| (1..=REASON_BYTES_MAX).contains(&text.len()))
+        .filter(is_error_code)
 }
 
 async fn run_command(
@@ -83,12 +85,12 @@ async fn run_command(
         .await
         .map_err(|error| format!("{program}: {error}"))?;
     // Everybody in the mesh can read the error, and the output may contain a secret.
-    let failed = || {
-        let why = format!(
+    let exit_error = || {
+        let message_text = format!(
             "{program} has ended with {}; its output is in journalctl -u baton",
             output.status
         );
-        DeliveryError { reason: why, kind: DeliveryErrorKind::Failed }
+        DeliveryError { reason: message_text, kind: DeliveryErrorKind::Failed }
     };
-    output.status.success().then_some(()).ok_or_else(failed)
+    output.status.success().then_some(()).ok_or_else(exit_error)
 }

@@ -17,13 +17,13 @@ pub const UNREADABLE: &str = "unreadable";
 /// report it. If the balancer's site is down too, that problem gets the same fix.
 pub fn merge_duplicates(problems: &mut Vec<Problem>) {
     let mut fixes = BTreeMap::new();
-    problems.retain(|finding| {
-        let key = (finding.group.clone(), finding.servers.clone());
-        finding.topic != UNREADABLE
+    problems.retain(|problem| {
+        let key = (problem.group.clone(), problem.servers.clone());
+        problem.topic != UNREADABLE
             || (!fixes.contains_key(&key)
-                && fixes.insert(key, finding.fixes.first().cloned()).is_none())
+                && fixes.insert(key, problem.fixes.first().cloned()).is_none())
     });
-    for site in problems.iter_mut().filter(|finding| finding.kind == ProblemKind::Site) {
+    for site in problems.iter_mut().filter(|problem| problem.kind == ProblemKind::Site) {
         let fix = fixes.get(&(site.group.clone(), site.servers.clone())).cloned().flatten();
         site.fixes.splice(..0, fix);
     }
@@ -33,8 +33,8 @@ pub fn merge_duplicates(problems: &mut Vec<Problem>) {
 pub fn check(observations: &Observations) -> Vec<Problem> {
     let nodes = observations.health.nodes.iter();
     let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
-    let findings = problems.filter(|(_, it)| !is_consequence(observations, it));
-    findings
+    let root_problems = problems.filter(|(_, it)| !is_consequence(observations, it));
+    root_problems
         .map(|(node, problem)| to_problem(observations, node, problem))
         .chain(config_warnings(observations, false))
         .collect()
@@ -61,38 +61,38 @@ pub fn config_warnings(
 /// Explains why a server is out of service, if its service is ready and HAProxy's own check has
 /// taken it down.
 pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Problem> {
-    let edit = format!(
+    let edit_advice = format!(
         "on {}, correct the check in haproxy.cfg, or remove it. If HAProxy cannot connect, open the service's port on {server}",
         group.watchers.join(", ")
     );
-    let writes = group.watchers.iter().map(|balancer| {
+    let apply_fixes = group.watchers.iter().map(|balancer| {
         Fix::apply_haproxy(&group.name).on(balancer).hint("after a change of its address")
     });
-    let finding =
+    let problem =
         ProblemKind::Balancer.for_server(server, format!("the service is ready, but {reason}"));
     legacy_text::fails_check(reason).then(|| {
-        finding
+        problem
             .in_group(&group.name)
             .with_topic("check")
-            .with_fix(Fix::manual(edit))
-            .with_fixes(writes)
+            .with_fix(Fix::manual(edit_advice))
+            .with_fixes(apply_fixes)
     })
 }
 
 /// Reports the faults that nginx has logged.
 pub fn nginx_faults(observations: &Observations) -> Vec<Problem> {
-    let all = observations
+    let faults = observations
         .health
         .nodes
         .iter()
         .flat_map(|node| node.nginx_faults.iter().map(move |fault| (&node.node, fault)));
-    let findings = all.map(|(server, (group, message))| {
+    let problems = faults.map(|(server, (group, message))| {
         ProblemKind::Nginx
             .for_group(group.as_str(), format!("nginx on {server} fails requests: {message}"))
             .on_server(server)
             .with_fix(Fix::logs(group).hint("for its lines"))
     });
-    findings.collect()
+    problems.collect()
 }
 
 /// Warns of backends whose own HTTP check would take all servers out in a shared failure.
@@ -103,7 +103,7 @@ pub fn http_checks(observations: &Observations) -> impl Iterator<Item = String> 
 
 /// Reports each server that is a group's only balancer and is rebooted by a timer.
 pub fn reboots(observations: &Observations) -> Vec<Problem> {
-    let finding = |node: &String| {
+    let reboot_problem = |node: &String| {
         let outage = observations.status.outage_without(node)?;
         let problem = format!("baton-reboot.timer reboots this server at night. {outage}");
         let fix = Fix::disable_unit("baton-reboot.timer")
@@ -116,7 +116,7 @@ pub fn reboots(observations: &Observations) -> Vec<Problem> {
         .nodes
         .iter()
         .filter(|node| node.reboots_by_timer)
-        .filter_map(|node| finding(&node.node))
+        .filter_map(|node| reboot_problem(&node.node))
         .collect()
 }
 
@@ -147,32 +147,34 @@ fn to_problem(
         BalancerKind::Haproxy => Fix::apply_haproxy(group).on(node),
         BalancerKind::Nginx => Fix::apply_nginx(group).on(node),
     };
-    let (program, unit) = (balancer.name(), balancer.name().to_lowercase());
-    let write = vec![command.clone()];
-    let (problem, fix) = match fault {
+    let (balancer_name, unit) = (balancer.name(), balancer.name().to_lowercase());
+    let apply_fixes = vec![command.clone()];
+    let (problem, all_fixes) = match fault {
         BalancerFault::Unreadable { reason } => (
             format!("the backend of group {group} cannot be read: {reason}"),
             vec![Fix::start_unit(unit).on(node), command.hint("if it runs")],
         ),
-        BalancerFault::MissingServer { server } => {
-            (format!("{program} sends nothing to {server}, which is in group {group}"), write)
-        }
+        BalancerFault::MissingServer { server } => (
+            format!("{balancer_name} sends nothing to {server}, which is in group {group}"),
+            apply_fixes,
+        ),
         BalancerFault::NoAgentCheck { server } => (
             format!(
                 "the line of server {server} has no agent-check, so HAProxy sends to it during a drain"
             ),
-            write,
+            apply_fixes,
         ),
         BalancerFault::AgentUnreachable { server, address, ports } => {
-            match address.and_then(|it| Some((it, observations.actual_addresses(server, it)?))) {
-                Some((old, new)) => (
+            match address.and_then(|ip| Some((ip, observations.actual_addresses(server, ip)?))) {
+                Some((stale_ip, actual_ips)) => (
                     format!(
-                        "{server} has changed its address: {program} has {old}, and the server has {new}"
+                        "{server} has changed its address: {balancer_name} has {stale_ip}, and the server has {actual_ips}"
                     ),
-                    write,
+                    apply_fixes,
                 ),
                 None => {
-                    let at = address.map(|it| format!(" at {it}")).unwrap_or_default();
+                    let address_suffix = address.map(|it| format!(" at {it}")).unwrap_or_default();
+                    // 7401 is the default port of the agent-check.
                     let ports = if ports.is_empty() {
                         "7401".to_owned()
                     } else {
@@ -183,7 +185,12 @@ fn to_problem(
                         (*balancer == BalancerKind::Haproxy)
                             .then(|| Fix::allow_haproxy().on(node).hint("with SELinux")),
                     );
-                    (format!("{program} cannot connect to the agent-check of {server}{at}"), fixes)
+                    (
+                        format!(
+                            "{balancer_name} cannot connect to the agent-check of {server}{address_suffix}"
+                        ),
+                        fixes,
+                    )
                 }
             }
         }
@@ -192,7 +199,7 @@ fn to_problem(
             format!(
                 "the line of server {server} has weight {weight}: the agent-check needs weight 100"
             ),
-            write,
+            apply_fixes,
         ),
     };
     let (topic, server) = match fault {
@@ -212,7 +219,7 @@ fn to_problem(
         .in_group(group)
         .on_server(server)
         .with_topic(topic)
-        .with_fixes(fix)
+        .with_fixes(all_fixes)
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use baton_base::collect::CollectTree as _;
 
 /// Reports servers that do not respond, and ports that are closed in one or both directions.
 pub fn check(observations: &Observations) -> Vec<Problem> {
-    let failed = observations.health.nodes.iter().flat_map(|node| &node.unreachable);
-    let names = failed.map(|it| &it.node).chain(&observations.health.silent);
+    let failed_dials = observations.health.nodes.iter().flat_map(|node| &node.unreachable);
+    let names = failed_dials.map(|it| &it.node).chain(&observations.health.silent);
     let names = names.map(String::as_str).collect_set();
     names.into_iter().map(|name| diagnose(observations, name)).collect()
 }
@@ -25,21 +25,21 @@ pub(super) fn unexplained(observations: &Observations, causes: &[Problem]) -> Ve
                 .iter()
                 .any(|cause| cause.kind == ProblemKind::Silent && cause.servers == [server])
     };
-    let silent = observations.status.silent.iter().flatten().map(String::as_str);
-    let silent = Vec::from_iter(silent.filter(|server| !is_explained(server)));
+    let silent_servers = observations.status.silent.iter().flatten().map(String::as_str);
+    let silent_servers = Vec::from_iter(silent_servers.filter(|server| !is_explained(server)));
     let unreachable = observations.status.unreachable.iter().filter(|failed| {
         !failed
             .node
             .as_deref()
-            .is_some_and(|server| is_explained(server) || silent.contains(&server))
+            .is_some_and(|server| is_explained(server) || silent_servers.contains(&server))
     });
     let unreachable = unreachable
         .take(LISTED_NAMES_MAX)
         .map(|failed| ProblemKind::Silent.with_message(failed).with_topic(&failed.address));
-    let all = (!silent.is_empty()).then(|| {
-        ProblemKind::Silent.with_message(format!("no answer from {}", list_names(&silent)))
+    let summary = (!silent_servers.is_empty()).then(|| {
+        ProblemKind::Silent.with_message(format!("no answer from {}", list_names(&silent_servers)))
     });
-    all.into_iter().chain(unreachable).map(|problem| problem.with_fix(Fix::doctor())).collect()
+    summary.into_iter().chain(unreachable).map(|problem| problem.with_fix(Fix::doctor())).collect()
 }
 
 fn diagnose(observations: &Observations, name: &str) -> Problem {
@@ -48,26 +48,26 @@ fn diagnose(observations: &Observations, name: &str) -> Problem {
         Some((from.node.as_str(), failed))
     });
     let attempts: Vec<_> = attempts.collect();
-    let from: Vec<_> = attempts.iter().map(|(from, _)| *from).collect();
-    let open = |failed: &UnreachableMember| {
-        let at = failed.address.parse::<std::net::SocketAddr>().ok().map(|it| it.ip());
+    let dialers: Vec<_> = attempts.iter().map(|(from, _)| *from).collect();
+    let open_port_fixes = |failed: &UnreachableMember| {
+        let ip = failed.address.parse::<std::net::SocketAddr>().ok().map(|it| it.ip());
         observations.firewall_fixes(
             name,
-            at,
+            ip,
             failed.address.rsplit(':').next().unwrap_or_default(),
-            &from,
+            &dialers,
         )
     };
     let self_check = observations.health.nodes.iter().find(|node| node.node == name);
     match (self_check, attempts.as_slice()) {
-        (Some(health), [(_, first), ..]) => {
-            let announced = first.address.parse::<std::net::SocketAddr>().ok();
-            if let Some(current) =
-                announced.and_then(|it| observations.actual_addresses(name, it.ip()))
+        (Some(health), [(_, failed_dial), ..]) => {
+            let announced = failed_dial.address.parse::<std::net::SocketAddr>().ok();
+            if let Some(actual_addresses) =
+                announced.and_then(|address| observations.actual_addresses(name, address.ip()))
             {
                 let problem = format!(
-                    "the others know it at {}, and do not reach it there. Its address is {current}",
-                    first.address
+                    "the others know it at {}, and do not reach it there. Its address is {actual_addresses}",
+                    failed_dial.address
                 );
                 return ProblemKind::Connection
                     .for_server(name, problem)
@@ -76,15 +76,20 @@ fn diagnose(observations: &Observations, name: &str) -> Problem {
                             .on(name)
                             .hint("correct or remove `advertise` in node.toml; then"),
                     )
-                    .with_fix(Fix::manual(format!("behind NAT, forward {}", port(first))));
+                    .with_fix(Fix::manual(format!("behind NAT, forward {}", port(failed_dial))));
             }
             let connects_back = |from: &&str| health.unreachable.iter().all(|it| it.node != *from);
             ProblemKind::Connection
                 .for_server(
                     name,
-                    describe_closed_port(name, &from, first, from.iter().any(connects_back)),
+                    describe_closed_port(
+                        name,
+                        &dialers,
+                        failed_dial,
+                        dialers.iter().any(connects_back),
+                    ),
                 )
-                .with_fixes(open(first))
+                .with_fixes(open_port_fixes(failed_dial))
         }
         (None, attempts) if attempts.iter().any(|(_, it)| it.failure == DialFailure::Refused) => {
             ProblemKind::Silent
@@ -96,9 +101,9 @@ fn diagnose(observations: &Observations, name: &str) -> Problem {
                     Fix::replace_server(name).hint("after the loss of its disk"),
                 ])
         }
-        (None, [(_, first), ..]) => {
+        (None, [(_, failed_dial), ..]) => {
             let problem =
-                format!("the server is off, or a firewall is in the way of {}", port(first));
+                format!("the server is off, or a firewall is in the way of {}", port(failed_dial));
             let recover = Fix::recover().hint(format!("if {name} is lost for good, and had the mesh's key as the founding server does, first"));
             ProblemKind::Silent
                 .for_server(name, problem)
@@ -106,7 +111,9 @@ fn diagnose(observations: &Observations, name: &str) -> Problem {
                 .with_fix(Fix::manual(format!(
                     "start {name}, or open that port to the other servers"
                 )))
-                .with_fixes(observations.status.node.as_ref().map(|here| recover.on(here)))
+                .with_fixes(
+                    observations.status.node.as_ref().map(|local_name| recover.on(local_name)),
+                )
                 .with_fix(Fix::replace_server(name).hint("for a new machine"))
         }
         (_, []) => ProblemKind::Silent
@@ -117,11 +124,11 @@ fn diagnose(observations: &Observations, name: &str) -> Problem {
 
 fn describe_closed_port(
     name: &str,
-    from: &[&str],
+    dialers: &[&str],
     failed: &UnreachableMember,
     one_way: bool,
 ) -> String {
-    let (from, port) = (from.join(" and "), port(failed));
+    let (from, port) = (dialers.join(" and "), port(failed));
     let reason = match &failed.failure {
         DialFailure::Refused => "connection refused",
         DialFailure::NoAnswer => "no answer",

@@ -20,18 +20,19 @@ const INODES_FREE_MIN: u64 = 1_000;
 
 /// Reports disks that are full or nearly full.
 pub fn check(observations: &Observations) -> Vec<Problem> {
-    let of_server = |node: &NodeHealth| {
+    let server_problems = |node: &NodeHealth| {
         // An older daemon reports only one disk, without its size.
-        let only = node.disk_free_bytes.filter(|_| node.disks.is_empty()).map(|free_bytes| Disk {
-            path: "/".to_owned(),
-            has_data: true,
-            bytes: 4 * DISK_FREE_MIN,
-            free_bytes,
-            inodes: 4 * INODES_FREE_MIN,
-            free_inodes: node.disk_free_inodes.unwrap_or(u64::MAX),
-        });
+        let legacy_disk =
+            node.disk_free_bytes.filter(|_| node.disks.is_empty()).map(|free_bytes| Disk {
+                path: "/".to_owned(),
+                has_data: true,
+                bytes: 4 * DISK_FREE_MIN,
+                free_bytes,
+                inodes: 4 * INODES_FREE_MIN,
+                free_inodes: node.disk_free_inodes.unwrap_or(u64::MAX),
+            });
         let mut problems = Vec::from_iter(
-            node.disks.iter().chain(&only).filter_map(|disk| disk_problem(&node.node, disk)),
+            node.disks.iter().chain(&legacy_disk).filter_map(|disk| disk_problem(&node.node, disk)),
         );
         if problems.is_empty() && node.lacks_room {
             problems.push(
@@ -41,12 +42,15 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
         }
         problems
     };
-    observations.health.nodes.iter().flat_map(of_server).collect()
+    observations.health.nodes.iter().flat_map(server_problems).collect()
 }
 
 fn disk_problem(server: &str, disk: &Disk) -> Option<Problem> {
     let Disk { path, free_inodes, .. } = disk;
+    // A disk without the data directory may be small, so its threshold is at most a tenth of its
+    // size.
     let threshold = if disk.has_data { DISK_FREE_MIN } else { DISK_FREE_MIN.min(disk.bytes / 10) };
+    // The suggested commands list what takes more than 2% of the disk.
     let (state, fix) = if *free_inodes < INODES_FREE_MIN.min(disk.inodes / 4) {
         (
             format!("running out of inodes: {free_inodes} are free"),

@@ -1,5 +1,5 @@
-//! The checks of `baton doctor`: it applies the rules to fresh self-checks and site visits, and
-//! does not wait for a second check to confirm a problem.
+//! The checks of `baton doctor`: it applies the rules to fresh self-checks and site visits (baton's
+//! own test requests), and does not wait for a second check to confirm a problem.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,11 +24,13 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 #[serde(default)]
 pub struct DoctorReport {
     /// Whether there is no problem.
-    pub well: bool,
+    #[serde(rename = "well")]
+    pub is_healthy: bool,
     /// The problems, as `baton status` reports them.
     pub problems: Vec<Problem>,
     /// The same problems, rendered as text.
-    pub findings: Vec<RenderedProblem>,
+    #[serde(rename = "findings")]
+    pub rendered_problems: Vec<RenderedProblem>,
     /// Limits of what baton can see or do here. These are not problems.
     pub advice: Vec<String>,
     /// Front page of each group that has a release, through each of its balancers.
@@ -75,9 +77,10 @@ impl RenderedProblem {
 
 impl DoctorReport {
     pub fn add(&mut self, problems: Vec<Problem>, reader: &ShellContext) {
-        self.findings.extend(problems.iter().map(|problem| RenderedProblem::new(problem, reader)));
+        self.rendered_problems
+            .extend(problems.iter().map(|problem| RenderedProblem::new(problem, reader)));
         self.problems.extend(problems);
-        self.well = self.findings.is_empty();
+        self.is_healthy = self.rendered_problems.is_empty();
     }
 }
 
@@ -91,14 +94,14 @@ impl Observations {
     /// Like [`Self::collect`], but if a majority responds, waits for it to elect a leader. The
     /// advice for a lost quorum would do harm in that case.
     async fn collect_after_election(client: &ApiClient) -> Result<Self, CommandError> {
-        let until = Instant::now() + ELECTION_TIMEOUT;
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
         loop {
-            let is_last = Instant::now() >= until;
+            let is_past_deadline = Instant::now() >= deadline;
             let observations = Self::collect(client).await?;
             let MeshStatus { leader, voters, .. } = &observations.status;
-            let responding =
+            let responding_voters =
                 voters.iter().filter(|it| !observations.health.silent.contains(it)).count();
-            if leader.is_some() || responding * 2 <= voters.len() || is_last {
+            if leader.is_some() || responding_voters * 2 <= voters.len() || is_past_deadline {
                 return Ok(observations);
             }
             tokio::time::sleep(ELECTION_TIMEOUT / 10).await;
@@ -111,15 +114,15 @@ pub async fn diagnose(
     context: &ClientContext,
     reader: &ShellContext,
 ) -> Result<DoctorReport, CommandError> {
-    let mut result = DoctorReport::default();
-    result.add(local::check(&context.data_dir), reader);
+    let mut report = DoctorReport::default();
+    report.add(local::check(&context.data_dir), reader);
     if let Some(problem) = local::check_daemon(context)? {
-        result.add(vec![problem], reader);
-        return Ok(result);
+        report.add(vec![problem], reader);
+        return Ok(report);
     }
     let mut observations = Observations::collect_after_election(&context.client).await?;
-    result.sites = visit_sites(&context.client, &observations.status).await;
-    for (group, views) in &result.sites {
+    report.sites = visit_sites(&context.client, &observations.status).await;
+    for (group, views) in &report.sites {
         observations.status.sites.entry(group.clone()).or_default().views.clone_from(views);
     }
     let mut problems = Problem::merge_similar(observations.find_problems(|_| true));
@@ -128,19 +131,19 @@ pub async fn diagnose(
             .status
             .problems
             .iter()
-            .find(|known| known.id() == problem.id())
-            .and_then(|known| known.since);
+            .find(|earlier_problem| earlier_problem.id() == problem.id())
+            .and_then(|earlier_problem| earlier_problem.since);
     }
-    result.add(problems, reader);
-    result.advice.extend(observations.status.caveats());
-    result.advice.extend(balancer::http_checks(&observations));
-    result.advice.extend(
+    report.add(problems, reader);
+    report.advice.extend(observations.status.caveats());
+    report.advice.extend(balancer::http_checks(&observations));
+    report.advice.extend(
         balancer::config_warnings(&observations, true)
             .map(|warning| RenderedProblem::new(&warning, reader).to_text()),
     );
-    result.advice.extend(servers::unclear_variables(&observations));
-    result.advice.extend(servers::unprotected_web_pages(&observations));
-    Ok(result)
+    report.advice.extend(servers::unclear_variables(&observations));
+    report.advice.extend(servers::unprotected_web_pages(&observations));
+    Ok(report)
 }
 
 async fn visit_sites(client: &ApiClient, status: &MeshStatus) -> BTreeMap<String, Vec<SiteView>> {

@@ -8,14 +8,15 @@ use baton_rollout::cluster::settings::consistency::Inconsistency;
 use super::Observations;
 
 pub fn check(observations: &Observations) -> Vec<Problem> {
-    let all =
+    let drifts =
         observations.health.nodes.iter().flat_map(|server| {
             server.drift.iter().map(|(group, names)| (&server.node, group, names))
         });
-    let serving = all.filter(|(server, group, _)| {
+    // A new server that is held back from traffic gets `held_back_problem` instead.
+    let serving_drifts = drifts.filter(|(server, group, _)| {
         observations.status.group(group).is_some_and(|view| !view.held.contains_key(*server))
     });
-    let problems = serving.map(|(server, group, names)| {
+    let problems = serving_drifts.map(|(server, group, names)| {
         ProblemKind::Drift
             .for_group(
                 group.as_str(),
@@ -42,9 +43,13 @@ pub fn held_back_problem(group: &str, server: &str, missing: &Inconsistency) -> 
     };
     let problem =
         format!("the new server {server} gets no users, because it is {}", missing.describe());
-    let separate = matches!(missing, Inconsistency::Files(_))
+    let separate_files_fix = matches!(missing, Inconsistency::Files(_))
         .then(|| Fix::separate_files(group).hint("if each server is meant to have its own files"));
-    let fixes = [Some(fix), separate, Some(Fix::serve_as_is(server, group).hint("to do without"))];
+    let fixes = [
+        Some(fix),
+        separate_files_fix,
+        Some(Fix::serve_as_is(server, group).hint("to do without")),
+    ];
     Some(
         ProblemKind::Drift
             .for_group(group, problem)

@@ -6,9 +6,9 @@ use baton_api::fix::Fix;
 use baton_api::health::{FollowerState, LostFollower, follower_unit};
 use baton_api::problems::{Problem, ProblemKind};
 
-/// Reports followers that cannot deploy the latest push or release, or that have waited for a long
-/// time.
-pub fn blocked(observations: &Observations) -> Vec<Problem> {
+/// Reports followers (running `baton follow` commands) that cannot deploy the latest push or
+/// release, or that have waited for a long time.
+pub fn check_blocked(observations: &Observations) -> Vec<Problem> {
     let problem = |(server, state): (&str, &FollowerState)| {
         let FollowerState { group, obstacle, waits, is_held_up, .. } = state;
         let reason = obstacle.as_ref().or(waits.as_ref().filter(|_| *is_held_up))?;
@@ -27,13 +27,13 @@ pub fn blocked(observations: &Observations) -> Vec<Problem> {
 }
 
 /// Reports followers that are not running, or whose server is gone.
-pub fn stopped_or_lost(observations: &Observations) -> Vec<Problem> {
-    let stopped = observations
+pub fn check_stopped_or_lost(observations: &Observations) -> Vec<Problem> {
+    let stopped_followers = observations
         .health
         .nodes
         .iter()
         .flat_map(|node| node.stopped_followers.iter().map(move |group| (&node.node, group)));
-    let stopped = stopped.map(|(server, group)| {
+    let stopped_problems = stopped_followers.map(|(server, group)| {
         let unit = follower_unit(group);
         ProblemKind::Follower
             .for_server(server, format!("deploys no push to {group}, because {unit} does not run"))
@@ -46,21 +46,21 @@ pub fn stopped_or_lost(observations: &Observations) -> Vec<Problem> {
     });
     let followers =
         || observations.per_server(&observations.status.followers, |node| &node.followers);
-    let gone = observations
+    let lost_followers = observations
         .status
         .lost_followers
         .iter()
         .filter(|lost| followers().all(|(_, state)| state.group != lost.state.group));
-    stopped.chain(gone.map(lost_problem)).collect()
+    stopped_problems.chain(lost_followers.map(lost_problem)).collect()
 }
 
 fn lost_problem(LostFollower { server, state, successor }: &LostFollower) -> Problem {
     let FollowerState { group, source, arguments, .. } = state;
-    let follow = Fix::follow(group, arguments.first().map_or("SOURCE", String::as_str))
+    let follow_fix = Fix::follow(group, arguments.first().map_or("SOURCE", String::as_str))
         .with_options(arguments.iter().skip(1).cloned());
-    let follow = match successor {
-        Some(successor) => follow.on(successor),
-        None => follow.hint("on a server that has a key to deploy"),
+    let follow_fix = match successor {
+        Some(successor) => follow_fix.on(successor),
+        None => follow_fix.hint("on a server that has a key to deploy"),
     };
     ProblemKind::Follower
         .for_group(
@@ -70,7 +70,7 @@ fn lost_problem(LostFollower { server, state, successor }: &LostFollower) -> Pro
             ),
         )
         .with_fixes([
-            follow,
+            follow_fix,
             Fix::manual("if that is meant, the next deployment ends this problem"),
         ])
 }

@@ -15,7 +15,7 @@ use baton_api::view::{
 /// Failed requests of the last minute are a problem, even without an alarm, if they reach both this
 /// share and this count.
 const FAILED_SHARE_MIN: f64 = 0.1;
-const FAILED_MIN: u64 = 10;
+const FAILED_COUNT_MIN: u64 = 10;
 
 pub fn check(observations: &Observations) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -63,13 +63,14 @@ pub fn restart_fixes(group: &GroupView) -> Vec<Fix> {
 fn singleton_worker_problem(observations: &Observations, group: &GroupView) -> Option<Problem> {
     let OnceWorkersView { server, placement } =
         group.once.as_ref().filter(|_| group.maintenance().is_none())?;
-    let finding = |text: &str| ProblemKind::Worker.for_group(&group.name, text).with_topic("once");
+    let worker_problem =
+        |text: &str| ProblemKind::Worker.for_group(&group.name, text).with_topic("once");
     match (placement, server) {
 (Placement::Stranded, Some(server)) if !observations.is_expected_absent(server) || group.serving > Some(0) => Some(
-finding(&format!("the workers with once may run nowhere, because {server} has them and does not answer"))
+worker_problem(&format!("the workers with once may run nowhere, because {server} has them and does not answer"))
 .with_fix(Fix::server_off(server).hint("only if that machine is powered off")),
 ),
-(Placement::Nowhere, _) => Some(finding("the workers with once may run nowhere, because no server is ready").with_fix(Fix::logs(&group.name).hint("for the cause"))),
+(Placement::Nowhere, _) => Some(worker_problem("the workers with once may run nowhere, because no server is ready").with_fix(Fix::logs(&group.name).hint("for the cause"))),
 _ => None,
 }
 }
@@ -87,7 +88,7 @@ fn traffic_problems(group: &GroupView) -> Vec<Problem> {
         .and_then(|traffic| traffic.requests);
     if let Some(count) = requests.filter(|count| {
         problems.is_empty()
-            && count.failed >= FAILED_MIN
+            && count.failed >= FAILED_COUNT_MIN
             && count.failure_rate() >= FAILED_SHARE_MIN
     }) {
         let problem = format!("{count} requests to {version} failed in the last minute");
@@ -98,14 +99,15 @@ fn traffic_problems(group: &GroupView) -> Vec<Problem> {
         );
     }
     if !group.stale.is_empty() {
-        let quarantined = group.stale.iter().find(|server| group.quarantined.contains(server));
-        let finding = ProblemKind::Release.for_group(
+        let quarantined_server =
+            group.stale.iter().find(|server| group.quarantined.contains(server));
+        let stale_problem = ProblemKind::Release.for_group(
             name,
             format!("users get another release than {version} on {}", list_names(&group.stale)),
         );
         problems.push(
-            finding
-                .with_fixes(quarantined.map(|server| Fix::end_quarantine(server, name)))
+            stale_problem
+                .with_fixes(quarantined_server.map(|server| Fix::end_quarantine(server, name)))
                 .with_fix(Fix::deploy(version, name).hint("if that lasts")),
         );
     }
@@ -129,7 +131,7 @@ fn server_problems(observations: &Observations, group: &GroupView) -> Vec<Proble
                 .on_server(server)
                 .with_fixes(fixes),
             // The problem about the unreadable balancer covers these servers.
-            Some(why) if group.front.unread.iter().any(|(_, reason)| reason == why) => continue,
+            Some(cause) if group.front.unread.iter().any(|(_, reason)| reason == cause) => continue,
             Some(reason) => balancer::failed_check(group, server, reason).unwrap_or_else(|| {
                 ProblemKind::Service
                     .for_group(name, format!("{server} is out of service: {reason}"))
@@ -163,22 +165,19 @@ fn server_problems(observations: &Observations, group: &GroupView) -> Vec<Proble
             .on_server(server)
             .with_fix(Fix::unadopt(name).on(server).hint("to end that"))
     }));
-    let worker = |text: &str| {
+    let worker_problem = |text: &str| {
         ProblemKind::Worker.for_group(name, text).with_fix(Fix::logs(name).hint("for the cause"))
     };
-    problems.extend(
-        group
-            .worker_failures
-            .iter()
-            .map(|(server, reason)| worker(&format!("on {server}, {reason}")).on_server(server)),
-    );
+    problems.extend(group.worker_failures.iter().map(|(server, reason)| {
+        worker_problem(&format!("on {server}, {reason}")).on_server(server)
+    }));
     // An older leader sends only preformatted messages.
     problems.extend(
         group
             .failed_workers
             .iter()
             .filter(|_| group.worker_failures.is_empty())
-            .map(|text| worker(text)),
+            .map(|text| worker_problem(text)),
     );
     problems.extend(
         group
@@ -198,36 +197,37 @@ fn server_problems(observations: &Observations, group: &GroupView) -> Vec<Proble
 }
 
 fn balancer_problems(observations: &Observations, group: &GroupView) -> Vec<Problem> {
-    let (name, front) = (&group.name, &group.front);
-    let unread = front.unread.iter().filter(|(server, _)| !observations.is_expected_absent(server));
-    let mut problems = Vec::from_iter(unread.map(|(server, reason)| {
+    let (name, frontend) = (&group.name, &group.front);
+    let unreadable_balancers =
+        frontend.unread.iter().filter(|(server, _)| !observations.is_expected_absent(server));
+    let mut problems = Vec::from_iter(unreadable_balancers.map(|(server, reason)| {
         ProblemKind::Balancer
             .for_group(name, reason)
             .on_server(server)
             .with_topic(balancer::UNREADABLE)
     }));
     if let Some(server) =
-        front.off.iter().chain(&front.lost).next().filter(|_| group.watchers.is_empty())
+        frontend.off.iter().chain(&frontend.lost).next().filter(|_| group.watchers.is_empty())
     {
-        let other = front
+        let drop_balancer_fix = frontend
             .off
             .is_empty()
             .then(|| Fix::drop_balancer(name).hint(format!("if another balancer sends to {name}")));
-        let finding = ProblemKind::Balancer.with_message(format!(
+        let lost_problem = ProblemKind::Balancer.with_message(format!(
             "{name} has lost its balancer {server}, so users may not reach it"
         ));
         problems.push(
-            finding
+            lost_problem
                 .in_group(name)
                 .with_topic("lost")
                 .with_fix(Fix::replace_server(server).hint("for a new machine"))
-                .with_fixes(other),
+                .with_fixes(drop_balancer_fix),
         );
     }
-    if front.is_https && !front.lacking_proxies.is_empty() {
+    if frontend.is_https && !frontend.lacking_proxies.is_empty() {
         let problem = format!(
             "the service on {} does not trust each balancer yet, so gunicorn and uvicorn take HTTPS for HTTP, and logins can fail",
-            list_names(&front.lacking_proxies)
+            list_names(&frontend.lacking_proxies)
         );
         problems.push(
             ProblemKind::Balancer
@@ -236,7 +236,7 @@ fn balancer_problems(observations: &Observations, group: &GroupView) -> Vec<Prob
                 .with_fixes(restart_fixes(group)),
         );
     }
-    let certificates = front.certificates.iter().filter_map(|certificate| {
+    let certificates = frontend.certificates.iter().filter_map(|certificate| {
         let problem = format!("on {}, {}", certificate.balancer, certificate.problem.as_ref()?);
         Some(
             ProblemKind::Certificate
@@ -276,8 +276,8 @@ pub fn legacy_site_problem(group: &GroupView, harm: &str) -> Option<Problem> {
 
 fn state_problems(group: &GroupView) -> Vec<Problem> {
     let name = &group.name;
-    let untrusted = group.version.iter().zip(&group.untrusted);
-    let untrusted = untrusted.map(|(version, reason)| {
+    let untrusted_releases = group.version.iter().zip(&group.untrusted);
+    let untrusted_problems = untrusted_releases.map(|(version, reason)| {
         ProblemKind::Release
             .with_message(format!("{name} runs {version}: {reason}"))
             .in_group(name)
@@ -288,13 +288,14 @@ fn state_problems(group: &GroupView) -> Vec<Problem> {
         .iter()
         .take(LISTED_NAMES_MAX)
         .map(|text| ProblemKind::Job.for_group(name, first_line(text)));
+    // A permit lets one server be out of service, and the cap limits the open permits of a group.
     let permits = group.orphaned_permits.iter().map(|(permit, server)| {
         ProblemKind::Permit
             .for_group(name, format!("{server} was removed, and its permit still uses up the cap"))
             .with_topic(permit)
             .with_fix(Fix::override_permit(permit).hint("once it is powered off"))
     });
-    untrusted.chain(jobs).chain(permits).collect()
+    untrusted_problems.chain(jobs).chain(permits).collect()
 }
 
 fn rollout_problem(group: &GroupView, rollout: &RolloutView) -> Option<Problem> {
@@ -313,10 +314,10 @@ fn rollout_problem(group: &GroupView, rollout: &RolloutView) -> Option<Problem> 
             )
         }
         RolloutState::Aborted if !group.other_versions.is_empty() => {
-            let finding = ProblemKind::Rollout
+            let problem = ProblemKind::Rollout
                 .with_message(format!("{name} runs several versions, as the {title} was aborted"));
             Some(
-                finding
+                problem
                     .in_group(name)
                     .with_fix(Fix::roll_back(name).hint("deploy a release, or go back")),
             )

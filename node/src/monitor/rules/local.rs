@@ -24,13 +24,13 @@ struct FilePermissions {
 
 /// Reports files with the wrong owner or mode, for example after a restore from a backup.
 pub fn check(data_dir: &Path) -> Vec<Problem> {
-    let access = |path: &Path| {
+    let permissions_of = |path: &Path| {
         let file = std::fs::metadata(path).ok()?;
         Some(FilePermissions { owner: file.uid(), mode: file.mode() })
     };
-    let Some(directory) = access(data_dir) else { return Vec::new() };
+    let Some(directory) = permissions_of(data_dir) else { return Vec::new() };
     let files = PRIVATE_FILES.iter().map(|name| data_dir.join(name));
-    let files = files.filter_map(|path| Some((access(&path)?, path)));
+    let files = files.filter_map(|path| Some((permissions_of(&path)?, path)));
     files.filter_map(|(file, path)| check_file(directory, file, &path)).collect()
 }
 
@@ -61,8 +61,8 @@ pub fn check_daemon(context: &ClientContext) -> Result<Option<Problem>, CommandE
             "only the user of the daemon may do this: sudo baton doctor. On a laptop, name the servers: baton connect USER@SERVER",
         ));
     }
-    let (problem, fix) = match context.data_dir.join("mesh").exists() {
-        true if is_full(&context.data_dir) => (
+    let (problem, fixes) = match context.data_dir.join("mesh").exists() {
+        true if is_disk_full(&context.data_dir) => (
             "the daemon does not run, and the disk of its data directory is full",
             vec![Fix::manual("make room there; the daemon then starts by itself")],
         ),
@@ -77,10 +77,10 @@ pub fn check_daemon(context: &ClientContext) -> Result<Option<Problem>, CommandE
             )],
         ),
     };
-    Ok(Some(ProblemKind::Daemon.for_server("this server", problem).with_fixes(fix)))
+    Ok(Some(ProblemKind::Daemon.for_server("this server", problem).with_fixes(fixes)))
 }
 
-fn is_full(directory: &Path) -> bool {
+fn is_disk_full(directory: &Path) -> bool {
     rustix::fs::statvfs(directory)
         .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_BELOW_BYTES)
 }

@@ -5,7 +5,7 @@ use super::Observations;
 use baton_api::problems::{Problem, ProblemKind, Severity};
 
 impl Observations {
-    /// Whether the data to check the earlier `finding` is missing, or one of the `present` problems
+    /// Whether the data to check the earlier `problem` is missing, or one of the `current` problems
     /// hides it.
     pub(in crate::monitor) fn is_masked(&self, problem: &Problem, current: &[Problem]) -> bool {
         if problem.servers.iter().any(|server| self.is_absent(server)) {
@@ -24,9 +24,11 @@ impl Observations {
             }
             ProblemKind::Site if current.iter().all(|other| other.id() != problem.id()) => {
                 let record = self.status.sites.get(&group.name);
-                let is_worse = |other: &Problem| {
+                let is_critical_in_group = |other: &Problem| {
                     other.group == problem.group && other.severity == Severity::Critical
                 };
+                // The site is visited (gets baton's own test requests) through each balancer, and
+                // one of those results is missing.
                 let lacks_visit = record.is_some_and(|record| {
                     let is_unreported = |server: &String| {
                         group.watchers.contains(server)
@@ -37,7 +39,7 @@ impl Observations {
                     };
                     !record.is_off && problem.servers.iter().any(is_unreported)
                 });
-                lacks_visit || current.iter().any(is_worse)
+                lacks_visit || current.iter().any(is_critical_in_group)
             }
             _ => false,
         }

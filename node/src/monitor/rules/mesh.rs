@@ -1,4 +1,4 @@
-//! Rules for the mesh as a whole: membership, quorum, levels, copied servers and failed
+//! Rules for the mesh as a whole: membership, quorum, feature levels, copied servers and failed
 //! maintenance.
 
 use super::Observations;
@@ -7,7 +7,7 @@ use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::{MaintenanceState, MeshStatus};
 
 /// Explains why this server is in no mesh. All other problems follow from that.
-pub fn membership(status: &MeshStatus) -> Problem {
+pub fn membership_problem(status: &MeshStatus) -> Problem {
     ProblemKind::Membership.for_server("this server", status.describe_pending_join()).with_fix(
         Fix::new_token()
             .hint("open tcp/7400 on the servers of the mesh; for a new token, run there"),
@@ -16,12 +16,12 @@ pub fn membership(status: &MeshStatus) -> Problem {
 
 pub fn check(observations: &Observations) -> Vec<Problem> {
     let status = &observations.status;
-    let levels = status
+    let level_problems = status
         .level
         .iter()
         .flat_map(|level| level.problems())
         .map(|text| ProblemKind::Level.with_message(text));
-    let copies = status.there_twice.iter().flatten().map(|name| {
+    let copy_problems = status.there_twice.iter().flatten().map(|name| {
         ProblemKind::Copy
             .for_server(name, "runs twice, from a copied or restored disk, and gets no permit")
             .with_fix(Fix::disable_unit("baton").hint("on the copy"))
@@ -29,30 +29,30 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
                 "then delete /var/lib/baton there. The original takes its place again by itself",
             ))
     });
-    let failed = status
+    let failed_maintenance = status
         .maintenance
         .iter()
         .filter(|maintenance| maintenance.state == MaintenanceState::Failed);
-    let failed = failed.map(|maintenance| {
+    let maintenance_problems = failed_maintenance.map(|maintenance| {
         ProblemKind::Maintenance.with_message(maintenance).on_server(&maintenance.node)
     });
-    quorum(observations)
+    quorum_problem(observations)
         .into_iter()
-        .chain(voters(status))
-        .chain(levels)
-        .chain(copies)
-        .chain(failed)
+        .chain(voters_problem(status))
+        .chain(level_problems)
+        .chain(copy_problems)
+        .chain(maintenance_problems)
         .collect()
 }
 
-fn quorum(observations: &Observations) -> Option<Problem> {
+fn quorum_problem(observations: &Observations) -> Option<Problem> {
     let status = &observations.status;
-    let silent = Vec::from_iter(
+    let silent_voters = Vec::from_iter(
         status.voters.iter().filter(|name| observations.health.silent.contains(name)),
     );
     // The status still names a lost leader for a few seconds. A self-check may predate the return
     // of a server.
-    if silent.len() <= status.voters_to_spare || status.connected >= status.members {
+    if silent_voters.len() <= status.voters_to_spare || status.connected >= status.members {
         let problem = match (&status.leader, &status.silent) {
             (None, _) => "there is no leader, so no permit can be granted",
             (_, None) => {
@@ -64,25 +64,26 @@ fn quorum(observations: &Observations) -> Option<Problem> {
     }
     let problem = format!(
         "no quorum: {} of {} voters do not answer, so nothing can be deployed or rolled back from here. If only this server is cut off, the others still work",
-        silent.len(),
+        silent_voters.len(),
         status.voters.len()
     );
     // A removed server is not notified, and running `baton recover` on it would create a second
     // mesh.
     let caution = "if this server was down or cut off, first run baton server list on another server. If this server is not listed there, it was \
         removed: stop its daemon, delete /var/lib/baton, and add it again";
-    let starts = silent.iter().map(|name| Fix::start_unit("baton").on(name));
+    let start_fixes = silent_voters.iter().map(|name| Fix::start_unit("baton").on(name));
     let recover =
         Fix::recover().on(status.node.as_ref()?).hint("otherwise, if they are lost for good");
     Some(
         ProblemKind::Quorum
             .with_message(problem)
-            .with_fixes(starts)
+            .with_fixes(start_fixes)
             .with_fixes([Fix::manual(caution), recover]),
     )
 }
 
-fn voters(status: &MeshStatus) -> Option<Problem> {
+/// Reports a mesh of several servers that cannot lose a single voter.
+fn voters_problem(status: &MeshStatus) -> Option<Problem> {
     let fix = match status.connected {
         ..=2 => Fix::add_server().hint("to add a server"),
         _ => Fix::manual("further servers are about to vote"),

@@ -41,7 +41,7 @@ const IMMEDIATE_RULES: [Rule; 10] = [
     servers::variables,
     servers::notifications,
     servers::refused_groups,
-    followers::blocked,
+    followers::check_blocked,
     balancer::reboots,
     balancer::nginx_faults,
     groups::check,
@@ -58,7 +58,7 @@ const RULES_NEEDING_CONFIRMATION: [Rule; 10] = [
     servers::differing_files,
     servers::versions,
     balancer::check,
-    followers::stopped_or_lost,
+    followers::check_stopped_or_lost,
     sites::check,
 ];
 
@@ -73,7 +73,7 @@ impl Observations {
     /// Returns the problems, one for each server, the most urgent first.
     pub(super) fn find_problems(&self, is_confirmed: impl Fn(&Problem) -> bool) -> Vec<Problem> {
         if self.status.node.is_none() {
-            return vec![mesh::membership(&self.status)];
+            return vec![mesh::membership_problem(&self.status)];
         }
         let unconfirmed = RULES_NEEDING_CONFIRMATION.iter().flat_map(|rule| rule(self));
         let mut problems = Vec::from_iter(unconfirmed.filter(|problem| {
@@ -102,7 +102,10 @@ impl Observations {
     /// Whether a server is absent for a known reason: it is in maintenance, or its baton is too
     /// old.
     fn is_expected_absent(&self, server: &str) -> bool {
-        self.status.maintenance.iter().any(|work| work.node == server && work.permit.is_some())
+        self.status
+            .maintenance
+            .iter()
+            .any(|maintenance| maintenance.node == server && maintenance.permit.is_some())
             || self.status.level.iter().flat_map(|level| &level.too_old).any(|old| old == server)
     }
 
@@ -122,54 +125,56 @@ impl Observations {
     fn per_server<'a, T>(
         &'a self,
         local: &'a [T],
-        of: fn(&NodeHealth) -> &Vec<T>,
+        items_of: fn(&NodeHealth) -> &Vec<T>,
     ) -> impl Iterator<Item = (&'a str, &'a T)> {
-        let here = self.status.node.as_deref().unwrap_or_default();
-        let others = self.health.nodes.iter().filter(move |node| node.node != here);
-        let others =
-            others.flat_map(move |node| of(node).iter().map(|fact| (node.node.as_str(), fact)));
-        local.iter().map(move |fact| (here, fact)).chain(others)
+        let local_name = self.status.node.as_deref().unwrap_or_default();
+        let other_nodes = self.health.nodes.iter().filter(move |node| node.node != local_name);
+        let other_items = other_nodes
+            .flat_map(move |node| items_of(node).iter().map(|fact| (node.node.as_str(), fact)));
+        local.iter().map(move |fact| (local_name, fact)).chain(other_items)
     }
 
     /// If a server reports that it does not have `address`, returns its addresses of the same
     /// family.
     fn actual_addresses(&self, server: &str, address: IpAddr) -> Option<String> {
-        let local = &self.health.nodes.iter().find(|it| it.node == server)?.addresses;
-        let others =
-            local.iter().filter(|ip| !ip.is_loopback() && ip.is_ipv4() == address.is_ipv4());
-        let others = Vec::from_iter(others.map(ToString::to_string));
-        (!local.contains(&address) && !others.is_empty()).then(|| others.join(" and "))
+        let server_addresses = &self.health.nodes.iter().find(|it| it.node == server)?.addresses;
+        let same_family = server_addresses
+            .iter()
+            .filter(|ip| !ip.is_loopback() && ip.is_ipv4() == address.is_ipv4());
+        let address_texts = Vec::from_iter(same_family.map(ToString::to_string));
+        (!server_addresses.contains(&address) && !address_texts.is_empty())
+            .then(|| address_texts.join(" and "))
     }
 
-    /// Returns the commands that open `ports` on `server`, whose address is `at`, to the servers in
-    /// `from` only.
+    /// Returns the commands that open `ports` on `server`, whose address is `server_ip`, to the
+    /// servers in `sources` only.
     fn firewall_fixes(
         &self,
         server: &str,
-        at: Option<IpAddr>,
+        server_ip: Option<IpAddr>,
         ports: &str,
-        from: &[&str],
+        sources: &[&str],
     ) -> Vec<Fix> {
         let bits = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
             IpAddr::V6(ip) => ip.to_bits(),
         };
         let rule = |name: &&str| {
-            let local =
+            let source_addresses =
                 self.health.nodes.iter().filter(|it| it.node == *name).flat_map(|it| &it.addresses);
             // A machine sends from the address that is closest to the target.
             let distance = |ip: &&IpAddr| {
-                at.map(|at| (is_private(**ip) != is_private(at), bits(**ip) ^ bits(at)))
+                server_ip.map(|at| (is_private(**ip) != is_private(at), bits(**ip) ^ bits(at)))
             };
             // Behind NAT, a machine does not know from which address it reaches a public one.
             let is_possible_source = |ip: &&IpAddr| {
-                !ip.is_loopback() && at.is_none_or(|at| is_private(at) || !is_private(**ip))
+                !ip.is_loopback() && server_ip.is_none_or(|at| is_private(at) || !is_private(**ip))
             };
-            let source = local.filter(is_possible_source).min_by_key(distance);
+            let source = source_addresses.filter(is_possible_source).min_by_key(distance);
             let source = source.map_or_else(|| format!("ADDRESS_OF_{name}"), ToString::to_string);
             Fix::open_ports(source, ports).on(server)
         };
-        from.iter().map(rule).chain([Fix::manual("or the same in another firewall")]).collect()
+        sources.iter().map(rule).chain([Fix::manual("or the same in another firewall")]).collect()
     }
 }
 

@@ -21,7 +21,7 @@ pub fn collect(observations: &Observations) -> Vec<StatusMessage> {
         .and(status.level.as_ref())
         .and_then(|level| level.describe_next_raise())
         .iter()
-        .for_each(|text| notices.advice(text));
+        .for_each(|text| notices.add_advice(text));
     for group in &status.groups {
         notices.add_suspensions(group);
         notices.add_servers(group);
@@ -35,11 +35,12 @@ pub fn collect(observations: &Observations) -> Vec<StatusMessage> {
             .filter(|view| view.status == site.usual_status)
             .find_map(|view| view.address.as_ref());
         address.iter().for_each(|address| {
-            notices.advice(format!("{group}: {address} has always answered 404 with this release"))
+            notices
+                .add_advice(format!("{group}: {address} has always answered 404 with this release"))
         });
     }
     notices.add_background_work(observations);
-    status.caveats().for_each(|text| notices.advice(text));
+    status.caveats().for_each(|text| notices.add_advice(text));
     notices.0.sort_by_key(|notice| notice.level);
     notices.0
 }
@@ -51,11 +52,11 @@ impl Notices {
         self.0.push(StatusMessage { level, text: shorten(first_line(text), REASON_BYTES_MAX) });
     }
 
-    fn activity(&mut self, text: impl AsRef<str>) {
+    fn add_activity(&mut self, text: impl AsRef<str>) {
         self.push(MessageLevel::Activity, text.as_ref());
     }
 
-    fn advice(&mut self, text: impl AsRef<str>) {
+    fn add_advice(&mut self, text: impl AsRef<str>) {
         self.push(MessageLevel::Advice, text.as_ref());
     }
 
@@ -63,46 +64,46 @@ impl Notices {
         let name = &group.name;
         for (kind, suspension) in &group.suspensions {
             let (kind, since) = (kind.name(), baton_api::view::format_local_time(suspension.since));
-            self.activity(format!("{name}: {kind} since {since}, by {}: {}. To end it: baton group {kind} {name} --end", suspension.person, suspension.reason));
+            self.add_activity(format!("{name}: {kind} since {since}, by {}: {}. To end it: baton group {kind} {name} --end", suspension.person, suspension.reason));
         }
         for (lag, servers) in &group.lags {
-            self.activity(format!("{name}: {}", lag.describe(name, servers)));
+            self.add_activity(format!("{name}: {}", lag.describe(name, servers)));
         }
     }
 
     fn add_servers(&mut self, group: &GroupView) {
         let name = &group.name;
-        let mut starting = group
+        let mut starting_servers = group
             .unavailable
             .iter()
             .filter(|(server, _)| group.states.get(*server) == Some(&ServiceState::Starting));
-        for (server, reason) in starting.by_ref().take(LISTED_NAMES_MAX) {
-            self.activity(format!("{name}: {server} is {reason}"));
+        for (server, reason) in starting_servers.by_ref().take(LISTED_NAMES_MAX) {
+            self.add_activity(format!("{name}: {server} is {reason}"));
         }
-        if let more @ 1.. = starting.count() {
-            self.activity(format!("{name}: and {more} more: baton rollout show -g {name}"));
+        if let more @ 1.. = starting_servers.count() {
+            self.add_activity(format!("{name}: and {more} more: baton rollout show -g {name}"));
         }
-        let new = group
+        let new_server_count = group
             .members
             .saturating_sub(group.counted + group.quarantined.len() + group.absent.len());
-        if new > 0 && group.version.is_some() && group.serving.is_some() {
-            self.activity(format!(
-                "{name}: new servers that are not ready yet: {new}. If that lasts: baton doctor"
+        if new_server_count > 0 && group.version.is_some() && group.serving.is_some() {
+            self.add_activity(format!(
+                "{name}: new servers that are not ready yet: {new_server_count}. If that lasts: baton doctor"
             ));
         }
         for server in group.front.off.iter().filter(|_| !group.watchers.is_empty()) {
-            self.advice(format!("{name}: rollouts go on without the balancer on {server}, until that server is back. For a new machine: baton server replace USER@{server}"));
+            self.add_advice(format!("{name}: rollouts go on without the balancer on {server}, until that server is back. For a new machine: baton server replace USER@{server}"));
         }
-        if let Some(first) = group.absent.first() {
-            self.advice(format!(
-                "{name}: rollouts go on without {}: an absent server catches up when it is back. If it is gone for good: baton server remove {first} --keep-token",
+        if let Some(first_absent) = group.absent.first() {
+            self.add_advice(format!(
+                "{name}: rollouts go on without {}: an absent server catches up when it is back. If it is gone for good: baton server remove {first_absent} --keep-token",
                 list_names(&group.absent)
             ));
         }
     }
 
     fn add_settings(&mut self, group: &GroupView) {
-        let (name, restart) = (
+        let (name, restart_steps) = (
             &group.name,
             Vec::from_iter(
                 groups::restart_fixes(group)
@@ -115,21 +116,21 @@ impl Notices {
             groups::legacy_site_problem(group, "with the limits of nginx's defaults")
                 .filter(|_| group.settings.kind != Some(GroupKind::Php))
         {
-            self.advice(site.lines(&ShellContext::default()).concat());
+            self.add_advice(site.lines(&ShellContext::default()).concat());
         }
         for server in &group.settings.leaving {
-            self.advice(format!("{name}: {server} is to leave, and serves until its turn: baton restart -g {name} --server {server}"));
+            self.add_advice(format!("{name}: {server} is to leave, and serves until its turn: baton restart -g {name} --server {server}"));
         }
         if !group.outdated.is_empty() {
             let names = list_names(&group.outdated);
             let text = format!(
-                "{name}: settings have changed since the service was started on {names}; to apply them: {restart}"
+                "{name}: settings have changed since the service was started on {names}; to apply them: {restart_steps}"
             );
-            self.advice(text);
+            self.add_advice(text);
         }
         if !group.settings.pending.is_empty() && !group.has_aborted_change() {
             let names = list_names(&Vec::from_iter(group.settings.pending.iter().cloned()));
-            self.advice(format!("{name}: a change of {names} waits for the next deployment; to apply it now: {restart}"));
+            self.add_advice(format!("{name}: a change of {names} waits for the next deployment; to apply it now: {restart_steps}"));
         }
         if !group.overrides.is_empty() {
             let servers = Vec::from_iter(
@@ -138,7 +139,7 @@ impl Notices {
                     .iter()
                     .map(|(server, names)| format!("{server} ({})", names.join(", "))),
             );
-            self.advice(format!(
+            self.add_advice(format!(
                 "{name}: node.toml or its env_file overrides settings of the group on {}",
                 list_names(&servers)
             ));
@@ -146,28 +147,28 @@ impl Notices {
     }
 
     fn add_rollout(&mut self, rollout: &RolloutView) {
-        let (RolloutView { group: name, version, .. }, what) = (rollout, rollout.title());
+        let (RolloutView { group: name, version, .. }, title) = (rollout, rollout.title());
         match rollout.phase {
             RolloutState::Forward | RolloutState::RollingBack => {
-                self.activity(format!("{name}: {what}: {}", rollout.describe_progress()));
+                self.add_activity(format!("{name}: {title}: {}", rollout.describe_progress()));
                 if let Some(reason) = &rollout.suspicion {
-                    self.activity(format!("{name}: it waits for more requests: {reason}"));
+                    self.add_activity(format!("{name}: it waits for more requests: {reason}"));
                 }
             }
             RolloutState::Paused if rollout.awaits_approval => {
-                self.activity(format!(
-                    "{name}: {what}: {}",
+                self.add_activity(format!(
+                    "{name}: {title}: {}",
                     rollout.reason.as_deref().unwrap_or_default()
                 ));
             }
             RolloutState::RolledBack => {
-                let what = if rollout.settings_only_change().is_some() {
-                    &format!("the {what}")
+                let subject = if rollout.settings_only_change().is_some() {
+                    &format!("the {title}")
                 } else {
                     version
                 };
-                self.advice(format!(
-                    "{name}: {what} was rolled back. For the reason: baton rollout show -g {name}"
+                self.add_advice(format!(
+                    "{name}: {subject} was rolled back. For the reason: baton rollout show -g {name}"
                 ));
             }
             _ => {}
@@ -183,30 +184,33 @@ impl Notices {
             } else {
                 "was removed"
             };
-            self.activity(format!(
+            self.add_activity(format!(
                 "{group} {cause}, and its service has not stopped yet on {servers}"
             ));
         }
-        for it in &status.spreading {
-            self.activity(format!("{} {} is spreading: {}", it.service, it.version, it.spread));
+        for release in &status.spreading {
+            self.add_activity(format!(
+                "{} {} is spreading: {}",
+                release.service, release.version, release.spread
+            ));
         }
-        let mut open = Vec::from_iter(
+        let mut open_maintenance = Vec::from_iter(
             status.maintenance.iter().filter(|work| work.state != MaintenanceState::Failed),
         );
         // Many servers may wait for the same reason, so they share one notice.
-        while let Some(first) = open.first().copied() {
+        while let Some(first) = open_maintenance.first().copied() {
             let is_similar = |work: &mut &baton_api::view::MaintenanceView| {
                 work.id == first.id
                     || (first.state == MaintenanceState::Waiting
                         && (work.state, &work.work, &work.reason)
                             == (first.state, &first.work, &first.reason))
             };
-            let others = Vec::from_iter(
-                open.extract_if(.., is_similar).skip(1).map(|work| work.node.as_str()),
+            let similar_servers = Vec::from_iter(
+                open_maintenance.extract_if(.., is_similar).skip(1).map(|work| work.node.as_str()),
             );
-            self.activity(first.to_string());
-            if !others.is_empty() {
-                self.activity(format!("the same for {}", list_names(&others)));
+            self.add_activity(first.to_string());
+            if !similar_servers.is_empty() {
+                self.add_activity(format!("the same for {}", list_names(&similar_servers)));
             }
         }
         let followers = observations.per_server(&status.followers, |node| &node.followers);
@@ -217,9 +221,9 @@ impl Notices {
                 if status.node.as_deref() == Some(server) { "this server" } else { server };
             match waits {
                 Some(reason) => {
-                    self.activity(format!("{group}: {server} follows {source}; {reason}"))
+                    self.add_activity(format!("{group}: {server} follows {source}; {reason}"))
                 }
-                None => self.advice(format!("{group}: {server} follows {source}")),
+                None => self.add_advice(format!("{group}: {server} follows {source}")),
             }
         }
     }

@@ -19,16 +19,16 @@ pub fn clocks(observations: &Observations) -> Vec<Problem> {
     let mut clocks: Vec<_> = nodes.iter().map(|node| node.clock_ahead_ms).collect();
     clocks.sort_unstable();
     let Some(&median) = clocks.get(clocks.len().saturating_sub(1) / 2) else { return Vec::new() };
-    let finding = |node: &NodeHealth| {
-        let ahead = node.clock_ahead_ms.saturating_sub(median);
-        let seconds = ahead.unsigned_abs() / 1_000;
-        let direction = if ahead > 0 { "ahead of" } else { "behind" };
+    let clock_problem = |node: &NodeHealth| {
+        let ahead_ms = node.clock_ahead_ms.saturating_sub(median);
+        let seconds = ahead_ms.unsigned_abs() / 1_000;
+        let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let problem = format!("the clock is {seconds} s {direction} that of the other servers");
         let fix = Fix::synchronize_clock().on(&node.node);
-        let differs = ahead.unsigned_abs() > CLOCK_DIFFERENCE_MAX_MS;
+        let differs = ahead_ms.unsigned_abs() > CLOCK_DIFFERENCE_MAX_MS;
         differs.then(|| ProblemKind::Clock.for_server(&node.node, problem).with_fix(fix))
     };
-    nodes.iter().filter_map(finding).collect()
+    nodes.iter().filter_map(clock_problem).collect()
 }
 
 /// Reports damaged releases for which no server has delivered intact files.
@@ -55,12 +55,14 @@ pub fn differing_files(observations: &Observations) -> Vec<Problem> {
                 "{} differs from its release, by an edit or a fault of the disk",
                 file.path
             );
-            let finding = ProblemKind::Damage.for_server(node, problem);
+            let damage_problem = ProblemKind::Damage.for_server(node, problem);
             match &file.group {
-                Some(group) => finding.in_group(group.as_str()).with_fix(Fix::restart(group).hint(
+                Some(group) => damage_problem
+                    .in_group(group.as_str())
+                    .with_fix(Fix::restart(group).hint(
                     "to restore all files (a group with two slots needs a new version for that)",
                 )),
-                None => finding.with_fix(Fix::scrub().on(node).hint("to restore all files")),
+                None => damage_problem.with_fix(Fix::scrub().on(node).hint("to restore all files")),
             }
         }));
     }
@@ -86,41 +88,44 @@ pub fn notifications(observations: &Observations) -> Vec<Problem> {
 
 /// Reports servers that are not allowed to join a group in their configuration.
 pub fn refused_groups(observations: &Observations) -> Vec<Problem> {
-    let all =
+    let rejections =
         observations.per_server(&observations.status.refused_groups, |node| &node.refused_groups);
-    let finding = |(server, reason): (&str, &String)| {
-        let removed = observations
+    let rejection_problem = |(server, reason): (&str, &String)| {
+        let removed_groups = observations
             .health
             .nodes
             .iter()
             .filter(|node| node.node == server)
             .flat_map(|node| &node.local_setup.removed_groups);
-        let undo = removed.map(|group| {
+        let undo_fixes = removed_groups.map(|group| {
             Fix::undo_preparation(group)
                 .on(server)
                 .hint("first, to delete its sites and all else that baton has made")
         });
-        ProblemKind::RefusedGroup.for_server(server, reason).with_topic(reason).with_fixes(undo)
+        ProblemKind::RefusedGroup
+            .for_server(server, reason)
+            .with_topic(reason)
+            .with_fixes(undo_fixes)
     };
-    all.map(finding).collect()
+    rejections.map(rejection_problem).collect()
 }
 
 /// Reports variable definitions that a service does not receive, or that keep it from starting.
 pub fn variables(observations: &Observations) -> Vec<Problem> {
-    let finding = |(node, group, problem): (&String, &GroupName, &VariablesProblem)| {
-        let restart =
+    let to_problem = |(node, group, problem): (&String, &GroupName, &VariablesProblem)| {
+        let restart_fixes =
             observations.status.group(group).into_iter().flat_map(super::groups::restart_fixes);
-        let restart =
-            [Fix::manual("correct that, and restart the service")].into_iter().chain(restart);
+        let fixes =
+            [Fix::manual("correct that, and restart the service")].into_iter().chain(restart_fixes);
         ProblemKind::Variables
             .for_server(node, &problem.text)
             .in_group(group.as_str())
             .with_topic(&problem.text)
-            .with_fixes(restart)
+            .with_fixes(fixes)
     };
     variables_problems(observations)
         .filter(|(.., it)| it.gravity != VariablesSeverity::Unclear)
-        .map(finding)
+        .map(to_problem)
         .collect()
 }
 
@@ -133,14 +138,14 @@ pub fn unclear_variables(observations: &Observations) -> Vec<String> {
 
 /// Recommends a sign-in for servers whose web page has none.
 pub fn unprotected_web_pages(observations: &Observations) -> Option<String> {
-    let open = Vec::from_iter(
+    let unprotected_servers = Vec::from_iter(
         observations.health.nodes.iter().filter(|it| it.has_open_page).map(|it| it.node.as_str()),
     );
-    (!open.is_empty()).then(|| {
+    (!unprotected_servers.is_empty()).then(|| {
         format!(
             "every user and service can read the web page on {}. To ask for a sign-in, write web_sign_in = true at the top of \
              /etc/baton/node.toml there, and run: systemctl reload baton",
-            open.join(", ")
+            unprotected_servers.join(", ")
         )
     })
 }
@@ -178,14 +183,15 @@ pub fn versions(observations: &Observations) -> Vec<Problem> {
 /// Reports unready services for which the leader gives no reason: those on new servers, or all of
 /// them if there is no leader.
 pub fn services(observations: &Observations) -> Vec<Problem> {
-    let finding = |node: &str, service: &ServiceProblem| {
+    let service_problem = |node: &str, service: &ServiceProblem| {
         let ServiceProblem { group, reason, was_ready, .. } = service;
-        let known = observations
+        let leader_view = observations
             .status
             .groups
             .iter()
             .find(|view| view.name == *group && view.serving.is_some());
-        if known.is_some_and(|view| {
+        // The leader does not count the server as down, or already gives a reason.
+        if leader_view.is_some_and(|view| {
             view.states.get(node) != Some(&ServiceState::Down)
                 || view.unavailable.contains_key(node)
                 || view.held.contains_key(node)
@@ -202,7 +208,9 @@ pub fn services(observations: &Observations) -> Vec<Problem> {
         )
     };
     let nodes = observations.health.nodes.iter();
-    nodes.flat_map(|node| node.services.iter().filter_map(|it| finding(&node.node, it))).collect()
+    nodes
+        .flat_map(|node| node.services.iter().filter_map(|it| service_problem(&node.node, it)))
+        .collect()
 }
 
 /// Reports servers whose nginx does not serve a group's files. For a balancer, the balancer rules
@@ -216,14 +224,14 @@ pub fn stopped_sites(observations: &Observations) -> Vec<Problem> {
     let problems = stopped.filter_map(|(server, group)| {
         let view =
             observations.status.group(group).filter(|view| !view.watchers.contains(server))?;
-        let finding = ProblemKind::Service.for_server(
+        let problem = ProblemKind::Service.for_server(
             server,
             format!("nginx does not run, so nothing serves the files of {group}"),
         );
         let severity = if view.counted > 1 { Severity::Warning } else { Severity::Critical };
         Some(Problem {
             severity,
-            ..finding
+            ..problem
                 .in_group(group.as_str())
                 .with_topic("nginx")
                 .with_fix(Fix::start_unit("nginx").on(server))
@@ -234,13 +242,13 @@ pub fn stopped_sites(observations: &Observations) -> Vec<Problem> {
 
 /// Returns the fixes for a service that its server reports as not ready.
 pub fn service_fixes(observations: &Observations, server: &str, group: &str) -> Vec<Fix> {
-    let local = observations
+    let unready_services = observations
         .health
         .nodes
         .iter()
         .filter(|node| node.node == server)
         .flat_map(|node| &node.services);
-    let steps = local.filter(|service| service.group == group).flat_map(|service| {
+    let steps = unready_services.filter(|service| service.group == group).flat_map(|service| {
         let restart = service
             .failed_unit
             .iter()

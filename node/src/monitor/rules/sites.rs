@@ -1,4 +1,4 @@
-//! Rules for the results of visiting each group's live site.
+//! Rules for the results of visits: baton's own test requests to each group's live site.
 
 use baton_rollout::monitor::problems::UsualStatus;
 
@@ -18,13 +18,15 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
 
 /// Evaluates the visit through each balancer of a group.
 pub fn check_group(group: &GroupView, record: &SiteRecord) -> Vec<Problem> {
-    let usual = UsualStatus(record.usual_status.filter(|_| record.version == group.version));
-    let finding = |view: &SiteView| {
+    // The status with which the front page normally responds. It applies only to the version for
+    // which it was recorded.
+    let usual_status = UsualStatus(record.usual_status.filter(|_| record.version == group.version));
+    let visit_problem = |view: &SiteView| {
         let (address, has_domain) =
             (view.address.as_ref()?, !group.settings.domains.names.is_empty());
         let rejection = view
             .status
-            .filter(|status| !view.is_intended && usual.is_rejection(*status, has_domain));
+            .filter(|status| !view.is_intended && usual_status.is_rejection(*status, has_domain));
         let (problem, hint) = match (&view.problem, rejection) {
             (Some(problem), _) => (problem.clone(), "for the cause"),
             (None, Some(status @ (400 | 421))) => (
@@ -37,14 +39,14 @@ pub fn check_group(group: &GroupView, record: &SiteRecord) -> Vec<Problem> {
             ),
             (None, None) => (view.broken_file.clone()?, "for the cause"),
         };
-        let finding =
+        let site_problem =
             ProblemKind::Site.for_group(&group.name, format!("on {}, {problem}", view.balancer));
         // A missing style sheet must not hide a later outage from notifications.
-        let finding = match view.problem.is_none() && rejection.is_none() {
-            true => Problem { severity: Severity::Warning, ..finding.with_topic("files") },
-            false => finding,
+        let site_problem = match view.problem.is_none() && rejection.is_none() {
+            true => Problem { severity: Severity::Warning, ..site_problem.with_topic("files") },
+            false => site_problem,
         };
-        Some(finding.on_server(&view.balancer).with_fix(Fix::logs(&group.name).hint(hint)))
+        Some(site_problem.on_server(&view.balancer).with_fix(Fix::logs(&group.name).hint(hint)))
     };
-    record.views.iter().filter_map(finding).collect()
+    record.views.iter().filter_map(visit_problem).collect()
 }

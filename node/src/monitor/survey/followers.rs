@@ -46,14 +46,14 @@ impl Followers {
             let Some(group) = status.group(name) else { return false };
             let self_check =
                 health.nodes.iter().find(|server| server.node == record.follower.server);
-            let next = record.presence.next(FollowerObservation {
+            let next_presence = record.presence.next(FollowerObservation {
                 is_member: members.get(&record.follower.server) == Some(&record.node),
                 is_removed: self_check
                     .is_some_and(|server| !server.stopped_followers.contains(name)),
                 has_rollout: group.last_rollout.as_ref().is_some_and(|rollout| !rollout.over),
                 version: group.version.as_deref(),
             });
-            next.map(|next| record.presence = next).is_some()
+            next_presence.map(|next| record.presence = next).is_some()
         });
         for server in &health.nodes {
             for state in &server.followers {
@@ -81,7 +81,7 @@ impl Followers {
         }
     }
 
-    pub(super) fn lost(&self) -> Vec<LostFollower> {
+    pub(super) fn lost_followers(&self) -> Vec<LostFollower> {
         self.0
             .values()
             .filter(|record| record.presence != FollowerPresence::Present)

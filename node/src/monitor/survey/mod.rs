@@ -1,9 +1,9 @@
-//! The survey holds the data behind the list of problems: the self-checks of all servers, and the
-//! results of site visits.
+//! The *survey* holds the data behind the list of problems: the self-checks of all servers, and the
+//! results of site visits (baton's own test requests).
 //!
 //! The leader refreshes the survey in rounds. The other nodes copy it, so that the next leader can
-//! continue from it. The survey is not in the log: without a leader, each node surveys the servers
-//! that it can reach.
+//! continue from it. The survey is not in the Raft log: without a leader, each node surveys the
+//! servers that it can reach.
 
 mod followers;
 mod problem_events;
@@ -34,10 +34,12 @@ pub(super) struct Survey {
     sites: BTreeMap<String, SiteRecord>,
     followers: followers::Followers,
     /// The local setup of each server, which an admin needs to replace a dead server.
-    local_setups: BTreeMap<String, LocalSetup>,
+    #[serde(rename = "local_setups")]
+    server_setups: BTreeMap<String, LocalSetup>,
     tracker: ProblemTracker<Problem>,
     /// The latest problem events. Each node adds the ones that it lacks to its event log.
-    news: Vec<MonitorEvent>,
+    #[serde(rename = "news")]
+    recent_events: Vec<MonitorEvent>,
     /// Whether this survey derives from one that a leader made.
     is_established: bool,
 }
@@ -49,9 +51,9 @@ impl Survey {
 
     /// Loads the survey that was stored before a restart. Without it, problems are announced again.
     pub(super) fn load(data_dir: &Path) -> Self {
-        let read = std::fs::read(Self::file(data_dir))
+        let read_result = std::fs::read(Self::file(data_dir))
             .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        read.unwrap_or_else(|error| {
+        read_result.unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot read the earlier problems");
             }
@@ -61,36 +63,37 @@ impl Survey {
 
     /// Omits self-checks and visits, because they would be outdated after a restart.
     fn encode_for_disk(&self) -> Vec<u8> {
-        let mut stored = Self { health: MeshHealth::default(), ..self.clone() };
-        stored.sites.values_mut().for_each(|site| site.views.clear());
-        serde_json::to_vec(&stored).unwrap_or_default()
+        let mut stored_survey = Self { health: MeshHealth::default(), ..self.clone() };
+        stored_survey.sites.values_mut().for_each(|site| site.views.clear());
+        serde_json::to_vec(&stored_survey).unwrap_or_default()
     }
 
     /// Returns the events that an `earlier` survey did not have. A new node gets none, because they
     /// happened before it joined.
     fn events_since(&self, earlier: &Self) -> Vec<MonitorEvent> {
-        let is_new =
-            |event: &&MonitorEvent| earlier.is_established && !earlier.news.contains(event);
-        self.news.iter().filter(is_new).cloned().collect()
+        let is_new = |event: &&MonitorEvent| {
+            earlier.is_established && !earlier.recent_events.contains(event)
+        };
+        self.recent_events.iter().filter(is_new).cloned().collect()
     }
 
     /// Copies the local setups from the self-checks. An unreachable server keeps its last one.
-    fn update_local_setups(&mut self, members: &[String]) {
-        self.local_setups.extend(
+    fn update_server_setups(&mut self, members: &[String]) {
+        self.server_setups.extend(
             self.health
                 .nodes
                 .iter()
                 .map(|server| (server.node.clone(), server.local_setup.clone())),
         );
-        self.local_setups
+        self.server_setups
             .retain(|server, setup| members.contains(server) && *setup != LocalSetup::default());
     }
 
     fn observations(&self, status: MeshStatus) -> Observations {
         let status = MeshStatus {
             sites: self.sites.clone(),
-            lost_followers: self.followers.lost(),
-            local_setups: self.local_setups.clone(),
+            lost_followers: self.followers.lost_followers(),
+            local_setups: self.server_setups.clone(),
             ..status
         };
         Observations { status, health: self.health.clone() }

@@ -11,15 +11,17 @@ use baton_api::problems::{EventPolicy, Problem};
 const EVENTS_MAX: usize = 64;
 const EVENT_RETENTION_SECS: u64 = 600;
 
-pub(super) fn add(
+pub(super) fn add_events(
     events: &mut Vec<MonitorEvent>,
-    ProblemChanges { started: begun, ended }: ProblemChanges<Problem>,
+    ProblemChanges { started: started_problems, ended }: ProblemChanges<Problem>,
     now: UnixTime,
 ) {
     events.retain(|event| now.0.abs_diff(event.at.0) < EVENT_RETENTION_SECS);
-    for (kind, changed) in [(EventKind::ProblemEnded, ended), (EventKind::Problem, begun)] {
+    for (kind, problems) in
+        [(EventKind::ProblemEnded, ended), (EventKind::Problem, started_problems)]
+    {
         let announced =
-            changed.into_iter().filter(|(problem, _)| match problem.kind.announcement() {
+            problems.into_iter().filter(|(problem, _)| match problem.kind.announcement() {
                 EventPolicy::Both => true,
                 EventPolicy::End => kind == EventKind::ProblemEnded,
                 EventPolicy::Neither => false,
@@ -35,9 +37,10 @@ pub(super) fn add(
     events.drain(..events.len().saturating_sub(EVENTS_MAX));
 }
 
-/// The events for the start and the end of a problem have the same occasion in their keys.
+/// The events for the start and the end of a problem share a part of their keys: the problem's
+/// kind, id and start time.
 fn event(kind: EventKind, problem: Problem, now: UnixTime) -> MonitorEvent {
-    let occasion = format!(
+    let shared_key_part = format!(
         "{}/{:.16}/{}",
         problem.kind,
         blake3::hash(problem.id().as_bytes()).to_hex().as_str(),
@@ -54,6 +57,6 @@ fn event(kind: EventKind, problem: Problem, now: UnixTime) -> MonitorEvent {
         detail,
         group: problem.group,
         server: problem.servers.into_iter().next(),
-        ..MonitorEvent::new(kind, &occasion, now, summary)
+        ..MonitorEvent::new(kind, &shared_key_part, now, summary)
     }
 }

@@ -1,4 +1,5 @@
-//! The loop that refreshes the survey, or copies it from the leader.
+//! The loop that refreshes the survey (the servers' self-checks and the results of test requests to
+//! the sites), or copies it from the leader.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -33,33 +34,34 @@ struct SurveySchedule {
     checked_at: Option<Instant>,
     dialed_at: Option<Instant>,
     /// Log index and number of connections at the last round.
-    state: (LogIndex, usize),
+    mesh_state: (LogIndex, usize),
     has_problems: bool,
     visits: SiteVisitScheduler,
 }
 
-pub(super) fn is_due(last: Option<Instant>, interval: Duration) -> bool {
-    last.is_none_or(|at| at.elapsed() >= interval)
+pub(super) fn is_due(last_run: Option<Instant>, interval: Duration) -> bool {
+    last_run.is_none_or(|at| at.elapsed() >= interval)
 }
 
 pub(in crate::monitor) async fn run(monitor: Monitor) {
-    let (mut schedule, mut stored) =
+    let (mut schedule, mut stored_bytes) =
         (SurveySchedule::default(), monitor.state.survey.borrow().encode_for_disk());
     loop {
         tokio::time::sleep(TICK_INTERVAL).await;
         let role = monitor.node.inspect(|node, _| {
-            let (cluster, local) = (node.cluster(), node.id());
-            let takes_part = cluster.is_voter(local) || cluster.members().len() <= FULL_MESH_MAX;
+            let (cluster, local_id) = (node.cluster(), node.id());
+            let takes_part = cluster.is_voter(local_id) || cluster.members().len() <= FULL_MESH_MAX;
             (node.is_leader(), takes_part, (cluster.applied(), node.connected().count()))
         });
-        let Some((leads, takes_part, state)) = role.await else { return };
+        let Some((is_leader, takes_part, mesh_state)) = role.await else { return };
         let is_requested =
-            leads && monitor.state.is_survey_requested.swap(false, Ordering::Relaxed);
-        let is_early = is_requested
-            || (leads && (state != schedule.state || schedule.visits.awaits_response()));
+            is_leader && monitor.state.is_survey_requested.swap(false, Ordering::Relaxed);
+        let runs_early = is_requested
+            || (is_leader
+                && (mesh_state != schedule.mesh_state || schedule.visits.awaits_response()));
         // Keep thousands of nodes from querying the leader for a survey that they do not use.
         if !(takes_part || monitor.events.has_listener())
-            || !(is_early || is_due(schedule.started_at, ROUND_INTERVAL))
+            || !(runs_early || is_due(schedule.started_at, ROUND_INTERVAL))
         {
             continue;
         }
@@ -67,30 +69,31 @@ pub(in crate::monitor) async fn run(monitor: Monitor) {
             schedule.visits.expedite();
             schedule.dialed_at.take_if(|at| at.elapsed() >= ROUND_INTERVAL);
         }
-        if is_requested || state.1 != schedule.state.1 {
+        // A change in the number of connections makes the self-checks due.
+        if is_requested || mesh_state.1 != schedule.mesh_state.1 {
             schedule.checked_at = None;
         }
-        (schedule.started_at, schedule.state) = (Some(Instant::now()), state);
+        (schedule.started_at, schedule.mesh_state) = (Some(Instant::now()), mesh_state);
         let survey = match monitor.node.query_leader::<Survey>(&SurveyQuery::LastSurvey).await {
             Some(survey) => survey,
-            None if takes_part => match schedule.refresh(&monitor, leads).await {
+            None if takes_part => match schedule.refresh(&monitor, is_leader).await {
                 Some(survey) => survey,
                 None => continue,
             },
             None => continue,
         };
-        let mut unknown = survey.events_since(&monitor.state.survey.borrow());
-        unknown.retain(|event| !monitor.events.contains_key(&event.key));
-        let durable = survey.encode_for_disk();
+        let mut new_events = survey.events_since(&monitor.state.survey.borrow());
+        new_events.retain(|event| !monitor.events.contains_key(&event.key));
+        let encoded = survey.encode_for_disk();
         monitor.state.survey.send_replace(survey);
-        if !unknown.is_empty() {
-            monitor.events.append(None, unknown).await;
+        if !new_events.is_empty() {
+            monitor.events.append(None, new_events).await;
         }
-        if durable != stored {
-            stored.clone_from(&durable);
+        if encoded != stored_bytes {
+            stored_bytes.clone_from(&encoded);
             let file = Survey::file(&monitor.node.data_dir);
             if let Ok(Err(error)) =
-                tokio::task::spawn_blocking(move || write_atomically(&file, &durable)).await
+                tokio::task::spawn_blocking(move || write_atomically(&file, &encoded)).await
             {
                 tracing::warn!(%error, "cannot store the problems; after a restart, some may be announced again");
             }
@@ -98,43 +101,47 @@ pub(in crate::monitor) async fn run(monitor: Monitor) {
     }
 }
 
-async fn status(monitor: &Monitor) -> Option<MeshStatus> {
+async fn local_status(monitor: &Monitor) -> Option<MeshStatus> {
     let local = monitor.node.inspect(view::status).await.filter(|status| status.node.is_some())?;
     overview::merge_status(monitor, local, None).await.ok()
 }
 
 impl SurveySchedule {
     /// Refreshes the data that is due. Only the leader knows enough to announce a change.
-    async fn refresh(&mut self, monitor: &Monitor, leads: bool) -> Option<Survey> {
+    async fn refresh(&mut self, monitor: &Monitor, is_leader: bool) -> Option<Survey> {
         let mut survey = monitor.state.survey.borrow().clone();
-        survey.is_established |= leads;
-        let before = status(monitor).await?;
-        let has_changed = self.visits.update(&before);
+        survey.is_established |= is_leader;
+        let status_before = local_status(monitor).await?;
+        let has_changed = self.visits.update(&status_before);
         let interval = if self.has_problems { ROUND_INTERVAL / 2 } else { SELF_CHECK_INTERVAL };
         if has_changed || is_due(self.checked_at, interval) {
             self.checked_at = Some(Instant::now());
-            let query =
-                NodeQuery::Survey(SurveyQuery::SelfCheck(self.dial_targets(&survey, &before)))
-                    .encode();
+            let query = NodeQuery::Survey(SurveyQuery::SelfCheck(
+                self.dial_targets(&survey, &status_before),
+            ))
+            .encode();
             survey.health = monitor.collect_self_checks(&query).await;
-            if leads {
-                survey.followers.update(&monitor.node, &before, &survey.health).await;
+            if is_leader {
+                survey.followers.update(&monitor.node, &status_before, &survey.health).await;
                 let names = monitor.node.inspect(|node, _| {
                     Vec::from_iter(
                         node.cluster().members().values().map(|member| member.name.to_string()),
                     )
                 });
-                names.await.into_iter().for_each(|names| survey.update_local_setups(&names));
+                names.await.into_iter().for_each(|names| survey.update_server_setups(&names));
             }
         }
-        self.visits.run_due(&monitor.node, &before, &mut survey).await;
-        let observations = survey.observations(status(monitor).await?);
-        let current = observations.find_problems(|_| true);
-        self.has_problems = current.iter().any(|problem| problem.kind != ProblemKind::Voters);
-        let found = current.iter().map(|problem| (problem.id(), problem.clone())).collect_map();
-        let is_masked = |problem: &Problem| !leads || observations.is_masked(problem, &current);
-        let changes = survey.tracker.observe(clock::wall(), found, is_masked);
-        problem_events::add(&mut survey.news, changes, clock::wall());
+        self.visits.run_due(&monitor.node, &status_before, &mut survey).await;
+        let observations = survey.observations(local_status(monitor).await?);
+        let current_problems = observations.find_problems(|_| true);
+        self.has_problems =
+            current_problems.iter().any(|problem| problem.kind != ProblemKind::Voters);
+        let problems_by_id =
+            current_problems.iter().map(|problem| (problem.id(), problem.clone())).collect_map();
+        let is_masked =
+            |problem: &Problem| !is_leader || observations.is_masked(problem, &current_problems);
+        let changes = survey.tracker.observe(clock::wall(), problems_by_id, is_masked);
+        problem_events::add_events(&mut survey.recent_events, changes, clock::wall());
         Some(survey)
     }
 

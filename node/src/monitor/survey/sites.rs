@@ -1,4 +1,4 @@
-//! Schedules and runs the periodic visits of each group's live site.
+//! Schedules and runs the periodic visits (baton's own test requests) of each group's live site.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -22,6 +22,7 @@ pub(super) struct SiteVisitScheduler(BTreeMap<String, VisitSchedule>);
 struct VisitSchedule {
     inputs: SiteInputs,
     visited_at: Option<Instant>,
+    /// Outcomes of the latest visits, which determine the delay until the next one.
     streak: VisitStreak,
 }
 
@@ -37,7 +38,7 @@ struct SiteInputs {
 impl SiteVisitScheduler {
     /// Updates the schedules from the status, and returns whether any group has changed.
     pub(super) fn update(&mut self, status: &MeshStatus) -> bool {
-        let (mut earlier, mut has_changed) = (std::mem::take(&mut self.0), false);
+        let (mut old_schedules, mut has_changed) = (std::mem::take(&mut self.0), false);
         for group in status
             .groups
             .iter()
@@ -52,7 +53,7 @@ impl SiteVisitScheduler {
                 domains: group.settings.domains.names.iter().map(ToString::to_string).collect(),
                 is_served: group.serving != Some(0),
             };
-            let mut schedule = earlier.remove(&group.name).unwrap_or_default();
+            let mut schedule = old_schedules.remove(&group.name).unwrap_or_default();
             if schedule.inputs != inputs {
                 // A rollout makes its own visits, so the periodic visit waits until it ends, or for
                 // two intervals.
@@ -119,12 +120,15 @@ impl SiteVisitScheduler {
                 .iter()
                 .filter_map(|view| view.status)
                 .any(|status| UsualStatus(record.usual_status).is_rejection(status, false));
-            let mut usual = UsualStatus(
+            let mut usual_status = UsualStatus(
                 record.usual_status.filter(|_| was_rejected || record.version == group.version),
             );
-            views.iter().filter_map(|view| view.status).for_each(|status| usual.observe(status));
+            views
+                .iter()
+                .filter_map(|view| view.status)
+                .for_each(|status| usual_status.observe(status));
             (record.views, record.usual_status, record.version) =
-                (views, usual.0, group.version.clone());
+                (views, usual_status.0, group.version.clone());
             let outcome = match rules::sites::check_group(group, record).is_empty() {
                 _ if record.views.is_empty() => SiteVisitOutcome::Unanswered,
                 true => SiteVisitOutcome::Good,

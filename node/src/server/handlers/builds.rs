@@ -37,7 +37,7 @@ pub(crate) async fn find_builder(
 ) -> Reply<BuilderView> {
     let group: GroupName = parse_param(&group)?;
     let has_unit = node.unit(&group).is_some();
-    let found = inspect(&node, move |node_state, _| {
+    let lookup = inspect(&node, move |node_state, _| {
         let is_connected =
             |node| node == node_state.id() || node_state.connected().any(|other| other == node);
         let id = node_state
@@ -56,11 +56,11 @@ pub(crate) async fn find_builder(
         }
         Ok(BuilderView { id, name, is_here: id == node_state.id() })
     });
-    let found = found.await?.0?;
-    if found.is_here && !has_unit {
+    let builder = lookup.await?.0?;
+    if builder.is_here && !has_unit {
         check_systemd()?;
     }
-    Ok(Json(found))
+    Ok(Json(builder))
 }
 
 /// Forwards a call to the builder, which may be this server. The builder checks the key.
@@ -80,17 +80,17 @@ pub(crate) async fn call_builder(
     let response = response.ok_or_else(|| {
         ApiError::busy(format!("the server that builds for {group} does not answer"))
     })?;
-    let (applied, response): (LogIndex, BuildMessage) =
-        serde_json::from_slice(&response).map_err(|_| {
-            ApiError::refused(format!(
-                "the server that builds for {group} has an older baton: baton upgrade"
-            ))
-        })?;
+    let (builder_applied, response): (LogIndex, BuildMessage) = serde_json::from_slice(&response)
+        .map_err(|_| {
+        ApiError::refused(format!(
+            "the server that builds for {group} has an older baton: baton upgrade"
+        ))
+    })?;
     // The response may name a new release, which the client then deploys through this server.
     let mut local_applied = node.applied.clone();
     let _ = tokio::time::timeout(
         LOG_CATCH_UP_TIMEOUT,
-        local_applied.wait_for(|local_applied| *local_applied >= Some(applied)),
+        local_applied.wait_for(|local_applied| *local_applied >= Some(builder_applied)),
     )
     .await;
     Ok(Json(response))
@@ -103,8 +103,8 @@ pub(crate) async fn build_directory(
     Path(group): Path<String>,
 ) -> Reply<PathBuf> {
     let group: GroupName = parse_param(&group)?;
-    let from_group = build_inputs::fetch(&node, &group).await?.map(|inputs| inputs.directory);
-    match from_group.or_else(|| Some(node.unit(&group)?.directory.clone())) {
+    let group_directory = build_inputs::fetch(&node, &group).await?.map(|inputs| inputs.directory);
+    match group_directory.or_else(|| Some(node.unit(&group)?.directory.clone())) {
         Some(directory) => Ok(Json(directory)),
         None => check_systemd().and(Err(ApiError::refused(BuildRejection::OtherServer(group)))),
     }

@@ -53,40 +53,47 @@ pub(crate) async fn replace(
         )));
     }
     wait_for_current_log(&node).await?;
-    let zone = baton_files::time_zone::find(&document.policy.time_zone);
-    let checked = inspect(&node, move |node_state, _| {
-        let (cluster, before) =
+    let time_zone = baton_files::time_zone::find(&document.policy.time_zone);
+    let validation = inspect(&node, move |node_state, _| {
+        let (cluster, old_document) =
             (node_state.cluster(), node_state.cluster().document(&document.name));
-        let replacement = cluster.build_replacement((&document, replaces), |_| zone, person)?;
+        let replacement =
+            cluster.build_replacement((&document, replaces), |_| time_zone, person)?;
         let commands = cluster.commands_for(&replacement)?;
         if !(dry_run && without_key) {
             commands.iter().try_for_each(|command| node_state.check_may_submit(command))?;
         }
         cluster.check_change(&replacement)?;
         // An unreachable server must not delay a change that affects only the policy.
-        let is_policy =
-            before.differences(&document).iter().all(|change| change.key.starts_with("policy."));
+        let is_policy_only = old_document
+            .differences(&document)
+            .iter()
+            .all(|change| change.key.starts_with("policy."));
         let needs_preflight = dry_run
-            || !is_policy
+            || !is_policy_only
             || (document.policy.strategy == RolloutStrategy::BlueGreen
-                && before.policy.strategy != RolloutStrategy::BlueGreen);
-        let members =
-            cluster.groups().get(&replacement.group).into_iter().flat_map(|group| group.present());
+                && old_document.policy.strategy != RolloutStrategy::BlueGreen);
+        let members = cluster
+            .groups()
+            .get(&replacement.group)
+            .into_iter()
+            .flat_map(|group| group.present_members());
         let servers = members
             .chain(&replacement.definition.servers | &replacement.definition.balancers)
             .filter(|_| needs_preflight)
             .collect_set();
         // An older baton never responds to this query.
-        let retry_timeout = if cluster.level() >= Level::SIXTH && !is_policy {
+        let retry_timeout = if cluster.level() >= Level::SIXTH && !is_policy_only {
             RELOAD_TIMEOUT
         } else {
             Duration::ZERO
         };
         Ok((replacement, commands, servers, retry_timeout))
     });
-    let (replacement, commands, servers, retry_timeout) = checked.await?.0.map_err(to_api_error)?;
+    let (replacement, commands, servers, retry_timeout) =
+        validation.await?.0.map_err(to_api_error)?;
     let responses = DefinitionPreflightQuery {
-        fit_for: replacement.group.clone(),
+        group: replacement.group.clone(),
         definition: replacement.definition.clone(),
     }
     .send_to(&node, servers, retry_timeout)

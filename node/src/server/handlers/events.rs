@@ -26,7 +26,7 @@ pub(crate) async fn list(
     Query(query): Query<EventsQuery>,
 ) -> Json<Vec<NumberedEvent>> {
     monitor.events.register_listener();
-    Json(monitor.events.after(query.after.unwrap_or_default()))
+    Json(monitor.events.events_after(query.after.unwrap_or_default()))
 }
 
 /// Streams the events after the one that the client names. Without one, streams only new events.
@@ -39,14 +39,15 @@ pub(crate) async fn stream(
     log.register_listener();
     // A browser that reconnects repeats its original URL, so the header takes precedence over the
     // query.
-    let resumed =
+    let header_id =
         headers.get("last-event-id").map(|id| parse_param(id.to_str().unwrap_or_default()));
-    let last = resumed.transpose()?.map(EventId).or(query.after).unwrap_or_else(|| log.last_id());
-    let batches = stream::unfold((log, last), async |(log, last)| {
-        let next = log.next(last).await;
+    let last_id =
+        header_id.transpose()?.map(EventId).or(query.after).unwrap_or_else(|| log.last_id());
+    let batches = stream::unfold((log, last_id), async |(log, last)| {
+        let next_event = log.wait_for_next(last).await;
         let gap = log.has_gap_after(last).then(|| Ok(Event::default().event("gap").data("{}")));
-        let event = Event::default().id(next.id.to_string()).json_data(&next);
-        Some((stream::iter(gap.into_iter().chain([event])), (log, next.id)))
+        let event = Event::default().id(next_event.id.to_string()).json_data(&next_event);
+        Some((stream::iter(gap.into_iter().chain([event])), (log, next_event.id)))
     });
     Ok(EventStream(Sse::new(batches.flatten()).keep_alive(KeepAlive::default()).into_response()))
 }

@@ -25,8 +25,11 @@ pub(crate) async fn balancer(
 ) -> Reply<view::BalancerView> {
     let name: GroupName = parse_param(&group)?;
     let socket = node.balancer.haproxy.clone();
-    let backend =
-        node.balancer.backends.get(&name).map(|it| baton_balancer::main_backend(it).to_owned());
+    let backend = node
+        .balancer
+        .backends
+        .get(&name)
+        .map(|backends| baton_balancer::main_backend(backends).to_owned());
     let balancer = node.balancer.groups().find(|(group, _)| **group == name).map(|(_, kind)| kind);
     let state_file = state_file::path(&socket, &name);
     let list = ManagedUpstream::load(&node.data_dir, &name)
@@ -34,16 +37,16 @@ pub(crate) async fn balancer(
         .flatten()
         .map(|it| it.list)
         .unwrap_or_default();
-    let viewed = inspect(&node, move |node_state, now| {
+    let lookup = inspect(&node, move |node_state, now| {
         view::balancer(node_state, now, (&name, &list), socket, state_file)
     });
-    let found = viewed.await?.0.map(|view| view::BalancerView {
+    let balancer_view = lookup.await?.0.map(|view| view::BalancerView {
         backend: backend.unwrap_or_default(),
         may_follow: node.balancer.manages_backends,
         balancer,
         ..view
     });
-    found.map(Json).ok_or_else(|| ApiError::unknown(format!("there is no group {group}")))
+    balancer_view.map(Json).ok_or_else(|| ApiError::unknown(format!("there is no group {group}")))
 }
 
 pub(crate) async fn set_group(
@@ -106,8 +109,8 @@ pub(crate) async fn logs(
 ) -> Reply<Vec<String>> {
     let group: GroupName = parse_param(&group)?;
     let lines = query.lines.unwrap_or(DEFAULT_LINES).min(LINES_MAX);
-    let read = tokio::task::spawn_blocking(move || node.tail(&group, lines)).await;
-    read.map(Json).map_err(ApiError::busy)
+    let tail_result = tokio::task::spawn_blocking(move || node.tail(&group, lines)).await;
+    tail_result.map(Json).map_err(ApiError::busy)
 }
 
 pub(crate) async fn log_page(

@@ -44,8 +44,8 @@ pub(crate) async fn server_data(
     State(node): NodeExtractor,
     Path(name): Path<String>,
 ) -> Reply<view::ServerData> {
-    let found = server_data::fetch(&node, parse_param(&name)?).await;
-    found.map(Json).ok_or_else(|| ApiError::refused(format!("there is no server {name}")))
+    let data = server_data::fetch(&node, parse_param(&name)?).await;
+    data.map(Json).ok_or_else(|| ApiError::refused(format!("there is no server {name}")))
 }
 
 pub(crate) async fn extend_rights(
@@ -62,7 +62,7 @@ pub(crate) async fn take_over(
     Body(body): Body<TakeoverRequest>,
 ) -> Reply<Accepted> {
     let TakeoverRequest { takeover, as_is, person } = body;
-    submit(&node, Operation::TakeOver { takeover, as_is, person }).await
+    submit(&node, Operation::TakeOver { takeover, skip_catch_up: as_is, person }).await
 }
 
 /// Lists all maintenance, from the leader's view if it is available.
@@ -82,8 +82,8 @@ pub(crate) async fn maintain(
     submit(&node, Operation::Maintain { node: server, work, person, reboots, kind }).await
 }
 
-/// Raises the level of the mesh. A request that the leader would reject is rejected here at once,
-/// instead of after the request's timeout.
+/// Raises the level of the mesh, which enables newer features. A request that the leader would
+/// reject is rejected here at once, instead of after the request's timeout.
 pub(crate) async fn raise_level(
     State(monitor): MonitorExtractor,
     Body(body): Body<AdminRequest>,
@@ -114,7 +114,7 @@ pub(crate) async fn quarantine(
 ) -> Reply<Accepted> {
     let (node, QuarantineRequest { group, on, person }): (NodeName, _) =
         (parse_param(&name)?, body);
-    submit(&handle, Operation::Quarantine { group, node, on, person }).await
+    submit(&handle, Operation::Quarantine { group, node, is_quarantined: on, person }).await
 }
 
 pub(crate) async fn balancer_off(

@@ -27,7 +27,7 @@ pub(crate) type NodeExtractor = State<NodeHandle>;
 pub(crate) type MonitorExtractor = State<Monitor>;
 pub(crate) type Reply<T> = Result<Json<T>, ApiError>;
 
-/// JSON body of a request. Parse errors are returned as a [`ApiError`].
+/// JSON body of a request. Parse errors are returned as an [`ApiError`].
 #[derive(FromRequest)]
 #[from_request(via(Json), rejection(ApiError))]
 pub(crate) struct Body<T>(pub(crate) T);
@@ -37,12 +37,15 @@ pub(crate) struct Body<T>(pub(crate) T);
 #[from_request(via(axum::extract::Query), rejection(ApiError))]
 pub(crate) struct Query<T>(pub(crate) T);
 
-/// Runs `view` on the node's state, and returns its result as JSON.
+/// Runs `read_state` on the node's state, and returns its result as JSON.
 pub(crate) async fn inspect<T: Send + 'static>(
     node: &NodeHandle,
-    view: impl FnOnce(&baton_protocol::node::Node, Instant) -> T + Send + 'static,
+    read_state: impl FnOnce(&baton_protocol::node::Node, Instant) -> T + Send + 'static,
 ) -> Reply<T> {
-    node.inspect(view).await.map(Json).ok_or_else(|| ApiError::busy("the node is shutting down"))
+    node.inspect(read_state)
+        .await
+        .map(Json)
+        .ok_or_else(|| ApiError::busy("the node is shutting down"))
 }
 
 pub(crate) fn parse_param<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, ApiError> {

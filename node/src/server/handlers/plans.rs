@@ -32,8 +32,8 @@ pub(crate) async fn plan(
     Body(body): Body<PlanRequest>,
 ) -> Reply<view::RolloutPlan> {
     let PlanRequest { group, release, directory, service, allow_downtime } = body;
-    let (mut blockers, files) = (Vec::new(), directory.clone());
-    let planned = match (release, directory) {
+    let (mut blockers, source_directory) = (Vec::new(), directory.clone());
+    let planned_release = match (release, directory) {
         (Some(release), _) => view::PlannedRelease::Release(release),
         (None, None) => view::PlannedRelease::Nothing,
         (None, Some(directory)) => {
@@ -41,9 +41,9 @@ pub(crate) async fn plan(
             if !node.can_publish() && !directory.is_file() {
                 blockers.push(SeedError::NotAPublisher.to_string());
             }
-            let inspected =
+            let inspection =
                 tokio::task::spawn_blocking(move || inspect_source(&directory, service)).await;
-            match inspected.map_err(ApiError::busy)? {
+            match inspection.map_err(ApiError::busy)? {
                 Ok((service, tasks)) => view::PlannedRelease::New(service, tasks),
                 Err(error) => {
                     blockers.push(error);
@@ -59,7 +59,8 @@ pub(crate) async fn plan(
         })
     };
     blockers.extend(permission_error.await?.0);
-    let mut plan = build_plan(&node, group, planned, files, allow_downtime).await?;
+    let mut plan =
+        build_plan(&node, group, planned_release, source_directory, allow_downtime).await?;
     blockers.extend(plan.blocked.take());
     plan.blocked = (!blockers.is_empty()).then(|| blockers.join("; "));
     Ok(Json(plan))
@@ -86,15 +87,15 @@ pub(crate) async fn unmet_requirements(
     ))
 }
 
-/// Returns the plan for a release. `files` is the directory of a new release.
+/// Returns the plan for a release. `source_directory` is the directory of a new release.
 ///
 /// Right after an election or a restart of daemons, the plan would list blockers that are about to
 /// disappear, so this waits for the mesh to settle.
 pub(crate) async fn build_plan(
     node: &NodeHandle,
     group: GroupName,
-    planned: view::PlannedRelease,
-    files: Option<PathBuf>,
+    planned_release: view::PlannedRelease,
+    source_directory: Option<PathBuf>,
     allow_downtime: bool,
 ) -> Result<view::RolloutPlan, ApiError> {
     let deadline = tokio::time::Instant::now() + SETTLE_TIMEOUT;
@@ -102,15 +103,15 @@ pub(crate) async fn build_plan(
         let name = group.clone();
         let is_joining =
             inspect(node, move |node_state, _| view::is_joining(node_state, &name)).await?.0;
-        let plan = current_plan(node, group.clone(), planned.clone(), allow_downtime).await;
+        let plan = current_plan(node, group.clone(), planned_release.clone(), allow_downtime).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
         if !is_provisional || tokio::time::Instant::now() >= deadline {
-            let other_values =
-                variable_mismatch_warning(node, group.clone(), planned.clone()).await?;
+            let variables_warning =
+                variable_mismatch_warning(node, group.clone(), planned_release.clone()).await?;
             let (traits, requirements) =
-                read_release_properties(node, group, planned, files).await?;
+                read_release_properties(node, group, planned_release, source_directory).await?;
             let mut plan = plan?.for_release(traits);
-            plan.warnings.extend(other_values);
+            plan.warnings.extend(variables_warning);
             release_preflight::add_to_plan(&mut plan, node, &requirements).await;
             plan.blocked = plan.blocked.take().or_else(|| plan.preflight_failure());
             return Ok(plan);
@@ -125,9 +126,9 @@ pub(crate) async fn build_plan(
 async fn variable_mismatch_warning(
     node: &NodeHandle,
     group: GroupName,
-    planned: view::PlannedRelease,
+    planned_release: view::PlannedRelease,
 ) -> Result<Option<String>, ApiError> {
-    let view::PlannedRelease::Release(text) = planned else { return Ok(None) };
+    let view::PlannedRelease::Release(text) = planned_release else { return Ok(None) };
     let warning = inspect(node, move |node_state, _| {
         settings::build_variables_warning(
             node_state,
@@ -143,12 +144,12 @@ async fn variable_mismatch_warning(
 async fn read_release_properties(
     node: &NodeHandle,
     group: GroupName,
-    planned: view::PlannedRelease,
-    files: Option<PathBuf>,
+    planned_release: view::PlannedRelease,
+    source_directory: Option<PathBuf>,
 ) -> Result<(Option<view::ReleaseTraits>, PreflightRequirements), ApiError> {
-    let found = inspect(node, move |node_state, _| {
+    let lookup = inspect(node, move |node_state, _| {
         let (view::PlannedRelease::Release(text) | view::PlannedRelease::NewOrEarlier(text)) =
-            planned
+            planned_release
         else {
             return None;
         };
@@ -156,13 +157,14 @@ async fn read_release_properties(
         let group = node_state.cluster().groups().get(&group)?;
         Some((release, group.completed.contains(&release), group.stable == Some(release)))
     });
-    let (found, store) = (found.await?.0, node.store());
-    let is_rollback = found.is_some_and(|(_, has_served, is_stable)| has_served && !is_stable);
-    let read = tokio::task::spawn_blocking(move || {
-        let Some((release, has_served, _)) = found else {
+    let (release_facts, store) = (lookup.await?.0, node.store());
+    let is_rollback =
+        release_facts.is_some_and(|(_, has_served, is_stable)| has_served && !is_stable);
+    let read_properties = tokio::task::spawn_blocking(move || {
+        let Some((release, has_served, _)) = release_facts else {
             return Some((
                 None,
-                files.and_then(|directory| {
+                source_directory.and_then(|directory| {
                     Some(PreflightRequirements::for_release(
                         &definition::spec_of(&directory)?,
                         &directory,
@@ -179,7 +181,8 @@ async fn read_release_properties(
             tree.map(|tree| PreflightRequirements::for_release(spec, &tree)).unwrap_or_default(),
         ))
     });
-    let (traits, mut requirements) = read.await.map_err(ApiError::busy)?.unwrap_or_default();
+    let (traits, mut requirements) =
+        read_properties.await.map_err(ApiError::busy)?.unwrap_or_default();
     requirements.is_rollback = is_rollback;
     Ok((traits, requirements))
 }
@@ -188,16 +191,16 @@ async fn read_release_properties(
 async fn current_plan(
     node: &NodeHandle,
     group: GroupName,
-    planned: view::PlannedRelease,
+    planned_release: view::PlannedRelease,
     allow_downtime: bool,
 ) -> Result<view::RolloutPlan, ApiError> {
     let query = if allow_downtime { LeaderQuery::PlanWithDowntime } else { LeaderQuery::Plan };
-    let query = query(group.clone(), planned.clone());
+    let query = query(group.clone(), planned_release.clone());
     if let Some(plan) = node.query_leader::<view::RolloutPlan>(&query).await {
         return Ok(plan);
     }
     let plan = inspect(node, move |node_state, now| {
-        view::plan(node_state, now, &group, &planned, allow_downtime)
+        view::plan(node_state, now, &group, &planned_release, allow_downtime)
     });
     plan.await?.0.map_err(ApiError::refused)
 }

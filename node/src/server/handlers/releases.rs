@@ -34,24 +34,24 @@ pub(crate) async fn seed_and_register(
     node: &NodeHandle,
     seed: SeedSpec,
 ) -> Reply<view::SeedResult> {
-    let mut attempts =
+    let mut attempts_left =
         if seed.version.is_none() && seed.source.is_dir() { VERSION_ATTEMPTS } else { 1 };
-    let (seeded, header, registered) = loop {
+    let (seeded, header, registration) = loop {
         let seeded = node.seed(seed.clone()).await.map_err(|error| match error {
             SeedError::ShuttingDown | SeedError::Unsigned => ApiError::busy(error),
             SeedError::Incomplete(_) => ApiError::new(ApiErrorKind::Conflict, error),
             _ => ApiError::refused(error),
         })?;
         let header = seeded.header.header().map_err(ApiError::refused)?;
-        attempts -= 1;
+        attempts_left -= 1;
         match node.submit(Operation::Register { header: seeded.header.clone() }).await {
             // Another server has derived the same version from the time, in the same second.
             Err(OperationError::Refused(reason))
-                if attempts > 0 && reason.contains(VERSION_TAKEN) => {}
-            registered => break (seeded, header, registered),
+                if attempts_left > 0 && reason.contains(VERSION_TAKEN) => {}
+            registration => break (seeded, header, registration),
         }
     };
-    let blocker = match registered {
+    let blocker = match registration {
         Ok(_) => None,
         Err(OperationError::NoQuorum(reason)) => Some(format!("no quorum: {reason}")),
         Err(other) => return Err(other.into()),
@@ -61,7 +61,7 @@ pub(crate) async fn seed_and_register(
         service: header.service.to_string(),
         version: header.version.to_string(),
         size_bytes: header.size_bytes,
-        files: header.files,
+        files: header.file_count,
         known: seeded.already_staged,
         registered: blocker.is_none(),
         obstacle: blocker,
@@ -69,7 +69,7 @@ pub(crate) async fn seed_and_register(
 }
 
 pub(crate) async fn seeds(State(node): NodeExtractor) -> Json<Vec<view::SeedProgress>> {
-    let view = |(source, progress): (PathBuf, PackProgress)| view::SeedProgress {
+    let to_view = |(source, progress): (PathBuf, PackProgress)| view::SeedProgress {
         source: source.display().to_string(),
         directory: source.display().to_string(),
         files_done: progress.files_done,
@@ -77,5 +77,5 @@ pub(crate) async fn seeds(State(node): NodeExtractor) -> Json<Vec<view::SeedProg
         bytes_done: progress.bytes_done,
         bytes: progress.bytes,
     };
-    Json(node.packing().into_iter().map(view).collect())
+    Json(node.packing().into_iter().map(to_view).collect())
 }

@@ -34,13 +34,13 @@ pub(crate) async fn rollout(
     if let Some(Some(view)) = node.query_leader::<Option<view::RolloutView>>(&query).await {
         return Ok(Json(view));
     }
-    let Json(found) =
+    let Json(rollout_view) =
         inspect(&node, move |node_state, now| view::rollout(node_state, now, &name, id)).await?;
-    let none = || match id {
+    let not_found_error = || match id {
         Some(id) => ApiError::unknown(format!("there is no rollout {id} on {group}")),
         None => ApiError::unknown(format!("there was no rollout on {group} yet")),
     };
-    found.map(Json).ok_or_else(none)
+    rollout_view.map(Json).ok_or_else(not_found_error)
 }
 
 pub(crate) async fn past_rollouts(
@@ -48,9 +48,9 @@ pub(crate) async fn past_rollouts(
     Path(group): Path<String>,
 ) -> Reply<Vec<view::PastRolloutView>> {
     let name: GroupName = parse_param(&group)?;
-    let found =
+    let views =
         inspect(&node, move |node_state, _| view::past_rollouts(node_state, &name)).await?.0;
-    found.map(Json).ok_or_else(|| ApiError::unknown(format!("there is no group {group}")))
+    views.map(Json).ok_or_else(|| ApiError::unknown(format!("there is no group {group}")))
 }
 
 pub(crate) async fn steer(
@@ -59,7 +59,7 @@ pub(crate) async fn steer(
     Body(body): Body<RolloutCommandRequest>,
 ) -> Reply<Accepted> {
     let RolloutCommandRequest { order, person } = body;
-    submit(&node, Operation::Steer { group: parse_param(&group)?, order, person }).await
+    submit(&node, Operation::Steer { group: parse_param(&group)?, operation: order, person }).await
 }
 
 pub(crate) async fn limit_rollback(
@@ -106,13 +106,13 @@ pub(crate) async fn deploy(
     let after = after.as_deref().map(parse_param).transpose()?;
     let (name, release_name) = (group.clone(), text.clone());
     let is_rollback = direction == RolloutDirection::Back;
-    let Json(found) = inspect(&node, move |node_state, _| {
-        let earlier =
+    let Json(release_id) = inspect(&node, move |node_state, _| {
+        let earlier_release =
             node_state.cluster().earlier_release(&name, &release_name).filter(|_| is_rollback);
-        earlier.or_else(|| view::find_release(node_state, &name, &release_name))
+        earlier_release.or_else(|| view::find_release(node_state, &name, &release_name))
     })
     .await?;
-    let release = found.ok_or_else(|| {
+    let release = release_id.ok_or_else(|| {
         ApiError::refused(format!(
             "{group} has no release {text}; to list those that it has: baton release list"
         ))
@@ -121,7 +121,7 @@ pub(crate) async fn deploy(
         group: group.clone(),
         release,
         direction,
-        after,
+        expected_last_rollout: after,
         person: person.clone(),
         skips_guard,
         allow_downtime,
@@ -130,20 +130,20 @@ pub(crate) async fn deploy(
         Err(conflict) if conflict.kind == ApiErrorKind::Conflict => {
             // Below level 6, the log rejects a repeated deployment. This node has applied that
             // rejection, so its state is current.
-            let is_lower = |node_state: &baton_protocol::node::Node| {
+            let is_below_level_six = |node_state: &baton_protocol::node::Node| {
                 node_state.cluster().level() < Level::SIXTH
             };
-            let found = inspect(&node, move |node_state, _| {
-                node_state.repetition(deploy).filter(|_| is_lower(node_state))
+            let repetition = inspect(&node, move |node_state, _| {
+                node_state.repeat_action(deploy).filter(|_| is_below_level_six(node_state))
             });
-            let id = match found.await?.0.ok_or(conflict)? {
+            let id = match repetition.await?.0.ok_or(conflict)? {
                 RepeatAction::Follow(id) => id,
                 RepeatAction::Retry(id) => {
                     // This is rejected if a task has failed. The reason of the pause then says what
                     // to do.
                     let _ = submit(
                         &node,
-                        Operation::Steer { group, order: RolloutOperation::Resume, person },
+                        Operation::Steer { group, operation: RolloutOperation::Resume, person },
                     )
                     .await;
                     id
@@ -162,24 +162,30 @@ pub(crate) async fn start_rollout(
     group: &GroupName,
     operation: Operation,
 ) -> Reply<Accepted> {
-    let state = async || {
+    // `None` while a rollout other than a catch-up is active.
+    let generation_and_last_rollout = async || {
         let name = group.clone();
-        let of = |group: &Group| {
+        let read_group = |group: &Group| {
             group
-                .active()
-                .is_none_or(|it| it.catches_up)
+                .active_rollout()
+                .is_none_or(|it| it.is_catch_up)
                 .then(|| (group.generation, group.last_rollout()))
         };
-        node.inspect(move |node_state, _| of(node_state.cluster().groups().get(&name)?))
+        node.inspect(move |node_state, _| read_group(node_state.cluster().groups().get(&name)?))
             .await
             .flatten()
     };
     for _ in 1..START_ATTEMPTS_MAX {
-        let before = state().await;
+        let state_before = generation_and_last_rollout().await;
         let response = submit(node, operation.clone()).await;
         let is_conflict = response.as_ref().is_err_and(|it| it.kind == ApiErrorKind::Conflict);
-        let is_overtaken = |(old, new): ((_, _), (_, _))| old.0 != new.0 && old.1 == new.1;
-        if !is_conflict || !before.zip(state().await).is_some_and(is_overtaken) {
+        let only_generation_changed =
+            |(old, new): ((_, _), (_, _))| old.0 != new.0 && old.1 == new.1;
+        if !is_conflict
+            || !state_before
+                .zip(generation_and_last_rollout().await)
+                .is_some_and(only_generation_changed)
+        {
             return response;
         }
     }
@@ -191,10 +197,14 @@ pub(crate) async fn restart(
     Path(group): Path<String>,
     Body(body): Body<RestartRequest>,
 ) -> Reply<Accepted> {
-    let RestartRequest { node: only, person } = body;
+    let RestartRequest { node: only_server, person } = body;
     let group: GroupName = parse_param(&group)?;
-    start_rollout(&node, &group, Operation::Restart { group: group.clone(), node: only, person })
-        .await
+    start_rollout(
+        &node,
+        &group,
+        Operation::Restart { group: group.clone(), node: only_server, person },
+    )
+    .await
 }
 
 pub(crate) async fn override_permit(
@@ -220,22 +230,22 @@ pub(crate) async fn submit_confirmed_action(
         let view = view::rollout_summary(node_state, now, &group, None)?;
         view.actions.iter().find(|it| it.order == order && it.state == state)?;
         if !view.over {
-            return Some(Operation::Steer { group, order, person });
+            return Some(Operation::Steer { group, operation: order, person });
         }
         let release = groups.get(&group)?.rollback_target()?;
         Some(Operation::Deploy {
             group,
             release,
             direction: RolloutDirection::Back,
-            after: None,
+            expected_last_rollout: None,
             person,
             skips_guard: false,
             allow_downtime: false,
         })
     });
-    let done = match operation.await?.0 {
+    let result = match operation.await?.0 {
         Some(rollback @ Operation::Deploy { .. }) => start_rollout(node, &group, rollback).await,
-        Some(order) => submit(node, order).await,
+        Some(command) => submit(node, command).await,
         None => {
             let text = format!(
                 "the rollout of {group} has changed meanwhile, so nothing was done; look at it again"
@@ -243,7 +253,7 @@ pub(crate) async fn submit_confirmed_action(
             Err(ApiError::new(ApiErrorKind::Conflict, text))
         }
     };
-    done.map(|accepted| accepted.0)
+    result.map(|accepted| accepted.0)
 }
 
 pub(crate) async fn sites(

@@ -74,7 +74,7 @@ pub(crate) async fn define(
             builder,
             domains,
             external_balancer: behind,
-            disposable,
+            disposable_paths: disposable,
             person,
         },
     )
@@ -98,7 +98,7 @@ pub(crate) async fn set_up_balancer(
 ) -> Reply<BalancerSetup> {
     let (set_up_balancer, server_name): (GroupName, NodeName) =
         (parse_param(&group)?, parse_param(&name)?);
-    let found = inspect(&node, move |node_state, _| {
+    let id_lookup = inspect(&node, move |node_state, _| {
         node_state
             .cluster()
             .members()
@@ -106,9 +106,11 @@ pub(crate) async fn set_up_balancer(
             .find(|(_, it)| it.name == server_name)
             .map(|(id, _)| *id)
     });
-    let id =
-        found.await?.0.ok_or_else(|| ApiError::refused(format!("there is no server {name}")))?;
-    let query = NodeQuery::Invitation(BalancerSetupRequest { set_up_balancer }).encode();
+    let id = id_lookup
+        .await?
+        .0
+        .ok_or_else(|| ApiError::refused(format!("there is no server {name}")))?;
+    let query = NodeQuery::BalancerSetup(BalancerSetupRequest { set_up_balancer }).encode();
     let response = node
         .query_node(id, query, BALANCER_SETUP_TIMEOUT)
         .await
@@ -127,11 +129,13 @@ pub(crate) async fn change(
         node.inspect(move |node_state, _| node_state.cluster().groups().get(&name)?.last_rollout())
             .await
     };
-    let before = last_rollout().await;
+    let rollout_before = last_rollout().await;
     match submit_change(&node, &group, body.clone()).await {
         // The same change may have been applied first. The log cannot compare encrypted values, but
         // this node can, so try again.
-        Err(error) if error.kind == ApiErrorKind::Conflict && last_rollout().await != before => {
+        Err(error)
+            if error.kind == ApiErrorKind::Conflict && last_rollout().await != rollout_before =>
+        {
             submit_change(&node, &group, body).await
         }
         response => response,
@@ -158,7 +162,7 @@ async fn submit_change(
         return Err(ApiError::refused("an undo takes no new values"));
     }
     edit::check_size(&vars, &variables).map_err(ApiError::refused)?;
-    let reach = match build {
+    let scope = match build {
         _ if build_only => Some(VariableScope::Builds),
         Some(true) => Some(VariableScope::Both),
         Some(false) => Some(VariableScope::Service),
@@ -169,21 +173,21 @@ async fn submit_change(
         (false, true) => SettingsActivation::Unguarded,
         (false, false) => SettingsActivation::Now,
     };
-    let edit =
-        SettingsEdit { group: group.clone(), vars, variables, scope: reach, activation, person };
+    let edit = SettingsEdit { group: group.clone(), vars, variables, scope, activation, person };
     let key = SecretKey::from_seed(keys::random_seed().map_err(ApiError::busy)?);
-    let sealed = inspect(node, move |node_state, _| {
+    // Seals the change: encrypts its values for the log. Yields `None` if nothing would change.
+    let encryption = inspect(node, move |node_state, _| {
         let group = node_state
             .cluster()
             .groups()
             .get(&edit.group)
             .ok_or_else(|| unknown_group_error(&edit.group))?;
-        let refused =
+        let to_api_error =
             |it: baton_rollout::cluster::event::CommandRejection| ApiError::refused(it.to_string());
         // Check first, or a key without this right could guess values.
-        node_state.check_may_change_variables(&edit.group).map_err(refused)?;
-        let waits = node_state.cluster().keeps_settings_for_retry(group);
-        let activation = if waits { SettingsActivation::Deferred } else { activation };
+        node_state.check_may_change_variables(&edit.group).map_err(to_api_error)?;
+        let is_kept_for_retry = node_state.cluster().keeps_settings_for_retry(group);
+        let activation = if is_kept_for_retry { SettingsActivation::Deferred } else { activation };
         let edit = SettingsEdit { activation, ..edit };
         if undo && !group.is_undoing() {
             let (settings, name) = (&group.settings, &edit.group);
@@ -192,17 +196,18 @@ async fn submit_change(
                     "{name} has no change to undo: baton keeps the values from before the last one, with the features of baton 0.5 (level 5), and for one undo"
                 ))
             })?;
-            let changed = settings.revision(id).differences(&settings.revision(settings.newest));
+            let changed_names =
+                settings.revision(id).differences(&settings.revision(settings.newest));
             let change = SealedChange {
                 restores: Some(id),
-                ..node_state.cluster().seal(&edit, &key).map_err(refused)?
+                ..node_state.cluster().seal(&edit, &key).map_err(to_api_error)?
             };
-            return Ok::<_, ApiError>(Some((change, Vec::from_iter(changed))));
+            return Ok::<_, ApiError>(Some((change, Vec::from_iter(changed_names))));
         }
         let is_for_builds = |name: &String| {
-            let current = group.settings.variable_scope(name);
-            edit.scope.or(current) == Some(VariableScope::Builds)
-                && current.is_none_or(|it| it == VariableScope::Builds)
+            let current_scope = group.settings.variable_scope(name);
+            edit.scope.or(current_scope) == Some(VariableScope::Builds)
+                && current_scope.is_none_or(|it| it == VariableScope::Builds)
         };
         // No service receives these variables, so changes that wait for a deployment keep waiting.
         let restarts_nothing = edit.vars.is_empty()
@@ -212,16 +217,19 @@ async fn submit_change(
         let edit = node_state.without_unchanged(SettingsEdit { activation, ..edit });
         let is_unfinished = group.needs_new_settings()
             || group
-                .active()
+                .active_rollout()
                 .is_some_and(|rollout| rollout.is_settings_only() && !rollout.is_rolling_back());
-        let applies = is_unfinished && activation != SettingsActivation::Deferred;
-        let is_needed = applies || !edit.vars.is_empty() || !edit.variables.is_empty();
-        let changed = edit.vars.keys().chain(edit.variables.keys()).cloned().collect();
+        let applies_pending_settings = is_unfinished && activation != SettingsActivation::Deferred;
+        let is_needed =
+            applies_pending_settings || !edit.vars.is_empty() || !edit.variables.is_empty();
+        let changed_names = edit.vars.keys().chain(edit.variables.keys()).cloned().collect();
         is_needed
-            .then(|| Ok((node_state.cluster().seal(&edit, &key).map_err(refused)?, changed)))
+            .then(|| {
+                Ok((node_state.cluster().seal(&edit, &key).map_err(to_api_error)?, changed_names))
+            })
             .transpose()
     });
-    let Some((change, changed)) = sealed.await?.0? else {
+    let Some((change, changed)) = encryption.await?.0? else {
         return Ok(Json(SettingsChangeResponse::default()));
     };
     if dry_run {

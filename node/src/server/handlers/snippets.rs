@@ -28,7 +28,7 @@ pub(crate) async fn set(
 ) -> Reply<Accepted> {
     let (group, key): (GroupName, _) =
         (parse_param(&group)?, SecretKey::from_seed(keys::random_seed().map_err(ApiError::busy)?));
-    let sealed = inspect(&node, move |node_state, _| {
+    let encryption = inspect(&node, move |node_state, _| {
         node_state.check_all_rights()?;
         let is_new = !body.dry_run && node_state.snippets(&group).as_ref() != Some(&body.lines);
         is_new
@@ -42,8 +42,8 @@ pub(crate) async fn set(
             })
             .transpose()
     });
-    match sealed.await?.0.map_err(|rejection| ApiError::refused(rejection.to_string()))? {
-        Some(sealed) => submit(&node, Operation::SetSnippets(sealed)).await,
+    match encryption.await?.0.map_err(|rejection| ApiError::refused(rejection.to_string()))? {
+        Some(encrypted_snippets) => submit(&node, Operation::SetSnippets(encrypted_snippets)).await,
         None => Ok(Json(Accepted::default())),
     }
 }
@@ -53,7 +53,7 @@ pub(crate) async fn write_handoff_file(
     Path(group): Path<String>,
 ) -> Reply<Option<PathBuf>> {
     let group: GroupName = parse_param(&group)?;
-    let Some(lines) = inspect(&node, move |node_state, _| node_state.snippets(&group)).await?.0
+    let Some(snippets) = inspect(&node, move |node_state, _| node_state.snippets(&group)).await?.0
     else {
         return Ok(Json(None));
     };
@@ -61,7 +61,7 @@ pub(crate) async fn write_handoff_file(
         "{HANDOFF_DIR}/lines-{}",
         ChunkHash(keys::random_seed().map_err(ApiError::busy)?)
     ));
-    replace_private(&file, &serde_json::json!(lines).to_string())
+    replace_private(&file, &serde_json::json!(snippets).to_string())
         .map_err(|error| ApiError::busy(format!("{}: {error}", file.display())))?;
     Ok(Json(Some(file)))
 }
@@ -72,7 +72,7 @@ pub(crate) async fn waive_consistency_check(
     Body(AdminRequest { person }): Body<AdminRequest>,
 ) -> Reply<Accepted> {
     let (group, server_name): (GroupName, NodeName) = (parse_param(&group)?, parse_param(&name)?);
-    let found = inspect(&handle, move |node_state, _| {
+    let id_lookup = inspect(&handle, move |node_state, _| {
         node_state
             .cluster()
             .members()
@@ -80,15 +80,17 @@ pub(crate) async fn waive_consistency_check(
             .find(|(_, member)| member.name == server_name)
             .map(|(id, _)| *id)
     });
-    let node =
-        found.await?.0.ok_or_else(|| ApiError::refused(format!("there is no server {name}")))?;
+    let node = id_lookup
+        .await?
+        .0
+        .ok_or_else(|| ApiError::refused(format!("there is no server {name}")))?;
     submit(
         &handle,
         Operation::ReportConsistency(ConsistencyReport {
             group,
             node,
-            lines: None,
-            parity: Consistency::Waived,
+            snippets_key: None,
+            consistency: Consistency::Waived,
             person,
         }),
     )

@@ -1,4 +1,5 @@
-//! Handlers that fetch and scrub the copies of releases on this server.
+//! Handlers that fetch this server's copies of releases, and scrub them (check them for
+//! corruption).
 
 use axum::Json;
 use axum::extract::State;
@@ -36,13 +37,14 @@ pub(crate) async fn scrub(State(node): NodeExtractor) -> Reply<Vec<ReleaseTransf
 /// Resolves a release from its name, version or id, if this server is allowed to have it.
 fn resolve_release(node_state: &node::Node, text: &str) -> Result<ReleaseId, ApiError> {
     let name = |header: &Header| format!("{}@{}", header.service, header.version);
-    let all = node_state.cluster().releases().iter().map(|(id, release)| (*id, &release.header));
+    let releases =
+        node_state.cluster().releases().iter().map(|(id, release)| (*id, &release.header));
     let is_match = |(id, header): &(ReleaseId, &Header)| {
         [name(header), header.version.to_string(), id.to_string(), id.short()]
             .iter()
             .any(|it| it == text)
     };
-    match all.filter(is_match).collect::<Vec<_>>().as_slice() {
+    match releases.filter(is_match).collect::<Vec<_>>().as_slice() {
         [] => Err(ApiError::unknown(format!(
             "there is no release {text}; to list the releases: baton release list"
         ))),
@@ -53,8 +55,8 @@ fn resolve_release(node_state: &node::Node, text: &str) -> Result<ReleaseId, Api
             "this server has no right to the releases of {}: run this command on a server of that group",
             header.service
         ))),
-        several => {
-            let names: Vec<_> = several.iter().map(|(_, header)| name(header)).collect();
+        matches => {
+            let names: Vec<_> = matches.iter().map(|(_, header)| name(header)).collect();
             Err(ApiError::refused(format!("name one of these releases: {}", names.join(", "))))
         }
     }

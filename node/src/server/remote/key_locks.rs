@@ -10,7 +10,7 @@ use baton_base::id::KeyId;
 use baton_api::error::ApiError;
 
 /// Number of keys that may hold their lock at the same time.
-const HOLDERS_MAX: usize = 4;
+const LOCKED_KEYS_MAX: usize = 4;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -41,7 +41,7 @@ impl KeyLocks {
 
     fn try_acquire(&self, key: KeyId) -> bool {
         let mut keys = self.lock();
-        keys.len() < HOLDERS_MAX && keys.insert(key)
+        keys.len() < LOCKED_KEYS_MAX && keys.insert(key)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<KeyId>> {

@@ -54,7 +54,7 @@ struct RemoteListener {
     node: NodeHandle,
     tls: tls::Config,
     router: Router,
-    unauthorized: ConnectionLimiter,
+    unauthorized_limiter: ConnectionLimiter,
     /// One entry for each open connection of an authorized key.
     connected_keys: Mutex<Vec<KeyId>>,
 }
@@ -82,22 +82,29 @@ pub async fn serve(
     let uploads =
         UploadDir::open(data_dir.join("uploads")).map_err(RemoteListenerError::Uploads)?;
     let tls = tls_config(seed).map_err(RemoteListenerError::Certificate)?;
-    let bound = TcpListener::bind(address).await;
-    let bound = bound.map_err(|cause| RemoteListenerError::Listen { address, cause })?;
-    let unknown = "a key from outside the mesh can only deploy, and finish that work; run other commands on a server";
-    let router = routes::all().into_router(node.clone(), unknown).layer(Extension(uploads));
+    let bind_result = TcpListener::bind(address).await;
+    let tcp_listener =
+        bind_result.map_err(|cause| RemoteListenerError::Listen { address, cause })?;
+    let no_match_message = "a key from outside the mesh can only deploy, and finish that work; run other commands on a server";
+    let router =
+        routes::all().into_router(node.clone(), no_match_message).layer(Extension(uploads));
     let router = router.layer(Extension(KeyLimits::default()));
     let (unauthorized, keys) =
         (ConnectionLimiter::new(UNAUTHORIZED_CONNECTIONS_MAX), Mutex::default());
-    let listener =
-        Arc::new(RemoteListener { node, tls, router, unauthorized, connected_keys: keys });
+    let listener = Arc::new(RemoteListener {
+        node,
+        tls,
+        router,
+        unauthorized_limiter: unauthorized,
+        connected_keys: keys,
+    });
     tracing::info!(%address, "accepting deployments from outside the mesh");
     Ok(async move {
         loop {
-            match bound.accept().await {
-                Ok((stream, from)) => {
+            match tcp_listener.accept().await {
+                Ok((stream, peer)) => {
                     let listener = Arc::clone(&listener);
-                    tokio::spawn(async move { listener.handle_connection(stream, from).await });
+                    tokio::spawn(async move { listener.handle_connection(stream, peer).await });
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
@@ -108,8 +115,8 @@ pub async fn serve(
 impl RemoteListener {
     /// Serves a connection until it ends. A flood of unauthorized clients displaces only
     /// unauthorized connections.
-    async fn handle_connection(&self, stream: TcpStream, from: SocketAddr) {
-        let handshake = self.unauthorized.serve(from.ip(), async {
+    async fn handle_connection(&self, stream: TcpStream, peer: SocketAddr) {
+        let handshake = self.unauthorized_limiter.serve(peer.ip(), async {
             let accepted = timeout(HANDSHAKE_TIMEOUT, accept(self.tls.clone(), stream)).await;
             let (key, stream) = accepted.ok().flatten()?;
             let client = RemoteClient { key: KeyId(key.0) };
@@ -127,8 +134,8 @@ impl RemoteListener {
 
     fn acquire_slot(&self, key: KeyId) -> Option<ConnectionSlot<'_>> {
         let mut keys = self.lock_keys();
-        let of_key = keys.iter().filter(|it| **it == key).count();
-        if keys.len() >= AUTHORIZED_CONNECTIONS_MAX || of_key >= CONNECTIONS_PER_KEY_MAX {
+        let key_connections = keys.iter().filter(|it| **it == key).count();
+        if keys.len() >= AUTHORIZED_CONNECTIONS_MAX || key_connections >= CONNECTIONS_PER_KEY_MAX {
             return None;
         }
         keys.push(key);

@@ -48,12 +48,11 @@ pub(super) async fn draft(
     Path(group): Path<String>,
     Body(RolloutCommandRequest { order, person }): Body<RolloutCommandRequest>,
 ) -> Reply<Vec<u8>> {
-    let (group, number) = (parse_param(&group)?, random_nonce()?);
+    let (group, nonce) = (parse_param(&group)?, random_nonce()?);
     check_group(&node, client, &group).await?;
-    let drafted = inspect(&node, move |node_state, _| {
-        node_state.draft_steering(number, group, order, person)
-    });
-    Ok(Json(drafted.await?.0?))
+    let draft_result =
+        inspect(&node, move |node_state, _| node_state.draft_steering(nonce, group, order, person));
+    Ok(Json(draft_result.await?.0?))
 }
 
 pub(super) async fn log_sources(

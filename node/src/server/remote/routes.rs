@@ -91,8 +91,8 @@ async fn find_credential(node: &NodeHandle, key: KeyId) -> Result<Option<Credent
                 node_state.agent().has_current_log(),
             )
         });
-        let (credential, is_current) = snapshot.await?.0;
-        if credential.is_some() || is_current || tokio::time::Instant::now() >= deadline {
+        let (credential, has_current_log) = snapshot.await?.0;
+        if credential.is_some() || has_current_log || tokio::time::Instant::now() >= deadline {
             return Ok(credential);
         }
         tokio::time::sleep(LOG_CATCH_UP_TIMEOUT / 25).await;
@@ -166,38 +166,39 @@ async fn offer(
 ) -> Reply<OfferResponse> {
     authorize(&node, client).await?;
     let guard = limits.uploads.acquire(client.key).await?;
-    let received = uploads.receive(guard, body, OFFER_BYTES_MAX).await?;
-    let opened = ReleaseFile::open(received.path()).map_err(ApiError::refused);
-    let file = opened.map_err(|problem| received.strip_path(problem))?;
+    let uploaded_file = uploads.receive(guard, body, OFFER_BYTES_MAX).await?;
+    let opened = ReleaseFile::open(uploaded_file.path()).map_err(ApiError::refused);
+    let file = opened.map_err(|error| uploaded_file.strip_path(error))?;
     let header = file.signed.header().map_err(ApiError::refused)?;
     check_service(&node, client, &header.service).await?;
-    if let Some(known) =
+    if let Some(known_release) =
         inspect(&node, move |node_state, _| find_equivalent_release(node_state.cluster(), &header))
             .await?
             .0
     {
-        return Ok(Json(known));
+        return Ok(Json(known_release));
     }
     let store = node.store();
     let missing = tokio::task::spawn_blocking(move || store.missing_chunks(file)).await;
     let missing = missing.map_err(ApiError::busy)?.map_err(ApiError::refused);
     missing
         .map(|it| Json(OfferResponse::Missing(it)))
-        .map_err(|problem| received.strip_path(problem))
+        .map_err(|error| uploaded_file.strip_path(error))
 }
 
 /// Returns the registered release of the same version, if it has the same contents or comes from
 /// the same commit. Builds are rarely reproducible, and a CI system rolls back by rerunning the job
 /// of an earlier commit.
-fn find_equivalent_release(cluster: &ClusterState, new: &Header) -> Option<OfferResponse> {
-    let release = cluster.find_release(&new.service, &new.version)?;
-    let old = &cluster.releases().get(&release)?.header;
+fn find_equivalent_release(cluster: &ClusterState, new_header: &Header) -> Option<OfferResponse> {
+    let release = cluster.find_release(&new_header.service, &new_header.version)?;
+    let old_header = &cluster.releases().get(&release)?.header;
     let commit = |header: &Header| {
         let origin = header.origin.as_ref().filter(|origin| !origin.is_modified);
         origin.map(|origin| origin.commit.clone())
     };
-    let is_identical = old.manifest == new.manifest;
-    let is_same = is_identical || (commit(old).is_some() && commit(old) == commit(new));
+    let is_identical = old_header.manifest_pieces == new_header.manifest_pieces;
+    let is_same =
+        is_identical || (commit(old_header).is_some() && commit(old_header) == commit(new_header));
     is_same.then_some(OfferResponse::Known { release, is_identical })
 }
 
@@ -211,29 +212,29 @@ async fn upload(
 ) -> Reply<SeedResult> {
     authorize(&node, client).await?;
     let guard = limits.uploads.acquire(client.key).await?;
-    let free = node.store().free_bytes().map_err(ApiError::refused)?;
-    let received = uploads.receive(guard, body, free / UPLOAD_SPACE_DIVISOR).await?;
+    let free_bytes = node.store().free_bytes().map_err(ApiError::refused)?;
+    let uploaded_file = uploads.receive(guard, body, free_bytes / UPLOAD_SPACE_DIVISOR).await?;
     // Runs in a separate task, so that the key's lock is held until the import ends even if the
     // client disconnects.
-    tokio::spawn(import(node, client, received)).await.map_err(ApiError::busy)?
+    tokio::spawn(import(node, client, uploaded_file)).await.map_err(ApiError::busy)?
 }
 
 async fn import(
     node: NodeHandle,
     client: RemoteClient,
-    received: UploadedFile,
+    uploaded_file: UploadedFile,
 ) -> Reply<SeedResult> {
     // The key may have been revoked meanwhile.
     authorize(&node, client).await?;
-    let opened = ReleaseFile::open(received.path()).map_err(ApiError::refused);
-    let file = opened.map_err(|problem| received.strip_path(problem))?;
+    let opened = ReleaseFile::open(uploaded_file.path()).map_err(ApiError::refused);
+    let file = opened.map_err(|error| uploaded_file.strip_path(error))?;
     let header = file.signed.header().map_err(ApiError::refused)?;
     check_service(&node, client, &header.service).await?;
-    let source = received.path().to_owned();
+    let source = uploaded_file.path().to_owned();
     let seed =
         SeedSpec { source, service: None, version: None, origin: None, build: None, job: None };
     let seeded = releases::seed_and_register(&node, seed).await;
-    seeded.map_err(|problem| received.strip_path(problem))
+    seeded.map_err(|error| uploaded_file.strip_path(error))
 }
 
 async fn plan(
@@ -261,14 +262,15 @@ async fn draft(
 ) -> Reply<CommandDraft> {
     let DraftRequest { group, release: release_name, no_error_guard, person } = body;
     check_group(&node, client, &group).await?;
-    let random = random_nonce()?;
+    let nonce = random_nonce()?;
     let drafted = inspect(&node, move |node_state, _| {
-        let found = view::find_release(node_state, &group, &release_name);
-        let found = found.ok_or_else(|| format!("{group} has no release {release_name}"))?;
+        let release_id = view::find_release(node_state, &group, &release_name);
+        let release_id =
+            release_id.ok_or_else(|| format!("{group} has no release {release_name}"))?;
         let release =
-            node_state.cluster().releases().get(&found).map(|release| release.signed.clone());
+            node_state.cluster().releases().get(&release_id).map(|release| release.signed.clone());
         let release = release.ok_or_else(|| format!("{group} has no release {release_name}"))?;
-        let drafted = node_state.draft_deployment(random, group, found, no_error_guard, person);
+        let drafted = node_state.draft_deployment(nonce, group, release_id, no_error_guard, person);
         let statement = drafted.map_err(|error| error.to_string())?;
         Ok::<_, String>(CommandDraft { statement, release })
     });
@@ -280,14 +282,14 @@ async fn submit_signed(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,
     Extension(limits): Extension<KeyLimits>,
-    Body(order): Body<ExternallySignedCommand>,
+    Body(command): Body<ExternallySignedCommand>,
 ) -> Reply<Accepted> {
     authorize(&node, client).await?;
     let guard = limits.commands.acquire(client.key).await?;
     // As with uploads, a separate task keeps the client from releasing the lock early by
     // disconnecting.
     let submitted = tokio::spawn(async move {
-        let accepted = submit(&node, Operation::External(order)).await;
+        let accepted = submit(&node, Operation::External(command)).await;
         guard.release_after(COMMAND_INTERVAL);
         accepted
     });

@@ -63,10 +63,13 @@ impl UploadDir {
     ) -> Result<UploadedFile, ApiError> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{number}.release"));
-        let received = UploadedFile { path, _guard: guard };
-        let failed = |error: io::Error| ApiError::refused(format!("the upload failed: {error}"));
-        let mut file =
-            FileAccess::Private.create_file(&received.path).map(File::from_std).map_err(failed)?;
+        let uploaded_file = UploadedFile { path, _guard: guard };
+        let upload_error =
+            |error: io::Error| ApiError::refused(format!("the upload failed: {error}"));
+        let mut file = FileAccess::Private
+            .create_file(&uploaded_file.path)
+            .map(File::from_std)
+            .map_err(upload_error)?;
         let mut parts = body.into_data_stream();
         let (mut bytes, mut next_milestone) = (0, PROGRESS_BYTES);
         let mut deadline = Instant::now() + PROGRESS_TIMEOUT;
@@ -74,7 +77,7 @@ impl UploadDir {
             .await
             .map_err(|_| ApiError::refused("the upload is too slow, or has stopped"))?
         {
-            let part = part.map_err(|error| failed(io::Error::other(error)))?;
+            let part = part.map_err(|error| upload_error(io::Error::other(error)))?;
             bytes += part.len() as u64;
             if bytes > bytes_max {
                 return Err(ApiError::refused(format!(
@@ -85,10 +88,10 @@ impl UploadDir {
                 (deadline, next_milestone) =
                     (Instant::now() + PROGRESS_TIMEOUT, bytes + PROGRESS_BYTES);
             }
-            file.write_all(&part).await.map_err(failed)?;
+            file.write_all(&part).await.map_err(upload_error)?;
         }
-        file.flush().await.map_err(failed)?;
-        Ok(received)
+        file.flush().await.map_err(upload_error)?;
+        Ok(uploaded_file)
     }
 }
 

@@ -29,9 +29,12 @@ pub(super) struct TimeAxis {
 impl TimeAxis {
     /// Returns an axis that fits all versions, or `None` if there are no requests to draw.
     pub(super) fn for_versions(versions: &[VersionTraffic], step_seconds: u64) -> Option<Self> {
-        let drawn =
+        let versions_with_requests =
             versions.iter().filter(|traffic| traffic.steps.iter().any(|step| step.total() > 0));
-        let steps = drawn.map(|it| it.steps.len()).max()?.next_multiple_of(AXIS_INCREMENT_STEPS);
+        let steps = versions_with_requests
+            .map(|it| it.steps.len())
+            .max()?
+            .next_multiple_of(AXIS_INCREMENT_STEPS);
         Some(Self { steps, step_seconds })
     }
 
@@ -39,7 +42,7 @@ impl TimeAxis {
         let seconds = self.step_seconds.saturating_mul(step as u64);
         match (seconds / 60, seconds % 60) {
             (minutes @ 1..100, 0) => format!("{minutes} min"),
-            (minutes @ 1..100, rest) => format!("{minutes} min {rest} s"),
+            (minutes @ 1..100, extra_seconds) => format!("{minutes} min {extra_seconds} s"),
             _ => format_duration(seconds),
         }
     }
@@ -53,7 +56,7 @@ pub(super) fn chart(traffic: &VersionTraffic, axis: TimeAxis) -> Markup {
     let peak = traffic.steps.iter().map(|it| it.total()).max().unwrap_or(0).max(1);
     let area =
         |count: fn(&RequestCount) -> u64| outline(traffic.steps.iter().map(count), peak, axis);
-    let (all, failed) = (area(|it| it.total()), area(|it| it.failed));
+    let (total_area, failed) = (area(|it| it.total()), area(|it| it.failed));
     let middle = LEFT + (RIGHT - LEFT) / 2.0;
     let axes =
         format!("M{LEFT} {TOP}h-4h4V{BOTTOM}h-4H{RIGHT}v4M{middle} {BOTTOM}v4M{LEFT} {BOTTOM}v4");
@@ -61,7 +64,7 @@ pub(super) fn chart(traffic: &VersionTraffic, axis: TimeAxis) -> Markup {
         [(LEFT, "start", 0), (middle, "middle", axis.steps / 2), (RIGHT, "end", axis.steps)];
     html! {
         svg.chart viewBox="0 0 360 140" role="img" aria-label=(description(traffic, axis)) {
-            path.served d=(all) {}
+            path.served d=(total_area) {}
             path.failed d=(failed) {}
             path.axes d=(axes) {}
             text x=(LEFT) y="13" { "requests per " (axis.label(1)) }

@@ -58,11 +58,11 @@ pub(super) fn badge(state: RolloutState) -> Markup {
 
 /// Renders a short commit id, as a link if the repository has an HTTPS address.
 pub(super) fn commit(id: &str, repository: Option<&str>) -> Markup {
-    let short = html! { code { (short_commit(id)) } };
-    let web = repository.filter(|it| it.starts_with("https://"));
-    match web.map(|it| it.trim_end_matches(".git")) {
-        Some(repository) => html! { a href={ (repository) "/commit/" (id) } { (short) } },
-        None => short,
+    let short_id = html! { code { (short_commit(id)) } };
+    let https_url = repository.filter(|it| it.starts_with("https://"));
+    match https_url.map(|it| it.trim_end_matches(".git")) {
+        Some(repository) => html! { a href={ (repository) "/commit/" (id) } { (short_id) } },
+        None => short_id,
     }
 }
 
@@ -71,11 +71,11 @@ pub(super) fn group_link(name: &str) -> Markup {
 }
 
 /// Renders a table that scrolls horizontally if it is too wide, also by keyboard.
-pub(super) fn table(name: &str, head: &[&str], rows: &Markup) -> Markup {
+pub(super) fn table(name: &str, column_names: &[&str], rows: &Markup) -> Markup {
     html! {
         .scroll role="region" aria-label=(name) tabindex="0" {
             table {
-                thead { tr { @for cell in head { th scope="col" { (cell) } } } }
+                thead { tr { @for cell in column_names { th scope="col" { (cell) } } } }
                 tbody { (rows) }
             }
         }

@@ -26,7 +26,7 @@ pub(super) fn card(overview: &Overview, group: &GroupView) -> Markup {
 }
 
 pub(super) fn page(overview: &Overview, group: &GroupView, problems: Section) -> Vec<Section> {
-    let only = Some(group.name.as_str());
+    let only_group = Some(group.name.as_str());
     vec![
         Section::new("heading", html! { .line { h1 { "Group " (group.name) } (summary(group)) } }),
         problems,
@@ -35,27 +35,28 @@ pub(super) fn page(overview: &Overview, group: &GroupView, problems: Section) ->
             html! { section.card { h2.unseen { "Now" } (body(overview, group)) } },
         ),
         Section::new("traffic", traffic::past(group)),
-        Section::new("history", html! { h2 { "History" } (tables::history(overview, only)) }),
-        Section::new("servers", html! { h2 { "Servers" } (tables::servers(overview, only)) }),
+        Section::new("history", html! { h2 { "History" } (tables::history(overview, only_group)) }),
+        Section::new("servers", html! { h2 { "Servers" } (tables::servers(overview, only_group)) }),
     ]
 }
 
 pub(super) fn ungrouped_servers(overview: &Overview) -> Markup {
     let silent = overview.status.silent.as_deref();
-    let others: Vec<_> = overview.servers.iter().filter(|it| it.services.is_empty()).collect();
+    let idle_servers: Vec<_> =
+        overview.servers.iter().filter(|it| it.services.is_empty()).collect();
     html! {
-        @if !others.is_empty() {
+        @if !idle_servers.is_empty() {
             section.card {
                 h2 { "Servers without a service" }
                 ul.tiles {
-                    @for server in others.iter().take(TILES_MAX) {
+                    @for server in idle_servers.iter().take(TILES_MAX) {
                         @let is_silent = silent.is_some_and(|all| all.contains(&server.name));
                         li.(if is_silent { "silent" } else { "idle" }) {
                             strong { (server.name) } span { (overview.describe_role(server)) @if is_silent { ", silent" } }
                         }
                     }
                 }
-                @if others.len() > TILES_MAX { p { a href="/servers" { "All " (others.len()) " of them" } } }
+                @if idle_servers.len() > TILES_MAX { p { a href="/servers" { "All " (idle_servers.len()) " of them" } } }
             }
         }
         @if overview.status.groups.is_empty() {

@@ -50,9 +50,9 @@ impl Section {
 
 impl Page {
     pub(super) fn from_path(path: &str) -> Self {
-        let listed = MENU.into_iter().find(|(_, it, _)| *it == path).map(|(page, ..)| page);
+        let menu_page = MENU.into_iter().find(|(_, it, _)| *it == path).map(|(page, ..)| page);
         let group = || path.strip_prefix("/groups/").map(|name| Self::Group(name.to_owned()));
-        listed.or_else(group).unwrap_or(Self::Missing)
+        menu_page.or_else(group).unwrap_or(Self::Missing)
     }
 
     pub(super) fn exists(&self, overview: &Overview) -> bool {
@@ -77,7 +77,7 @@ impl Page {
 
     pub(super) fn sections(&self, overview: &Overview) -> Vec<Section> {
         let problems = || Section::new("problems", notices::problems(&overview.status));
-        let table = |heading: &str, table: Markup| {
+        let table_page = |heading: &str, table: Markup| {
             vec![
                 Section::new("heading", html! { h1 { (heading) } }),
                 problems(),
@@ -92,11 +92,11 @@ impl Page {
                     None => Self::Missing.sections(overview),
                 }
             }
-            Self::Servers => table("Servers", tables::servers(overview, None)),
-            Self::History => table("History", tables::history(overview, None)),
-            Self::Audit => table("Audit log", tables::audit(overview)),
+            Self::Servers => table_page("Servers", tables::servers(overview, None)),
+            Self::History => table_page("History", tables::history(overview, None)),
+            Self::Audit => table_page("Audit log", tables::audit(overview)),
             Self::Missing => {
-                table("No such page", html! { p { a href="/" { "Go to the overview" } } })
+                table_page("No such page", html! { p { a href="/" { "Go to the overview" } } })
             }
         }
     }
@@ -165,6 +165,7 @@ fn front_page(overview: &Overview) -> Vec<Section> {
     let mut sections = vec![Section::new("verdict", notices::health_banner(status))];
     sections.push(Section::new("spreading", rollout::spreading(status)));
     let mut groups: Vec<_> = status.groups.iter().collect();
+    // Groups with a rollout in progress come first.
     groups.sort_by_key(|group| group.last_rollout.as_ref().is_none_or(|it| it.over));
     sections.extend(
         groups

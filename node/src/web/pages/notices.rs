@@ -16,13 +16,13 @@ fn has_notices(status: &MeshStatus, level: MessageLevel) -> bool {
 /// Only a problem is red, and only a mesh that baton can observe completely is green.
 fn css_class(status: &MeshStatus) -> &'static str {
     let rollouts = || status.groups.iter().flat_map(|it| &it.last_rollout);
-    let tones = [
+    let classes = [
         (has_notices(status, MessageLevel::Problem), "down"),
         (rollouts().any(|it| it.goes_back), "back"),
         (rollouts().any(|it| it.awaits_approval), "due"),
         (status.caveats().next().is_some(), "partly"),
     ];
-    tones.into_iter().find_map(|(applies, tone)| applies.then_some(tone)).unwrap_or("good")
+    classes.into_iter().find_map(|(applies, class)| applies.then_some(class)).unwrap_or("good")
 }
 
 /// Renders the top of the overview page.

@@ -86,14 +86,16 @@ fn buttons(view: &RolloutView) -> Markup {
 /// Returns a button's label and its confirmation question. A promotion is labeled by what it does
 /// at this moment.
 fn button_text(view: &RolloutView, action: &RolloutAction) -> (&'static str, String) {
-    let (label, joint) = match action.order {
+    let (label, connecting_words) = match action.order {
         RolloutOperation::Promote if view.awaits_approval => ("Approve", "the"),
         RolloutOperation::Promote if view.arrived == view.total => ("End the watch", "of the"),
         _ => (action.label(), "the"),
     };
-    (label, format!("{label} {joint} {} on {}?", view.title(), view.group))
+    (label, format!("{label} {connecting_words} {} on {}?", view.title(), view.group))
 }
 
+/// Renders the verdict of the error guard, which compares the failed requests of the new and the
+/// old version.
 fn error_guard(view: &RolloutView) -> Markup {
     let Some(guard) = &view.error_guard else { return Markup::default() };
     let judgment = match guard.result {
@@ -145,7 +147,7 @@ fn details(view: &RolloutView) -> Markup {
 
 /// Renders the gates with their results, and the tasks.
 fn checks(view: &RolloutView) -> Markup {
-    let tone = |state| match state {
+    let css_class = |state| match state {
         GateState::Passed => "good",
         GateState::Failed => "down",
         GateState::Measuring | GateState::Inconclusive => "busy",
@@ -156,7 +158,7 @@ fn checks(view: &RolloutView) -> Markup {
                 @for gate in &view.gates {
                     li {
                         "Gate " strong { (gate.name) } " on " (gate.node) " "
-                        span.badge.(tone(gate.state)) { (gate.state) } " " (gate.finding.as_deref().unwrap_or_default())
+                        span.badge.(css_class(gate.state)) { (gate.state) } " " (gate.finding.as_deref().unwrap_or_default())
                     }
                 }
                 @for task in &view.tasks {

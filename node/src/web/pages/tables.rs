@@ -9,8 +9,8 @@ use super::group::css_class;
 use baton_api::view::{Overview, PastRolloutView, ServerView, ServiceView, format_duration};
 
 /// Lists the services of all servers, or those of one group.
-pub(super) fn servers(overview: &Overview, only: Option<&str>) -> Markup {
-    let start = |server: &ServerView| {
+pub(super) fn servers(overview: &Overview, only_group: Option<&str>) -> Markup {
+    let server_cells = |server: &ServerView| {
         html! {
             th scope="row" { (server.name) }
             td { (server.zone.as_deref().unwrap_or("–")) }
@@ -22,11 +22,11 @@ pub(super) fn servers(overview: &Overview, only: Option<&str>) -> Markup {
     };
     let rows = html! {
         @for server in &overview.servers {
-            @for service in server.services.iter().filter(|service| only.is_none_or(|group| group == service.group)) {
-                tr { (start(server)) (service_cells(overview, service)) }
+            @for service in server.services.iter().filter(|service| only_group.is_none_or(|group| group == service.group)) {
+                tr { (server_cells(server)) (service_cells(overview, service)) }
             }
-            @if server.services.is_empty() && only.is_none() {
-                tr { (start(server)) td { "–" } td { "–" } td { @if is_silent(server) { span.badge.silent { "silent" } } } }
+            @if server.services.is_empty() && only_group.is_none() {
+                tr { (server_cells(server)) td { "–" } td { "–" } td { @if is_silent(server) { span.badge.silent { "silent" } } } }
             }
         }
     };
@@ -47,7 +47,7 @@ fn service_cells(overview: &Overview, service: &ServiceView) -> Markup {
 }
 
 /// Lists the rollouts of all groups, or of one.
-pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
+pub(super) fn history(overview: &Overview, only_group: Option<&str>) -> Markup {
     let row = |rollout: &PastRolloutView| {
         html! {
             tr {
@@ -64,13 +64,15 @@ pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
             }
         }
     };
-    let rollouts =
-        overview.history.iter().filter(|rollout| only.is_none_or(|group| group == rollout.group));
+    let rollouts = overview
+        .history
+        .iter()
+        .filter(|rollout| only_group.is_none_or(|group| group == rollout.group));
     if rollouts.clone().next().is_none() {
         return html! { p { "Nothing has been deployed yet." } };
     }
-    let head = ["Started", "Group", "Version", "Commit", "Ordered by", "Took", "Result"];
-    table("Table of rollouts", &head, &html! { @for it in rollouts { (row(it)) } })
+    let column_names = ["Started", "Group", "Version", "Commit", "Ordered by", "Took", "Result"];
+    table("Table of rollouts", &column_names, &html! { @for it in rollouts { (row(it)) } })
 }
 
 fn result_cell(rollout: &PastRolloutView) -> Markup {

@@ -8,8 +8,8 @@ use baton_api::view::{GroupView, VersionTraffic};
 
 /// Renders the traffic of the rollout in progress, or else the traffic of the last minute.
 pub(super) fn current(group: &GroupView) -> Markup {
-    let under_way = group.last_rollout.as_ref().filter(|it| !it.over);
-    match under_way.and_then(|it| it.traffic.as_ref()) {
+    let active_rollout = group.last_rollout.as_ref().filter(|it| !it.over);
+    match active_rollout.and_then(|it| it.traffic.as_ref()) {
         Some(it) => versions(
             ROLLOUT_CAPTION,
             &it.versions,
@@ -21,8 +21,10 @@ pub(super) fn current(group: &GroupView) -> Markup {
 
 /// Renders the traffic of a finished rollout, if it had any.
 pub(super) fn past(group: &GroupView) -> Markup {
-    let ended = group.last_rollout.as_ref().filter(|it| it.over);
-    let Some(traffic) = ended.and_then(|it| it.traffic.as_ref()) else { return Markup::default() };
+    let ended_rollout = group.last_rollout.as_ref().filter(|it| it.over);
+    let Some(traffic) = ended_rollout.and_then(|it| it.traffic.as_ref()) else {
+        return Markup::default();
+    };
     let Some(axis) = TimeAxis::for_versions(&traffic.versions, traffic.step_seconds) else {
         return Markup::default();
     };
@@ -36,13 +38,17 @@ const ROLLOUT_CAPTION: &str =
     "Requests during the rollout, as far as the present leader has seen it.";
 const RECENT_CAPTION: &str = "Requests of the last minute.";
 
-fn versions(caption: &str, all: &[VersionTraffic], axis: Option<TimeAxis>) -> Markup {
+fn versions(
+    caption: &str,
+    traffic_by_version: &[VersionTraffic],
+    axis: Option<TimeAxis>,
+) -> Markup {
     html! {
-        @if !all.is_empty() {
+        @if !traffic_by_version.is_empty() {
             .traffic {
                 p.caption { (caption) " Restarts since the last rollout began." }
                 ul.versions {
-                    @for traffic in all {
+                    @for traffic in traffic_by_version {
                         li {
                             strong { (traffic.version) }
                             (statistics(traffic))

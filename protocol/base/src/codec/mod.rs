@@ -76,14 +76,15 @@ pub fn encode_with_min_level<T: Serialize>(mut level: Level, value: &T) -> Vec<u
     loop {
         let mut bytes = Vec::with_capacity(TYPICAL_FRAME_BYTES);
         bytes.push(level.version());
-        let unlimited = bincode::config::standard();
-        let write = || bincode::serde::encode_into_std_write(value, &mut bytes, unlimited);
-        let (written, needed) = versioning::with_frame_level(level, write);
-        if needed == level {
-            written.expect("Invariant: a value of this crate can be written to memory");
+        let config_without_limit = bincode::config::standard();
+        let write =
+            || bincode::serde::encode_into_std_write(value, &mut bytes, config_without_limit);
+        let (write_result, needed_level) = versioning::with_frame_level(level, write);
+        if needed_level == level {
+            write_result.expect("Invariant: a value of this crate can be written to memory");
             return bytes;
         }
-        level = needed;
+        level = needed_level;
     }
 }
 
@@ -95,36 +96,41 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 /// Like [`decode`], for a frame from [`encode_with_min_level`], whose level may be higher than its
 /// value needs.
 pub fn decode_with_min_level<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    read::<T, DECODE_BYTES_MAX>(bytes).map(|(value, _)| value)
+    decode_frame::<T, DECODE_BYTES_MAX>(bytes).map(|(value, _)| value)
 }
 
 /// Like [`decode`], for frames of up to `LIMIT` bytes that were assembled from verified pieces.
 pub fn decode_with_limit<T: DeserializeOwned, const LIMIT: usize>(
     bytes: &[u8],
 ) -> Result<T, DecodeError> {
-    let (value, marked) = read::<T, LIMIT>(bytes)?;
-    // Otherwise damage to the version byte would go unnoticed.
-    if marked < Level::for_frame(bytes) {
+    let (value, content_level) = decode_frame::<T, LIMIT>(bytes)?;
+    // The version byte must not name a higher level than the content needs. Otherwise damage to
+    // that byte would go unnoticed.
+    if content_level < Level::for_frame(bytes) {
         return Err(DecodeError::Malformed("its version byte does not fit its content".to_owned()));
     }
     Ok(value)
 }
 
 /// Returns the value in `bytes`, and the highest level that any of its parts belongs to.
-fn read<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<(T, Level), DecodeError> {
-    let (&found, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
-    let level = Level::from_version(found).filter(|level| *level <= readable_level());
-    let level = level.ok_or(DecodeError::Version { found, readable: readable_level() })?;
+fn decode_frame<T: DeserializeOwned, const LIMIT: usize>(
+    bytes: &[u8],
+) -> Result<(T, Level), DecodeError> {
+    let (&version_byte, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
+    let level = Level::from_version(version_byte).filter(|level| *level <= readable_level());
+    let level =
+        level.ok_or(DecodeError::Version { found: version_byte, readable: readable_level() })?;
     if bytes.len() > LIMIT {
         return Err(DecodeError::TooLarge { size: bytes.len(), limit: LIMIT });
     }
     let format = bincode::config::standard().with_limit::<LIMIT>();
-    let (read, marked) =
+    let (decode_result, content_level) =
         versioning::read_frame(level, || bincode::serde::decode_from_slice(body, format));
-    let (value, used) = read.map_err(|error| DecodeError::Malformed(error.to_string()))?;
-    match body.len() - used {
-        0 => Ok((value, marked)),
-        left => Err(DecodeError::Trailing(left)),
+    let (value, bytes_read) =
+        decode_result.map_err(|error| DecodeError::Malformed(error.to_string()))?;
+    match body.len() - bytes_read {
+        0 => Ok((value, content_level)),
+        trailing_bytes => Err(DecodeError::Trailing(trailing_bytes)),
     }
 }
 
@@ -143,15 +149,15 @@ const LARGE_FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// # Errors
 /// The frame is in neither format. The error is the one from the current format.
 pub fn or_format_v1<V1, Current>(
-    read: Result<Current, DecodeError>,
+    current_result: Result<Current, DecodeError>,
     frame: &[u8],
 ) -> Result<Current, DecodeError>
 where
     V1: DeserializeOwned + Into<Current>,
 {
-    read.or_else(|error| {
-        let first = (readable_level() >= Level::THIRD).then(|| decode_large::<V1>(frame).ok());
-        first.flatten().map(Into::into).ok_or(error)
+    current_result.or_else(|error| {
+        let v1_value = (readable_level() >= Level::THIRD).then(|| decode_large::<V1>(frame).ok());
+        v1_value.flatten().map(Into::into).ok_or(error)
     })
 }
 

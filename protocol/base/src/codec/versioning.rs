@@ -1,8 +1,9 @@
-//! Markers for the fields and variants that exist only from some level on. They are used with
-//! `#[serde(with = ...)]`.
+//! Markers for the fields and variants that exist only from some level (version of the byte
+//! formats) on. They are used with `#[serde(with = ...)]`.
 //!
 //! bincode has no field tags, and serde passes no context down to a field. So the codec keeps the
-//! level of the current frame in a thread-local variable for the duration of one call.
+//! level of the current frame (one encoded value) in a thread-local variable for the duration of
+//! one call.
 
 use core::cell::Cell;
 
@@ -60,7 +61,7 @@ fn record_marker(level: Level) {
 }
 
 /// Fails if the frame being written is below `level`. The codec then starts over at that level.
-fn require<E: ser::Error>(level: Level) -> Result<(), E> {
+fn require_level<E: ser::Error>(level: Level) -> Result<(), E> {
     if FRAME_LEVEL.get() >= level {
         return Ok(());
     }
@@ -77,19 +78,19 @@ impl<const LEVEL: u8> Field<LEVEL> {
     ///
     /// # Errors
     /// The frame is of a lower level, and the field differs from its default.
-    pub fn serialize<T, S>(value: &T, to: S) -> Result<S::Ok, S::Error>
+    pub fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
     where
         T: Serialize + Default + PartialEq,
         S: Serializer,
     {
         if FRAME_LEVEL.get() < Level(LEVEL) && *value == T::default() {
-            return to.serialize_unit();
+            return serializer.serialize_unit();
         }
-        Variant::<LEVEL>::serialize(value, to)
+        Variant::<LEVEL>::serialize(value, serializer)
     }
 
     /// Reads the field, or returns its default in a frame of a lower level.
-    pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+    pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
     where
         T: Deserialize<'de> + Default,
         D: Deserializer<'de>,
@@ -97,7 +98,7 @@ impl<const LEVEL: u8> Field<LEVEL> {
         if FRAME_LEVEL.get() < Level(LEVEL) {
             Ok(T::default())
         } else {
-            Variant::<LEVEL>::deserialize(from)
+            Variant::<LEVEL>::deserialize(deserializer)
         }
     }
 }
@@ -110,16 +111,19 @@ impl<const LEVEL: u8> Variant<LEVEL> {
     ///
     /// # Errors
     /// The frame is of a lower level.
-    pub fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
-        require(Level(LEVEL))?;
-        value.serialize(to)
+    pub fn serialize<T: Serialize, S: Serializer>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        require_level(Level(LEVEL))?;
+        value.serialize(serializer)
     }
 
     /// Reads the content.
     ///
     /// # Errors
     /// The frame is of a lower level, whose daemons cannot read it either.
-    pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+    pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
     where
         T: Deserialize<'de>,
         D: Deserializer<'de>,
@@ -128,7 +132,7 @@ impl<const LEVEL: u8> Variant<LEVEL> {
             return Err(de::Error::custom("a variant of a higher level"));
         }
         record_marker(Level(LEVEL));
-        T::deserialize(from)
+        T::deserialize(deserializer)
     }
 }
 
@@ -137,17 +141,17 @@ impl<const LEVEL: u8> Variant<LEVEL> {
 /// A frame that names a level is encoded at that level. So no older daemon can apply the entry that
 /// raises the level, or start from a later snapshot.
 pub mod mesh_level {
-    use super::{Deserializer, Field, Level, Serializer, record_marker, require};
+    use super::{Deserializer, Field, Level, Serializer, record_marker, require_level};
 
-    pub fn serialize<S: Serializer>(level: &Level, to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(level: &Level, serializer: S) -> Result<S::Ok, S::Error> {
         if *level <= Level::HIGHEST {
-            require(*level)?;
+            require_level(*level)?;
         }
-        Field::<3>::serialize(level, to)
+        Field::<3>::serialize(level, serializer)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Level, D::Error> {
-        Field::<3>::deserialize(from).inspect(|level| record_marker(*level))
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Level, D::Error> {
+        Field::<3>::deserialize(deserializer).inspect(|level| record_marker(*level))
     }
 }
 
@@ -160,16 +164,16 @@ impl InnerFrame {
     ///
     /// # Errors
     /// The outer frame is of a lower level.
-    pub fn serialize<S: Serializer>(frame: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(frame: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         let level = Level::for_frame(frame);
         if level <= Level::HIGHEST {
-            require(level)?;
+            require_level(level)?;
         }
-        to.serialize_bytes(frame)
+        serializer.serialize_bytes(frame)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        let frame: Vec<u8> = serde_bytes::deserialize(from)?;
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        let frame: Vec<u8> = serde_bytes::deserialize(deserializer)?;
         record_marker(Level::for_frame(&frame));
         Ok(frame)
     }
@@ -182,15 +186,15 @@ pub mod entry_frame {
     use super::{Deserializer, InnerFrame, Mutant, Serializer, mutant};
 
     /// Writes the frame, for serde's `with`.
-    pub fn serialize<S: Serializer>(frame: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(frame: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         if mutant::active(Mutant::UnknownEntrySkipped) {
-            return to.serialize_bytes(frame);
+            return serializer.serialize_bytes(frame);
         }
-        InnerFrame::serialize(frame, to)
+        InnerFrame::serialize(frame, serializer)
     }
 
     /// Reads the frame, for serde's `with`.
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        InnerFrame::deserialize(from)
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        InnerFrame::deserialize(deserializer)
     }
 }

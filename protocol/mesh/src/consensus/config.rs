@@ -64,7 +64,7 @@ pub const MEMBERS_MAX: usize = 64;
 pub const VOTER_ADDRESSES_MAX: usize = 256;
 
 /// A leader takes no more proposals if its log is this many times longer than `snapshot_interval`.
-pub const TAIL_FACTOR: u64 = 4;
+pub const LOG_GROWTH_FACTOR_MAX: u64 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoterConfig {
@@ -79,26 +79,29 @@ pub struct VoterConfig {
 impl VoterConfig {
     /// Uses the default snapshot interval.
     pub fn new(seed: u64) -> Self {
-        Self::with_tail(seed, LOG_TAIL_ENTRIES)
+        Self::with_snapshot_interval(seed, LOG_TAIL_ENTRIES)
     }
 
-    /// Takes a snapshot every `tail` entries, and keeps a quarter as many before it.
-    pub fn with_tail(seed: u64, tail: usize) -> Self {
-        let tail = tail as u64;
-        Self { seed, snapshot_interval: tail, retained_entries: tail / 4 }
+    /// Takes a snapshot every `snapshot_interval` entries, and keeps a quarter as many before it.
+    pub fn with_snapshot_interval(seed: u64, snapshot_interval: usize) -> Self {
+        let snapshot_interval = snapshot_interval as u64;
+        Self { seed, snapshot_interval, retained_entries: snapshot_interval / 4 }
     }
 
     /// Returns the number of entries in memory at which a leader takes no more proposals.
-    pub(super) fn tail_max(&self) -> u64 {
-        self.snapshot_interval.saturating_mul(TAIL_FACTOR).saturating_add(self.retained_entries)
+    pub(super) fn log_entries_max(&self) -> u64 {
+        self.snapshot_interval
+            .saturating_mul(LOG_GROWTH_FACTOR_MAX)
+            .saturating_add(self.retained_entries)
     }
 
     /// Converts to the configuration of raft-rs. Pre-vote and the quorum check keep an isolated
-    /// voter from disturbing the others. Reads use no leases, because permits are log entries.
-    pub(super) fn to_raft(&self, id: VoterId, applied: u64) -> RaftConfig {
+    /// voter from disturbing the others. Reads use no leases, because each permission to disrupt a
+    /// server is itself a log entry.
+    pub(super) fn to_raft(&self, id: VoterId, applied_index: u64) -> RaftConfig {
         RaftConfig {
             id: id.0,
-            applied,
+            applied: applied_index,
             election_tick: ELECTION_TICKS,
             heartbeat_tick: HEARTBEAT_TICKS,
             max_size_per_msg: APPEND_BYTES,

@@ -68,7 +68,7 @@ pub struct DurableVoterState {
     /// Voter that got the vote in that term; 0 for none.
     pub vote: VoterId,
     /// Last index of the log or of the snapshot, whichever is higher.
-    pub last: LogIndex,
+    pub last_index: LogIndex,
 }
 
 impl DurableVoterState {
@@ -77,19 +77,26 @@ impl DurableVoterState {
         let state = disk.get(&DiskKey::HardState).and_then(|bytes| codec::decode(bytes).ok());
         let state: HardState = state.unwrap_or_default();
         let range = DiskKey::Entry(LogIndex(0))..=DiskKey::Entry(LogIndex(u64::MAX));
-        let last = match disk.range(range).next_back() {
+        let last_entry_index = match disk.range(range).next_back() {
             Some((DiskKey::Entry(index), _)) => *index,
             _ => LogIndex(0),
         };
         let snapshot = disk.get(&DiskKey::Snapshot).and_then(|value| read_snapshot(value).ok());
-        let covered = snapshot.map_or(LogIndex(0), |(meta, _)| meta.index);
-        Self { term: Term(state.term), vote: state.vote, last: last.max(covered) }
+        let snapshot_index = snapshot.map_or(LogIndex(0), |(meta, _)| meta.index);
+        Self {
+            term: Term(state.term),
+            vote: state.vote,
+            last_index: last_entry_index.max(snapshot_index),
+        }
     }
 }
 
-pub(super) fn write_hard_state(raft: &RaftHardState) -> Write {
-    let state =
-        HardState { term: raft.term, vote: VoterId(raft.vote), commit: LogIndex(raft.commit) };
+pub(super) fn write_hard_state(hard_state: &RaftHardState) -> Write {
+    let state = HardState {
+        term: hard_state.term,
+        vote: VoterId(hard_state.vote),
+        commit: LogIndex(hard_state.commit),
+    };
     (DiskKey::HardState, Some(codec::encode(&state).into()))
 }
 
@@ -138,57 +145,57 @@ pub(super) struct StoredVoter {
 
 /// Reads back the batches that a voter has written to its disk.
 pub(super) fn read_stored_voter(
-    stored: &BTreeMap<DiskKey, DiskValue>,
+    disk: &BTreeMap<DiskKey, DiskValue>,
 ) -> Result<StoredVoter, RestoreError> {
-    let identity = stored.get(&DiskKey::Voter).ok_or(RestoreError::NoVoter)?;
+    let identity = disk.get(&DiskKey::Voter).ok_or(RestoreError::NoVoter)?;
     let identity: VoterIdentity = decode_record("voter", identity)?;
-    let snapshot = stored.get(&DiskKey::Snapshot).map(|value| read_snapshot(value)).transpose()?;
-    let mut entries = read_entries(stored)?;
-    let before = take_log_base(&mut entries, snapshot.as_ref().map(|(meta, _)| meta))?;
-    let has_log = before.0 > 0 || !entries.is_empty();
-    let state = read_hard_state(stored, has_log, snapshot.as_ref().map(|(meta, _)| meta))?;
-    if state.commit > before.0 + entries.len() as u64 {
+    let snapshot = disk.get(&DiskKey::Snapshot).map(|value| read_snapshot(value)).transpose()?;
+    let mut entries = read_entries(disk)?;
+    let log_base = take_log_base(&mut entries, snapshot.as_ref().map(|(meta, _)| meta))?;
+    let has_log = log_base.0 > 0 || !entries.is_empty();
+    let state = read_hard_state(disk, has_log, snapshot.as_ref().map(|(meta, _)| meta))?;
+    if state.commit > log_base.0 + entries.len() as u64 {
         return Err(RestoreError::Corrupt("the log ends before its commit"));
     }
     let term = state.term;
-    let log = LogStore::new(state, before, entries, snapshot.clone());
+    let log = LogStore::new(state, log_base, entries, snapshot.clone());
     Ok(StoredVoter { identity, term, log, snapshot })
 }
 
 fn read_hard_state(
-    stored: &BTreeMap<DiskKey, DiskValue>,
+    disk: &BTreeMap<DiskKey, DiskValue>,
     has_log: bool,
     snapshot: Option<&SnapshotMeta>,
 ) -> Result<RaftHardState, RestoreError> {
-    let state: HardState = match stored.get(&DiskKey::HardState) {
+    let state: HardState = match disk.get(&DiskKey::HardState) {
         Some(value) => decode_record("hard state", value)?,
         None if has_log => return Err(RestoreError::Corrupt("the vote is missing")),
         None => HardState::default(),
     };
     let (term, vote, commit) = (state.term, state.vote.0, state.commit.0);
-    let raft = RaftHardState { term, vote, commit, ..RaftHardState::default() };
-    if snapshot.is_some_and(|meta| meta.index.0 > raft.commit) {
+    let hard_state = RaftHardState { term, vote, commit, ..RaftHardState::default() };
+    if snapshot.is_some_and(|meta| meta.index.0 > hard_state.commit) {
         return Err(RestoreError::Corrupt("the snapshot is newer than the commit"));
     }
-    Ok(raft)
+    Ok(hard_state)
 }
 
-fn read_entries(
-    stored: &BTreeMap<DiskKey, DiskValue>,
-) -> Result<VecDeque<RaftEntry>, RestoreError> {
+fn read_entries(disk: &BTreeMap<DiskKey, DiskValue>) -> Result<VecDeque<RaftEntry>, RestoreError> {
     let range = DiskKey::Entry(LogIndex(0))..=DiskKey::Entry(LogIndex(u64::MAX));
     let mut entries: VecDeque<RaftEntry> = VecDeque::new();
-    for (key, value) in stored.range(range) {
+    for (key, value) in disk.range(range) {
         let entry: LogEntry = decode_record("entry", value)?;
         if *key != DiskKey::Entry(entry.index) {
             return Err(RestoreError::Corrupt("an entry lies in another's place"));
         }
-        let follows = |last: &RaftEntry| last.index + 1 == entry.index.0 && last.term <= entry.term;
-        if entries.back().is_some_and(|last| !follows(last)) {
+        let follows_directly =
+            |last: &RaftEntry| last.index + 1 == entry.index.0 && last.term <= entry.term;
+        if entries.back().is_some_and(|last| !follows_directly(last)) {
             return Err(RestoreError::Corrupt("an entry is missing"));
         }
-        let raft = entry.to_raft();
-        entries.push_back(raft.map_err(|_| RestoreError::Corrupt("an entry has no meaning"))?);
+        let raft_entry = entry.to_raft();
+        entries
+            .push_back(raft_entry.map_err(|_| RestoreError::Corrupt("an entry has no meaning"))?);
     }
     Ok(entries)
 }
@@ -200,6 +207,7 @@ fn take_log_base(
     entries: &mut VecDeque<RaftEntry>,
     snapshot: Option<&SnapshotMeta>,
 ) -> Result<(u64, u64), RestoreError> {
+    // Index and term of the last entry in the snapshot.
     let base = snapshot.map_or((0, 0), |meta| (meta.index.0, meta.term.0));
     let Some((first, last)) = entries.front().zip(entries.back()) else { return Ok(base) };
     if first.index > base.0 + 1 || last.index < base.0 {
@@ -208,8 +216,8 @@ fn take_log_base(
     if first.index == base.0 + 1 {
         return Ok(base);
     }
-    let at_snapshot = entries.iter().find(|entry| entry.index == base.0);
-    if at_snapshot.is_some_and(|entry| entry.term != base.1) {
+    let entry_at_snapshot = entries.iter().find(|entry| entry.index == base.0);
+    if entry_at_snapshot.is_some_and(|entry| entry.term != base.1) {
         return Err(RestoreError::Corrupt("entries and snapshot contradict each other"));
     }
     Ok(entries.pop_front().map_or(base, |entry| (entry.index, entry.term)))

@@ -15,14 +15,15 @@ use baton_base::rng::Rng;
 pub(super) struct ElectionTimeout {
     seed: u64,
     attempts: u64,
-    drawn: Option<((u64, u64), usize)>,
+    /// The term and attempt for which a timeout was last drawn, and that timeout in ticks.
+    cached_timeout: Option<((u64, u64), usize)>,
 }
 
 impl ElectionTimeout {
     pub(super) fn new(seed: u64, voter: VoterId) -> Self {
         // An odd factor spreads the ids over the whole seed.
         let seed = seed ^ voter.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        Self { seed, attempts: 0, drawn: None }
+        Self { seed, attempts: 0, cached_timeout: None }
     }
 
     /// Counts an expired timeout, so that the next one is drawn anew.
@@ -39,14 +40,14 @@ impl ElectionTimeout {
     /// Returns the timeout in ticks, in `ELECTION_TICKS..2 * ELECTION_TICKS`.
     fn ticks(&mut self, term: u64) -> usize {
         let key = (term, self.attempts);
-        if let Some((drawn_for, ticks)) = self.drawn
-            && drawn_for == key
+        if let Some((cached_key, ticks)) = self.cached_timeout
+            && cached_key == key
         {
             return ticks;
         }
         let mut rng = Rng::new(Rng::new(self.seed ^ term).next_u64() ^ self.attempts);
         let ticks = ELECTION_TICKS + rng.below(ELECTION_TICKS as u64) as usize;
-        self.drawn = Some((key, ticks));
+        self.cached_timeout = Some((key, ticks));
         ticks
     }
 }

@@ -57,6 +57,8 @@ impl LogEntry {
             EntryBody::Command(command) => entry.data = command.clone().into(),
             EntryBody::Change(change) => {
                 entry.set_entry_type(EntryType::EntryConfChangeV2);
+                // raft-rs represents `Leave` by an entry without data. For other changes, `context`
+                // holds our own encoding, which `from_raft` reads back.
                 if *change != VoterChange::Leave {
                     let data = change.to_raft().write_to_bytes();
                     entry.data = data.map_err(|_| UnreadableEntry(self.index))?.into();

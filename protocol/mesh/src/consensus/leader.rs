@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::config::{ACTIVITY_TIMEOUT, PROPOSALS_MAX, TAIL_FACTOR};
+use super::config::{ACTIVITY_TIMEOUT, LOG_GROWTH_FACTOR_MAX, PROPOSALS_MAX};
 use super::event::{Output, ProposalRejection, ReplicationProgress, VoterRole};
 use super::raft_types::StateRole;
 use super::voter::Voter;
@@ -18,8 +18,8 @@ impl Voter {
         if !matches!(self.role, VoterRole::Leader { .. }) {
             return BTreeMap::new();
         }
-        let tracked = self.raft.raft.prs().iter();
-        let progress = tracked.map(|(id, progress)| {
+        let raft_progress = self.raft.raft.prs().iter();
+        let progress = raft_progress.map(|(id, progress)| {
             let voter = VoterId(*id);
             let matched = LogIndex(progress.matched);
             (
@@ -40,8 +40,8 @@ impl Voter {
     }
 
     fn is_active(&self, voter: VoterId) -> bool {
-        let heard = self.last_heard.get(&voter);
-        voter == self.id || heard.is_some_and(|at| self.now.since(*at) <= ACTIVITY_TIMEOUT)
+        let last_heard_at = self.last_heard.get(&voter);
+        voter == self.id || last_heard_at.is_some_and(|at| self.now.since(*at) <= ACTIVITY_TIMEOUT)
     }
 
     pub(super) fn propose(&mut self, handle: u64, command: Vec<u8>) {
@@ -53,8 +53,8 @@ impl Voter {
         }
         let index = self.last_index();
         let term = self.raft.raft.term;
-        if let Some((_, lost)) = self.proposals.insert(index, (term, handle)) {
-            self.reject(lost, ProposalRejection::Overwritten);
+        if let Some((_, overwritten_handle)) = self.proposals.insert(index, (term, handle)) {
+            self.reject(overwritten_handle, ProposalRejection::Overwritten);
         }
     }
 
@@ -66,9 +66,9 @@ impl Voter {
             return Err(ProposalRejection::Size);
         }
         let log = self.raft.store();
-        let large = log.bytes() >= TAIL_FACTOR as usize * LOG_TAIL_BYTES;
-        let long = large || log.len() >= self.config.tail_max();
-        if long || self.proposals.len() >= PROPOSALS_MAX {
+        let has_too_many_bytes = log.bytes() >= LOG_GROWTH_FACTOR_MAX as usize * LOG_TAIL_BYTES;
+        let is_log_full = has_too_many_bytes || log.len() >= self.config.log_entries_max();
+        if is_log_full || self.proposals.len() >= PROPOSALS_MAX {
             return Err(ProposalRejection::Busy);
         }
         Ok(())
@@ -80,7 +80,7 @@ impl Voter {
     }
 
     pub(super) fn add_learner(&mut self, voter: VoterId, node: NodeId) {
-        if self.addresses.node(voter).is_some_and(|known| known != node) {
+        if self.addresses.node(voter).is_some_and(|known_node| known_node != node) {
             return self.push(Output::ChangeRejected(VoterChangeError::IdTaken));
         }
         self.propose_change(VoterChange::AddLearner { voter, node });
@@ -114,23 +114,23 @@ impl Voter {
 
     /// Transfers leadership if this voter is about to leave in a joint step.
     pub(super) fn transfer_leadership_if_leaving(&mut self) {
-        let leaving = self.members.is_joint() && !self.members.voters.contains_key(&self.id);
-        if self.raft.raft.state == StateRole::Leader && leaving {
+        let is_leaving = self.members.is_joint() && !self.members.voters.contains_key(&self.id);
+        if self.raft.raft.state == StateRole::Leader && is_leaving {
             self.transfer_leadership(&[]);
         }
     }
 
     /// Transfers leadership to the most advanced of the remaining voters. Recently active ones come
     /// first.
-    fn transfer_leadership(&mut self, except: &[VoterId]) {
+    fn transfer_leadership(&mut self, excluded_voters: &[VoterId]) {
         if self.raft.raft.lead_transferee.is_some() {
             return;
         }
-        let matched =
+        let matched_index =
             |id: VoterId| self.raft.raft.prs().get(id.0).map_or(0, |progress| progress.matched);
         let voters = self.members.voters.keys().copied();
-        let remaining = voters.filter(|id| *id != self.id && !except.contains(id));
-        let successor = remaining.max_by_key(|id| (self.is_active(*id), matched(*id)));
+        let candidates = voters.filter(|id| *id != self.id && !excluded_voters.contains(id));
+        let successor = candidates.max_by_key(|id| (self.is_active(*id), matched_index(*id)));
         if let Some(successor) = successor {
             self.raft.transfer_leader(successor.0);
         }

@@ -53,7 +53,8 @@ pub struct SnapshotMeta {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MessageBody {
     Append {
-        previous: LogPosition,
+        #[serde(rename = "previous")]
+        previous_entry: LogPosition,
         commit: u64,
         entries: Vec<LogEntry>,
     },
@@ -68,15 +69,18 @@ pub(super) enum MessageBody {
     },
     RequestVote {
         /// Whether this is a Raft pre-vote, which does not change any term.
-        trial: bool,
+        #[serde(rename = "trial")]
+        pre_vote: bool,
         /// Whether the election results from a leadership transfer.
         transfer: bool,
-        last: LogPosition,
+        #[serde(rename = "last")]
+        last_entry: LogPosition,
         commit: LogPosition,
     },
     Vote {
         /// Whether this responds to a Raft pre-vote.
-        trial: bool,
+        #[serde(rename = "trial")]
+        pre_vote: bool,
         granted: bool,
         commit: LogPosition,
     },
@@ -89,6 +93,7 @@ pub(super) enum MessageBody {
     Snapshot(SnapshotMeta),
     /// The offered snapshot could not be fetched. Asks for another offer.
     SnapshotLost,
+    /// Tells the receiver to start an election at once, in a leadership transfer.
     TimeoutNow,
 }
 
@@ -109,10 +114,12 @@ impl VoterMessage {
     pub fn promise(&self) -> Option<VoterPromise> {
         match &self.body {
             MessageBody::Appended { index, .. } => Some(VoterPromise::HasLog(LogIndex(*index))),
-            MessageBody::Vote { trial: false, granted: true, .. } => {
+            MessageBody::Vote { pre_vote: false, granted: true, .. } => {
                 Some(VoterPromise::Voted(self.to))
             }
-            MessageBody::RequestVote { trial: false, .. } => Some(VoterPromise::Voted(self.from)),
+            MessageBody::RequestVote { pre_vote: false, .. } => {
+                Some(VoterPromise::Voted(self.from))
+            }
             _ => None,
         }
     }
@@ -134,12 +141,12 @@ impl VoterMessage {
     /// Returns whether the parts are consistent, so that arithmetic on them in raft-rs is safe.
     pub(super) fn is_consistent(&self) -> bool {
         match &self.body {
-            MessageBody::Append { previous, entries, .. } => {
-                let follows = |(offset, entry): (u64, &LogEntry)| {
+            MessageBody::Append { previous_entry: previous, entries, .. } => {
+                let is_in_sequence = |(offset, entry): (u64, &LogEntry)| {
                     Some(entry.index.0) == previous.index.checked_add(offset)
                         && entry.term <= self.term
                 };
-                (1..).zip(entries).all(follows)
+                (1..).zip(entries).all(is_in_sequence)
             }
             MessageBody::Snapshot(meta) => meta.index > LogIndex(0) && meta.members.is_consistent(),
             _ => true,
@@ -149,106 +156,108 @@ impl VoterMessage {
     /// Converts to a message of raft-rs; `None` if it has no equivalent.
     pub(super) fn to_raft(&self) -> Result<Option<RaftMessage>, UnreadableEntry> {
         let (from, to, term) = (self.from.0, self.to.0, self.term);
-        let mut raft = RaftMessage { from, to, term, ..RaftMessage::default() };
+        let mut raft_message = RaftMessage { from, to, term, ..RaftMessage::default() };
         let kind = match &self.body {
-            MessageBody::Append { previous, commit, entries } => {
-                raft.index = previous.index;
-                raft.log_term = previous.term;
-                raft.commit = *commit;
+            MessageBody::Append { previous_entry: previous, commit, entries } => {
+                raft_message.index = previous.index;
+                raft_message.log_term = previous.term;
+                raft_message.commit = *commit;
                 let entries: Result<Vec<_>, _> = entries.iter().map(LogEntry::to_raft).collect();
-                raft.set_entries(entries?.into());
+                raft_message.set_entries(entries?.into());
                 MessageType::MsgAppend
             }
             MessageBody::Appended { index, commit } => {
-                raft.index = *index;
-                raft.commit = *commit;
+                raft_message.index = *index;
+                raft_message.commit = *commit;
                 MessageType::MsgAppendResponse
             }
             MessageBody::AppendRejected { index, hint, commit } => {
-                raft.index = *index;
-                raft.reject = true;
-                raft.reject_hint = hint.index;
-                raft.log_term = hint.term;
-                raft.commit = *commit;
+                raft_message.index = *index;
+                raft_message.reject = true;
+                raft_message.reject_hint = hint.index;
+                raft_message.log_term = hint.term;
+                raft_message.commit = *commit;
                 MessageType::MsgAppendResponse
             }
-            MessageBody::RequestVote { trial, transfer, last, commit } => {
-                raft.index = last.index;
-                raft.log_term = last.term;
-                raft.commit = commit.index;
-                raft.commit_term = commit.term;
+            MessageBody::RequestVote { pre_vote: trial, transfer, last_entry: last, commit } => {
+                raft_message.index = last.index;
+                raft_message.log_term = last.term;
+                raft_message.commit = commit.index;
+                raft_message.commit_term = commit.term;
                 if *transfer {
-                    raft.context = CAMPAIGN_TRANSFER.into();
+                    raft_message.context = CAMPAIGN_TRANSFER.into();
                 }
                 if *trial { MessageType::MsgRequestPreVote } else { MessageType::MsgRequestVote }
             }
-            MessageBody::Vote { trial: true, granted, commit } => {
-                set_vote(&mut raft, *granted, *commit);
+            MessageBody::Vote { pre_vote: true, granted, commit } => {
+                set_vote(&mut raft_message, *granted, *commit);
                 MessageType::MsgRequestPreVoteResponse
             }
-            MessageBody::Vote { trial: false, granted, commit } => {
-                set_vote(&mut raft, *granted, *commit);
+            MessageBody::Vote { pre_vote: false, granted, commit } => {
+                set_vote(&mut raft_message, *granted, *commit);
                 MessageType::MsgRequestVoteResponse
             }
             MessageBody::Heartbeat { commit } => {
-                raft.commit = *commit;
+                raft_message.commit = *commit;
                 MessageType::MsgHeartbeat
             }
             MessageBody::HeartbeatReply { commit } => {
-                raft.commit = *commit;
+                raft_message.commit = *commit;
                 MessageType::MsgHeartbeatResponse
             }
             MessageBody::Snapshot(meta) => {
-                raft.set_snapshot(meta.to_raft());
+                raft_message.set_snapshot(meta.to_raft());
                 MessageType::MsgSnapshot
             }
             MessageBody::TimeoutNow => MessageType::MsgTimeoutNow,
             MessageBody::SnapshotLost => return Ok(None),
         };
-        raft.set_msg_type(kind);
-        Ok(Some(raft))
+        raft_message.set_msg_type(kind);
+        Ok(Some(raft_message))
     }
 }
 
 impl MessageBody {
     /// Converts a message of raft-rs; `None` for kinds that are never sent to another voter.
-    pub(super) fn from_raft(raft: &RaftMessage) -> Option<Self> {
-        let commit = LogPosition { index: raft.commit, term: raft.commit_term };
-        let position = LogPosition { index: raft.index, term: raft.log_term };
-        let kind = raft.get_msg_type();
+    pub(super) fn from_raft(raft_message: &RaftMessage) -> Option<Self> {
+        let commit = LogPosition { index: raft_message.commit, term: raft_message.commit_term };
+        let position = LogPosition { index: raft_message.index, term: raft_message.log_term };
+        let kind = raft_message.get_msg_type();
         Some(match kind {
             MessageType::MsgAppend => Self::Append {
-                previous: position,
-                commit: raft.commit,
-                entries: raft
+                previous_entry: position,
+                commit: raft_message.commit,
+                entries: raft_message
                     .entries
                     .iter()
                     .map(LogEntry::from_raft)
                     .collect::<Result<_, _>>()
                     .ok()?,
             },
-            MessageType::MsgAppendResponse if raft.reject => Self::AppendRejected {
-                index: raft.index,
-                hint: LogPosition { index: raft.reject_hint, term: raft.log_term },
-                commit: raft.commit,
+            MessageType::MsgAppendResponse if raft_message.reject => Self::AppendRejected {
+                index: raft_message.index,
+                hint: LogPosition { index: raft_message.reject_hint, term: raft_message.log_term },
+                commit: raft_message.commit,
             },
             MessageType::MsgAppendResponse => {
-                Self::Appended { index: raft.index, commit: raft.commit }
+                Self::Appended { index: raft_message.index, commit: raft_message.commit }
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => Self::RequestVote {
-                trial: kind == MessageType::MsgRequestPreVote,
-                transfer: raft.context == CAMPAIGN_TRANSFER,
-                last: position,
+                pre_vote: kind == MessageType::MsgRequestPreVote,
+                transfer: raft_message.context == CAMPAIGN_TRANSFER,
+                last_entry: position,
                 commit,
             },
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
-                let trial = kind == MessageType::MsgRequestPreVoteResponse;
-                Self::Vote { trial, granted: !raft.reject, commit }
+                let pre_vote = kind == MessageType::MsgRequestPreVoteResponse;
+                Self::Vote { pre_vote, granted: !raft_message.reject, commit }
             }
-            MessageType::MsgHeartbeat => Self::Heartbeat { commit: raft.commit },
-            MessageType::MsgHeartbeatResponse => Self::HeartbeatReply { commit: raft.commit },
+            MessageType::MsgHeartbeat => Self::Heartbeat { commit: raft_message.commit },
+            MessageType::MsgHeartbeatResponse => {
+                Self::HeartbeatReply { commit: raft_message.commit }
+            }
             MessageType::MsgSnapshot => {
-                Self::Snapshot(SnapshotMeta::from_raft(raft.get_snapshot())?)
+                Self::Snapshot(SnapshotMeta::from_raft(raft_message.get_snapshot())?)
             }
             MessageType::MsgTimeoutNow => Self::TimeoutNow,
             _ => return None,
@@ -256,25 +265,26 @@ impl MessageBody {
     }
 }
 
-fn set_vote(raft: &mut RaftMessage, granted: bool, commit: LogPosition) {
-    raft.reject = !granted;
-    raft.commit = commit.index;
-    raft.commit_term = commit.term;
+fn set_vote(raft_message: &mut RaftMessage, granted: bool, commit: LogPosition) {
+    raft_message.reject = !granted;
+    raft_message.commit = commit.index;
+    raft_message.commit_term = commit.term;
 }
 
 impl SnapshotMeta {
     /// Converts to a raft-rs snapshot, whose data is this metadata, not the snapshot's bytes.
     pub(super) fn to_raft(&self) -> RaftSnapshot {
-        let mut raft = RaftSnapshot { data: codec::encode(self).into(), ..RaftSnapshot::default() };
-        let meta = raft.mut_metadata();
+        let mut raft_snapshot =
+            RaftSnapshot { data: codec::encode(self).into(), ..RaftSnapshot::default() };
+        let meta = raft_snapshot.mut_metadata();
         meta.index = self.index.0;
         meta.term = self.term.0;
         meta.set_conf_state(self.members.to_raft());
-        raft
+        raft_snapshot
     }
 
-    pub(super) fn from_raft(raft: &RaftSnapshot) -> Option<Self> {
-        codec::decode(&raft.data).ok()
+    pub(super) fn from_raft(raft_snapshot: &RaftSnapshot) -> Option<Self> {
+        codec::decode(&raft_snapshot.data).ok()
     }
 
     /// Returns whether `data` has this length and hash.
@@ -291,23 +301,23 @@ mod tests {
     fn messages_round_trip_through_raft_rs() {
         let position = LogPosition { index: 7, term: 2 };
         let bodies = [
-            MessageBody::Append { previous: position, commit: 6, entries: vec![] },
+            MessageBody::Append { previous_entry: position, commit: 6, entries: vec![] },
             MessageBody::Appended { index: 7, commit: 6 },
             MessageBody::AppendRejected { index: 9, hint: position, commit: 6 },
             MessageBody::RequestVote {
-                trial: true,
+                pre_vote: true,
                 transfer: false,
-                last: position,
+                last_entry: position,
                 commit: position,
             },
             MessageBody::RequestVote {
-                trial: false,
+                pre_vote: false,
                 transfer: true,
-                last: position,
+                last_entry: position,
                 commit: position,
             },
-            MessageBody::Vote { trial: true, granted: false, commit: position },
-            MessageBody::Vote { trial: false, granted: true, commit: position },
+            MessageBody::Vote { pre_vote: true, granted: false, commit: position },
+            MessageBody::Vote { pre_vote: false, granted: true, commit: position },
             MessageBody::Heartbeat { commit: 6 },
             MessageBody::HeartbeatReply { commit: 6 },
             MessageBody::TimeoutNow,

@@ -13,42 +13,49 @@ use baton_base::id::{NodeId, VoterId};
 #[derive(Debug)]
 pub(super) struct MessageStreams {
     current_session: u64,
-    sent: BTreeMap<NodeId, (u64, u64)>,
-    received: BTreeMap<VoterId, (u64, u64)>,
+    /// Session and number of the last message to each node.
+    last_sent: BTreeMap<NodeId, (u64, u64)>,
+    /// Session and number of the last accepted message from each voter.
+    last_received: BTreeMap<VoterId, (u64, u64)>,
 }
 
 impl MessageStreams {
     /// Creates the streams of a voter. `starts` counts its starts and is stored on disk.
     pub(super) fn new(starts: u64) -> Self {
-        Self { current_session: starts << 32, sent: BTreeMap::new(), received: BTreeMap::new() }
+        // The upper 32 bits count the starts, and the lower ones the connections since then.
+        Self {
+            current_session: starts << 32,
+            last_sent: BTreeMap::new(),
+            last_received: BTreeMap::new(),
+        }
     }
 
     /// Starts a new session for messages to `node`.
     pub(super) fn start_session(&mut self, node: NodeId) {
         self.current_session += 1;
-        self.sent.remove(&node);
+        self.last_sent.remove(&node);
     }
 
     /// Returns the session and number of the next message to `node`.
     pub(super) fn next(&mut self, node: NodeId) -> (u64, u64) {
-        let stream = self.sent.entry(node).or_insert((self.current_session, 0));
+        let stream = self.last_sent.entry(node).or_insert((self.current_session, 0));
         stream.1 += 1;
         *stream
     }
 
     /// Returns whether a message of `from` is newer than all before it, and remembers it if so.
     pub(super) fn accept(&mut self, from: VoterId, session: u64, number: u64) -> bool {
-        let last = self.received.entry(from).or_default();
-        let newer = (session, number) > *last;
-        if newer {
+        let last = self.last_received.entry(from).or_default();
+        let is_newer = (session, number) > *last;
+        if is_newer {
             *last = (session, number);
         }
-        newer
+        is_newer
     }
 
-    /// Forgets all voters for which `known` returns false.
-    pub(super) fn retain(&mut self, known: impl Fn(VoterId) -> bool) {
-        self.received.retain(|voter, _| known(*voter));
+    /// Forgets all voters for which `is_known` returns false.
+    pub(super) fn retain(&mut self, is_known: impl Fn(VoterId) -> bool) {
+        self.last_received.retain(|voter, _| is_known(*voter));
     }
 }
 

@@ -13,49 +13,49 @@ use baton_base::disk::{Write, WriteBatch, WriteToken};
 #[derive(Debug, Default)]
 pub(super) struct PendingStep {
     /// Number that raft-rs gave this step, if the step came from raft-rs.
-    pub ready: Option<u64>,
+    pub ready_number: Option<u64>,
     /// Term that becomes durable with this step.
     pub term: u64,
     /// Messages to send once the step is durable.
     pub messages: Vec<RaftMessage>,
     /// Committed entries to apply once the step is durable.
-    pub committed: Vec<RaftEntry>,
+    pub committed_entries: Vec<RaftEntry>,
     /// Snapshot to install once the step is durable.
-    pub install: Option<(SnapshotMeta, Arc<[u8]>)>,
+    pub snapshot_to_install: Option<(SnapshotMeta, Arc<[u8]>)>,
 }
 
 /// Waiting steps, oldest first, each with the token of its batch.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    waiting: VecDeque<(WriteToken, PendingStep)>,
+    pending_steps: VecDeque<(WriteToken, PendingStep)>,
     next_token: u64,
     durable_term: u64,
 }
 
 impl Outbox {
     pub(super) fn new(durable_term: u64) -> Self {
-        Self { waiting: VecDeque::new(), next_token: 1, durable_term }
+        Self { pending_steps: VecDeque::new(), next_token: 1, durable_term }
     }
 
     /// Returns whether all writes so far are durable.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending_steps.is_empty()
     }
 
     /// Returns whether so much is waiting that the voter should ignore new messages.
     pub(super) fn is_full(&self) -> bool {
-        let messages: usize = self.waiting.iter().map(|(_, step)| step.messages.len()).sum();
-        messages + self.waiting.len() >= OUTBOX_MAX
+        let messages: usize = self.pending_steps.iter().map(|(_, step)| step.messages.len()).sum();
+        messages + self.pending_steps.len() >= OUTBOX_MAX
     }
 
     /// Returns whether a snapshot is being written to disk.
     pub(super) fn is_installing_snapshot(&self) -> bool {
-        self.waiting.iter().any(|(_, step)| step.install.is_some())
+        self.pending_steps.iter().any(|(_, step)| step.snapshot_to_install.is_some())
     }
 
     /// Returns whether committed entries wait for the disk. Later ones must wait behind them.
     pub(super) fn holds_commits(&self) -> bool {
-        self.waiting.iter().any(|(_, step)| !step.committed.is_empty())
+        self.pending_steps.iter().any(|(_, step)| !step.committed_entries.is_empty())
     }
 
     /// Returns the highest term whose vote survives a crash.
@@ -71,29 +71,31 @@ impl Outbox {
     pub(super) fn push(&mut self, step: PendingStep, writes: Vec<Write>) -> WriteBatch {
         let token = WriteToken(self.next_token);
         self.next_token += 1;
-        self.waiting.push_back((token, step));
+        self.pending_steps.push_back((token, step));
         WriteBatch { token, writes }
     }
 
     /// Adds a step without writes, which completes together with the step before it. Returns the
     /// step if none is waiting.
-    pub(super) fn join(&mut self, step: PendingStep) -> Option<PendingStep> {
-        let Some((_, last)) = self.waiting.back_mut() else { return Some(step) };
-        last.ready = step.ready.or(last.ready);
-        last.term = last.term.max(step.term);
-        last.messages.extend(step.messages);
-        last.committed.extend(step.committed);
+    pub(super) fn merge_into_last(&mut self, step: PendingStep) -> Option<PendingStep> {
+        let Some((_, last_step)) = self.pending_steps.back_mut() else { return Some(step) };
+        last_step.ready_number = step.ready_number.or(last_step.ready_number);
+        last_step.term = last_step.term.max(step.term);
+        last_step.messages.extend(step.messages);
+        last_step.committed_entries.extend(step.committed_entries);
         None
     }
 
     /// Takes the steps that are complete once `token` is durable, oldest first.
     pub(super) fn confirm(&mut self, token: WriteToken) -> Vec<PendingStep> {
-        let done = self.waiting.iter().take_while(|(step_token, _)| *step_token <= token).count();
-        let done: Vec<PendingStep> = self.waiting.drain(..done).map(|(_, step)| step).collect();
-        for step in &done {
+        let durable_count =
+            self.pending_steps.iter().take_while(|(step_token, _)| *step_token <= token).count();
+        let durable_steps: Vec<PendingStep> =
+            self.pending_steps.drain(..durable_count).map(|(_, step)| step).collect();
+        for step in &durable_steps {
             self.durable_term = self.durable_term.max(step.term);
         }
-        done
+        durable_steps
     }
 }
 
@@ -105,16 +107,18 @@ mod tests {
     #[test]
     fn steps_wait_for_their_batch_and_all_before_it() {
         let write = || vec![(DiskKey::HardState, None)];
-        let step = |term, ready| PendingStep { term, ready: Some(ready), ..PendingStep::default() };
+        let step =
+            |term, ready| PendingStep { term, ready_number: Some(ready), ..PendingStep::default() };
         let mut outbox = Outbox::new(0);
-        assert!(outbox.join(step(1, 1)).is_some());
+        assert!(outbox.merge_into_last(step(1, 1)).is_some());
         let first = outbox.push(step(1, 2), write());
-        assert!(outbox.join(step(1, 3)).is_none());
+        assert!(outbox.merge_into_last(step(1, 3)).is_none());
         let second = outbox.push(step(2, 4), write());
 
         assert_eq!(outbox.durable_term(), 0);
-        let ready =
-            |steps: Vec<PendingStep>| steps.iter().map(|step| step.ready).collect::<Vec<_>>();
+        let ready = |steps: Vec<PendingStep>| {
+            steps.iter().map(|step| step.ready_number).collect::<Vec<_>>()
+        };
         assert_eq!(ready(outbox.confirm(first.token)), [Some(3)]);
         assert_eq!(outbox.durable_term(), 1);
         assert_eq!(ready(outbox.confirm(first.token)), []);

@@ -67,22 +67,22 @@ impl Voter {
     /// then lost entries, and this voter must be replaced.
     fn is_plausible(&self, from: NodeId, message: &VoterMessage) -> bool {
         let (raft, term) = (&self.raft.raft, message.term);
-        let highest = raft.term.saturating_add(TERM_STEP_MAX);
-        let beyond = match message.body {
+        let term_max = raft.term.saturating_add(TERM_STEP_MAX);
+        let commit_is_beyond_log = match message.body {
             MessageBody::Heartbeat { commit } => commit > raft.raft_log.last_index(),
             _ => false,
         };
-        (1..=highest).contains(&term) && (!beyond || self.members.has_vote(from))
+        (1..=term_max).contains(&term) && (!commit_is_beyond_log || self.members.has_vote(from))
     }
 
     /// Passes a message to raft-rs.
     pub(super) fn step(&mut self, message: &VoterMessage) {
-        let raft = match message.to_raft() {
-            Ok(Some(raft)) => raft,
+        let raft_message = match message.to_raft() {
+            Ok(Some(raft_message)) => raft_message,
             Ok(None) => return,
             Err(_) => return self.count_dropped(DropReason::Inconsistent),
         };
-        if let Err(error) = self.raft.step(raft) {
+        if let Err(error) = self.raft.step(raft_message) {
             tracing::debug!(voter = %self.id, from = %message.from, %error, "message not taken");
         }
     }

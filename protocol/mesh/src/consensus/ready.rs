@@ -33,45 +33,47 @@ impl Voter {
 
     fn take_ready(&mut self) {
         let mut ready = self.raft.ready();
-        let leads = self.is_raft_leader();
-        let messages = if leads { ready.take_messages() } else { ready.take_persisted_messages() };
-        let mut committed = ready.take_committed_entries();
+        let is_leader = self.is_raft_leader();
+        let messages =
+            if is_leader { ready.take_messages() } else { ready.take_persisted_messages() };
+        let mut committed_entries = ready.take_committed_entries();
         let mut step = PendingStep {
-            ready: Some(ready.number()),
+            ready_number: Some(ready.number()),
             term: self.raft.raft.term,
             messages,
             ..PendingStep::default()
         };
-        let Some(mut writes) = self.record(&ready, &mut step) else { return };
+        let Some(mut writes) = self.store_ready(&ready, &mut step) else { return };
         // Voters stop permanently once they learn that they were removed. So no voter may learn of
         // such a commit before it is durable here: after a crash, this voter would need their votes
         // again.
-        let removes_voters = leads && self.members.is_joint() && committed.iter().any(is_change);
+        let removes_voters =
+            is_leader && self.members.is_joint() && committed_entries.iter().any(is_change);
         if removes_voters && writes.is_empty() {
             writes.push(write_hard_state(&self.raft.raft.hard_state()));
         }
-        let holds_back = removes_voters || self.outbox.holds_commits();
-        if holds_back {
-            step.committed = std::mem::take(&mut committed);
+        let must_delay_commits = removes_voters || self.outbox.holds_commits();
+        if must_delay_commits {
+            step.committed_entries = std::mem::take(&mut committed_entries);
         }
         self.raft.advance_append_async(ready);
 
         // A leader may send before its own disk has synced: raft-rs counts the leader only once its
         // entries are durable. Its term must be durable first, though: see `Outbox::durable_term`.
-        let may_send = leads && !holds_back && self.outbox.durable_term() == step.term;
+        let may_send = is_leader && !must_delay_commits && self.outbox.durable_term() == step.term;
         if may_send || mutant::active(Mutant::SkippedSync) {
             let messages = std::mem::take(&mut step.messages);
             self.send_all(messages);
         }
         self.persist(step, writes);
-        for entry in committed {
+        for entry in committed_entries {
             self.apply(&entry);
         }
     }
 
     /// Adds new entries and snapshots to the log in memory, and returns the writes for them.
     /// Returns `None` if the voter had to stop.
-    fn record(&mut self, ready: &Ready, step: &mut PendingStep) -> Option<Vec<Write>> {
+    fn store_ready(&mut self, ready: &Ready, step: &mut PendingStep) -> Option<Vec<Write>> {
         let mut writes = Vec::new();
         if !ready.snapshot().is_empty() {
             let Some((meta, data)) = self.incoming_snapshot.take() else {
@@ -80,7 +82,7 @@ impl Voter {
             };
             delete_entries(&mut writes, self.raft.mut_store().install(meta.clone(), data.clone()));
             writes.push(write_snapshot(&meta, &data));
-            step.install = Some((meta, data));
+            step.snapshot_to_install = Some((meta, data));
         }
         if !ready.entries().is_empty() {
             delete_entries(&mut writes, self.raft.mut_store().append(ready.entries()));
@@ -108,7 +110,7 @@ impl Voter {
         if !writes.is_empty() {
             let batch = self.outbox.push(step, writes);
             self.push(Output::Persist(batch));
-        } else if let Some(step) = self.outbox.join(step) {
+        } else if let Some(step) = self.outbox.merge_into_last(step) {
             self.complete_step(step);
         }
     }
@@ -124,23 +126,23 @@ impl Voter {
     }
 
     fn complete_step(&mut self, step: PendingStep) {
-        let index = step.install.as_ref().map(|(meta, _)| meta.index);
-        if let Some((meta, data)) = step.install {
+        let snapshot_index = step.snapshot_to_install.as_ref().map(|(meta, _)| meta.index);
+        if let Some((meta, data)) = step.snapshot_to_install {
             self.on_snapshot_installed(&meta);
             let members = meta.members;
             self.push(Output::InstallSnapshot { index: meta.index, members, snapshot: data });
         }
-        if let Some(number) = step.ready {
+        if let Some(number) = step.ready_number {
             self.raft.on_persist_ready(number);
         }
-        if let Some(index) = index {
-            self.raft.advance_apply_to(index.0);
+        if let Some(snapshot_index) = snapshot_index {
+            self.raft.advance_apply_to(snapshot_index.0);
         }
         // A snapshot that has arrived meanwhile includes these entries.
-        let first = self.raft.raft.raft_log.first_index();
-        step.committed
+        let first_index = self.raft.raft.raft_log.first_index();
+        step.committed_entries
             .iter()
-            .filter(|entry| entry.index >= first)
+            .filter(|entry| entry.index >= first_index)
             .for_each(|entry| self.apply(entry));
         self.send_all(step.messages);
     }
@@ -148,8 +150,10 @@ impl Voter {
     fn on_snapshot_installed(&mut self, meta: &SnapshotMeta) {
         self.set_members(meta.members.clone());
         self.snapshot_request = None;
-        let later = self.proposals.split_off(&meta.index.next());
-        for (_, handle) in std::mem::replace(&mut self.proposals, later).into_values() {
+        let proposals_after_snapshot = self.proposals.split_off(&meta.index.next());
+        for (_, handle) in
+            std::mem::replace(&mut self.proposals, proposals_after_snapshot).into_values()
+        {
             self.reject(handle, ProposalRejection::Unknown);
         }
     }
@@ -160,9 +164,9 @@ impl Voter {
         }
     }
 
-    fn send(&mut self, raft: &RaftMessage) {
-        let Some(body) = MessageBody::from_raft(raft) else { return };
-        self.send_body(VoterId(raft.to), raft.term, body);
+    fn send(&mut self, raft_message: &RaftMessage) {
+        let Some(body) = MessageBody::from_raft(raft_message) else { return };
+        self.send_body(VoterId(raft_message.to), raft_message.term, body);
     }
 
     pub(super) fn send_body(&mut self, to: VoterId, term: u64, body: MessageBody) {
@@ -175,19 +179,19 @@ impl Voter {
         self.push(Output::Send { to: node, message });
     }
 
-    fn apply(&mut self, raft: &RaftEntry) {
-        let entry = match LogEntry::from_raft(raft) {
+    fn apply(&mut self, raft_entry: &RaftEntry) {
+        let entry = match LogEntry::from_raft(raft_entry) {
             Ok(entry) => entry,
             Err(error) => return self.fail(error.to_string()),
         };
-        let committed = match entry.body {
+        let committed_entry = match entry.body {
             EntryBody::Nothing => CommittedEntry::Nothing,
             EntryBody::Command(command) => CommittedEntry::Command(command),
             EntryBody::Change(change) => self.apply_change(&change),
         };
         self.raft.advance_apply_to(entry.index.0);
         let handle = self.resolve_proposal(entry.index, entry.term);
-        self.push(Output::Committed { index: entry.index, entry: committed, handle });
+        self.push(Output::Committed { index: entry.index, entry: committed_entry, handle });
     }
 
     /// Applies a membership change, which only now takes effect in raft-rs.
@@ -195,7 +199,8 @@ impl Voter {
         let state = match self.raft.apply_conf_change(&change.to_raft()) {
             Ok(state) => state,
             Err(error) => {
-                // Every voter refuses it, because all have the same membership here.
+                // Every voter rejects the change, because all have the same membership at this
+                // index.
                 tracing::warn!(voter = %self.id, %error, "a change of the voters was refused");
                 return CommittedEntry::Nothing;
             }
@@ -211,8 +216,8 @@ impl Voter {
 
     /// Returns the handle of the local proposal that was committed at `index`, if there is one.
     fn resolve_proposal(&mut self, index: LogIndex, term: u64) -> Option<u64> {
-        let (proposed, handle) = self.proposals.remove(&index)?;
-        if proposed == term {
+        let (proposal_term, handle) = self.proposals.remove(&index)?;
+        if proposal_term == term {
             return Some(handle);
         }
         self.reject(handle, ProposalRejection::Overwritten);

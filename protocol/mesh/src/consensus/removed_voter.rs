@@ -30,7 +30,9 @@ impl RemovedVoter {
     /// Returns the response to a vote request from the node `from`, if the candidate has missed the
     /// commit.
     pub fn respond(&mut self, from: NodeId, message: &VoterMessage) -> Option<VoterMessage> {
-        let MessageBody::RequestVote { trial, commit, .. } = message.body else { return None };
+        let MessageBody::RequestVote { pre_vote: trial, commit, .. } = message.body else {
+            return None;
+        };
         if message.to != self.id || commit.index >= self.commit.index {
             return None;
         }
@@ -38,7 +40,7 @@ impl RemovedVoter {
         // make the candidate leave its current term.
         let term = message.term.saturating_sub(trial.into());
         let (session, number) = self.streams.next(from);
-        let body = MessageBody::Vote { trial, granted: false, commit: self.commit };
+        let body = MessageBody::Vote { pre_vote: trial, granted: false, commit: self.commit };
         Some(VoterMessage { from: self.id, to: message.from, session, number, term, body })
     }
 }

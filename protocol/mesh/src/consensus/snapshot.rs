@@ -18,7 +18,8 @@ use super::voter_set::VoterSet;
 use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
 use baton_base::limits::LOG_TAIL_BYTES;
 
-/// Snapshot requested from the owner, with the term and membership at its index.
+/// Snapshot requested from the code that drives the voter, with the term and membership at its
+/// index.
 #[derive(Debug)]
 pub(super) struct SnapshotRequest {
     index: LogIndex,
@@ -43,36 +44,42 @@ impl Voter {
     /// The state machine may be ahead of this log and not answer, so each later entry repeats the
     /// request. Otherwise the log would fill up and take no more proposals.
     pub(super) fn request_snapshot_if_due(&mut self) {
-        let applied = self.applied();
-        let last = self.raft.store().snapshot_index();
-        let long = applied.0.saturating_sub(last.0) >= self.config.snapshot_interval;
-        let due = long || (applied > last && self.raft.store().bytes() >= LOG_TAIL_BYTES);
-        let outdated = self.raft.store().take_outdated() && applied > last;
-        let requested =
-            self.snapshot_request.as_ref().is_some_and(|wanted| wanted.index == applied);
-        if requested || self.outbox.is_installing_snapshot() || !(due || outdated) {
+        let applied_index = self.applied_index();
+        let snapshot_index = self.raft.store().snapshot_index();
+        let is_interval_reached =
+            applied_index.0.saturating_sub(snapshot_index.0) >= self.config.snapshot_interval;
+        let is_due = is_interval_reached
+            || (applied_index > snapshot_index && self.raft.store().bytes() >= LOG_TAIL_BYTES);
+        let is_outdated = self.raft.store().take_outdated() && applied_index > snapshot_index;
+        let is_already_requested =
+            self.snapshot_request.as_ref().is_some_and(|request| request.index == applied_index);
+        if is_already_requested || self.outbox.is_installing_snapshot() || !(is_due || is_outdated)
+        {
             return;
         }
-        let Ok(term) = self.raft.raft.raft_log.term(applied.0) else { return };
+        let Ok(term) = self.raft.raft.raft_log.term(applied_index.0) else { return };
         self.snapshot_request =
-            Some(SnapshotRequest { index: applied, term, members: self.members.clone() });
-        self.push(Output::CreateSnapshot { at: applied });
+            Some(SnapshotRequest { index: applied_index, term, members: self.members.clone() });
+        self.push(Output::CreateSnapshot { at: applied_index });
     }
 
-    pub(super) fn snapshot_ready(&mut self, index: LogIndex, data: Vec<u8>) {
-        let Some(wanted) = self.snapshot_request.take_if(|wanted| wanted.index == index) else {
+    pub(super) fn on_snapshot_ready(&mut self, index: LogIndex, data: Vec<u8>) {
+        let Some(request) = self.snapshot_request.take_if(|request| request.index == index) else {
             return self.count_dropped(DropReason::Unrequested);
         };
         let meta = SnapshotMeta {
             index,
-            term: Term(wanted.term),
-            members: wanted.members,
+            term: Term(request.term),
+            members: request.members,
             hash: ChunkHash(*blake3::hash(&data).as_bytes()),
             length: data.len() as u64,
         };
         let mut writes = vec![write_snapshot(&meta, &data)];
-        let keep = self.config.retained_entries;
-        delete_entries(&mut writes, self.raft.mut_store().compact(meta, data.into(), keep));
+        let retained_entries = self.config.retained_entries;
+        delete_entries(
+            &mut writes,
+            self.raft.mut_store().compact(meta, data.into(), retained_entries),
+        );
         // `restore` refuses a snapshot that is newer than the stored commit index.
         writes.push(write_hard_state(&self.raft.raft.hard_state()));
         let term = self.raft.raft.term;
@@ -82,8 +89,8 @@ impl Voter {
     /// Returns whether raft-rs would install this snapshot, so that its bytes are needed.
     pub(super) fn must_fetch(&self, term: u64, meta: &SnapshotMeta) -> bool {
         let raft = &self.raft.raft;
-        let has_it = raft.raft_log.match_term(meta.index.0, meta.term.0);
-        term >= raft.term && meta.index.0 > raft.raft_log.committed && !has_it
+        let has_last_entry = raft.raft_log.match_term(meta.index.0, meta.term.0);
+        term >= raft.term && meta.index.0 > raft.raft_log.committed && !has_last_entry
     }
 
     /// Requests the bytes of the snapshot in `offer`. Each offer repeats the request, because a
@@ -96,9 +103,9 @@ impl Voter {
         self.snapshot_fetch = Some(SnapshotFetch { meta, offer });
     }
 
-    pub(super) fn snapshot_fetched(&mut self, index: LogIndex, data: Vec<u8>) {
-        let pending = self.snapshot_fetch.take_if(|fetching| fetching.meta.index == index);
-        let Some(SnapshotFetch { meta, offer }) = pending else {
+    pub(super) fn on_snapshot_fetched(&mut self, index: LogIndex, data: Vec<u8>) {
+        let pending_fetch = self.snapshot_fetch.take_if(|fetch| fetch.meta.index == index);
+        let Some(SnapshotFetch { meta, offer }) = pending_fetch else {
             return self.count_dropped(DropReason::Unrequested);
         };
         if !meta.matches(&data) {
@@ -113,9 +120,9 @@ impl Voter {
         self.step(&offer);
     }
 
-    pub(super) fn snapshot_failed(&mut self, index: LogIndex) {
-        let pending = self.snapshot_fetch.take_if(|fetching| fetching.meta.index == index);
-        if let Some(SnapshotFetch { offer, .. }) = pending {
+    pub(super) fn on_snapshot_failed(&mut self, index: LogIndex) {
+        let pending_fetch = self.snapshot_fetch.take_if(|fetch| fetch.meta.index == index);
+        if let Some(SnapshotFetch { offer, .. }) = pending_fetch {
             self.report_snapshot_lost(&offer);
         }
     }
@@ -129,9 +136,9 @@ impl Voter {
         if !self.is_raft_leader() {
             return self.snapshot_offer_ticks.clear();
         }
-        let fetching: Vec<VoterId> = self.fetching_members().collect();
-        self.snapshot_offer_ticks.retain(|voter, _| fetching.contains(voter));
-        for voter in fetching {
+        let fetching_voters: Vec<VoterId> = self.fetching_members().collect();
+        self.snapshot_offer_ticks.retain(|voter, _| fetching_voters.contains(voter));
+        for voter in fetching_voters {
             let ticks = self.snapshot_offer_ticks.entry(voter).or_default();
             *ticks += 1;
             if *ticks >= SNAPSHOT_TIMEOUT_TICKS {
@@ -142,8 +149,9 @@ impl Voter {
     }
 
     fn fetching_members(&self) -> impl Iterator<Item = VoterId> + '_ {
-        let tracked = self.raft.raft.prs().iter();
-        let fetching = tracked.filter(|(_, progress)| progress.state == ProgressState::Snapshot);
+        let raft_progress = self.raft.raft.prs().iter();
+        let fetching =
+            raft_progress.filter(|(_, progress)| progress.state == ProgressState::Snapshot);
         fetching.map(|(id, _)| VoterId(*id))
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct LogStore {
     bytes: usize,
     snapshot: Option<(SnapshotMeta, Arc<[u8]>)>,
     /// Set when a member needs a newer snapshot than the latest one.
-    outdated: Cell<bool>,
+    snapshot_outdated: Cell<bool>,
 }
 
 /// Removed entries, which must be deleted from the disk.
@@ -37,19 +37,19 @@ pub(super) type RemovedEntries = RangeInclusive<u64>;
 impl LogStore {
     /// Creates a store from restored state. `entries` must follow `base` without a gap.
     pub(super) fn new(
-        start: RaftHardState,
+        hard_state: RaftHardState,
         base: (u64, u64),
         entries: VecDeque<RaftEntry>,
         snapshot: Option<(SnapshotMeta, Arc<[u8]>)>,
     ) -> Self {
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
         Self {
-            initial_hard_state: start,
+            initial_hard_state: hard_state,
             base,
             entries,
             bytes,
             snapshot,
-            outdated: Cell::new(false),
+            snapshot_outdated: Cell::new(false),
         }
     }
 
@@ -63,7 +63,7 @@ impl LogStore {
 
     /// Returns whether a member needs a newer snapshot, and resets the flag.
     pub(super) fn take_outdated(&self) -> bool {
-        self.outdated.take()
+        self.snapshot_outdated.take()
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -74,30 +74,31 @@ impl LogStore {
         self.bytes
     }
 
-    fn last(&self) -> u64 {
+    fn last_entry_index(&self) -> u64 {
         self.base.0 + self.len()
     }
 
     /// Appends `entries`, replacing all from the first new index on.
     pub(super) fn append(&mut self, entries: &[RaftEntry]) -> RemovedEntries {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+            // An empty range: nothing is removed.
             return RangeInclusive::new(1, 0);
         };
-        let old_last = self.last();
-        let keep = first.index.saturating_sub(self.base.0 + 1);
-        let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.entries.len());
-        let replaced = self.entries.drain(keep..).map(|entry| entry.data.len());
-        self.bytes -= replaced.sum::<usize>();
+        let old_last_index = self.last_entry_index();
+        let kept_count = first.index.saturating_sub(self.base.0 + 1);
+        let kept_count = usize::try_from(kept_count).unwrap_or(usize::MAX).min(self.entries.len());
+        let replaced_sizes = self.entries.drain(kept_count..).map(|entry| entry.data.len());
+        self.bytes -= replaced_sizes.sum::<usize>();
         self.bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
-        RangeInclusive::new(last.index + 1, old_last)
+        RangeInclusive::new(last.index + 1, old_last_index)
     }
 
     /// Replaces the whole log by a snapshot from the leader.
     pub(super) fn install(&mut self, meta: SnapshotMeta, data: Arc<[u8]>) -> RemovedEntries {
-        // The entry at `before` may still be on disk, where `restore` looks for its term. Delete it
+        // The entry at `base` may still be on disk, where `restore` looks for its term. Delete it
         // too.
-        let removed = RangeInclusive::new(self.base.0, self.last());
+        let removed = RangeInclusive::new(self.base.0, self.last_entry_index());
         self.base = (meta.index.0, meta.term.0);
         self.entries.clear();
         self.bytes = 0;
@@ -105,25 +106,26 @@ impl LogStore {
         removed
     }
 
-    /// Stores a local snapshot and drops entries before it, except the last `keep`, or fewer if
-    /// they are large.
+    /// Stores a local snapshot and drops entries before it, except the last `retained_entries`, or
+    /// fewer if they are large.
     pub(super) fn compact(
         &mut self,
         meta: SnapshotMeta,
         data: Arc<[u8]>,
-        keep: u64,
+        retained_entries: u64,
     ) -> RemovedEntries {
-        let old = self.base.0;
-        let upto = meta.index.0.saturating_sub(keep);
-        while self.base.0 < upto || (self.base.0 < meta.index.0 && self.bytes > LOG_TAIL_BYTES / 4)
+        let old_base_index = self.base.0;
+        let target_base_index = meta.index.0.saturating_sub(retained_entries);
+        while self.base.0 < target_base_index
+            || (self.base.0 < meta.index.0 && self.bytes > LOG_TAIL_BYTES / 4)
         {
             let Some(entry) = self.entries.pop_front() else { break };
             self.bytes -= entry.data.len();
             self.base = (entry.index, entry.term);
         }
         self.snapshot = Some((meta, data));
-        // The entry at `before` stays on disk, because `restore` needs its term.
-        RangeInclusive::new(old, self.base.0.saturating_sub(1))
+        // The entry at `base` stays on disk, because `restore` needs its term.
+        RangeInclusive::new(old_base_index, self.base.0.saturating_sub(1))
     }
 }
 
@@ -143,7 +145,7 @@ impl Storage for LogStore {
         if low <= self.base.0 {
             return Err(RaftError::Store(StorageError::Compacted));
         }
-        if high > self.last() + 1 {
+        if high > self.last_entry_index() + 1 {
             return Err(RaftError::Store(StorageError::Unavailable));
         }
         let skip = usize::try_from(low - self.base.0 - 1).unwrap_or(usize::MAX);
@@ -170,11 +172,12 @@ impl Storage for LogStore {
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.last())
+        Ok(self.last_entry_index())
     }
 
-    /// Refuses a snapshot without `to` as a member, because `to` would always reject it. A newer
-    /// one is made first.
+    /// Returns the latest snapshot for the voter `to`. If that snapshot is too old, or does not
+    /// have `to` as a member (so that `to` would reject it), marks it as outdated and fails until a
+    /// newer one exists.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<RaftSnapshot> {
         match &self.snapshot {
             Some((meta, _))
@@ -183,7 +186,7 @@ impl Storage for LogStore {
                 Ok(meta.to_raft())
             }
             _ => {
-                self.outdated.set(true);
+                self.snapshot_outdated.set(true);
                 Err(RaftError::Store(StorageError::SnapshotTemporarilyUnavailable))
             }
         }

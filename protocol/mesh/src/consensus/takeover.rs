@@ -1,5 +1,5 @@
-//! Takeover: one server starts a new log as its only voter, after the majority of the voters was
-//! lost.
+//! Takeover: one server starts a new log as its only voter (Raft member), after the majority of the
+//! voters was lost.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct TakeoverStart {
     pub voter: VoterId,
     pub node: NodeId,
     /// Log index of the state with which the voter starts.
-    pub at: LogIndex,
+    pub index: LogIndex,
     /// Term of that state, above all terms of the lost voters.
     pub term: Term,
     /// First command of the new log.
@@ -37,7 +37,7 @@ pub struct TakeoverStart {
 }
 
 impl Voter {
-    /// Creates the only voter of a mesh that has lost the majority of its voters. `state_with`
+    /// Creates the only voter of a mesh that has lost the majority of its voters. `encode_state`
     /// returns the encoded replicated state for the given voter set.
     ///
     /// # Errors
@@ -46,11 +46,11 @@ impl Voter {
         config: VoterConfig,
         start: TakeoverStart,
         now: Instant,
-        state_with: impl FnOnce(&VoterSet) -> Vec<u8>,
+        encode_state: impl FnOnce(&VoterSet) -> Vec<u8>,
     ) -> Result<Self, RestoreError> {
-        let TakeoverStart { voter, node, at, term, command, extra_writes: with } = start;
+        let TakeoverStart { voter, node, index: at, term, command, extra_writes } = start;
         let members = VoterSet { voters: [(voter, node)].into(), ..VoterSet::default() };
-        let state: Arc<[u8]> = state_with(&members).into();
+        let state: Arc<[u8]> = encode_state(&members).into();
         let hash = ChunkHash(*blake3::hash(&state).as_bytes());
         let length = state.len() as u64;
         let meta = SnapshotMeta { index: at, term, members: members.clone(), hash, length };
@@ -61,7 +61,7 @@ impl Voter {
             entry.to_raft().map_err(|error| RestoreError::Refused(error.to_string()))?;
 
         let identity = VoterIdentity { voter, node, starts: 1 };
-        let mut writes = with;
+        let mut writes = extra_writes;
         writes.extend([
             identity.to_write(),
             write_hard_state(&hard_state),

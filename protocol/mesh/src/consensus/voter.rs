@@ -57,7 +57,7 @@ pub struct Voter {
     pub(super) last_heard: BTreeMap<VoterId, Instant>,
     /// Number of ticks for which each member has been fetching a snapshot.
     pub(super) snapshot_offer_ticks: BTreeMap<VoterId, u32>,
-    pub(super) dropped: BTreeMap<DropReason, u64>,
+    pub(super) drop_counts: BTreeMap<DropReason, u64>,
     phase: VoterPhase,
 }
 
@@ -85,17 +85,17 @@ impl Voter {
     ) -> Result<Self, RestoreError> {
         let change = EntryBody::Change(VoterChange::Found { voter, node });
         let bodies = [Some(change), command.map(EntryBody::Command)];
-        let first: Vec<_> = (1..)
+        let first_entries: Vec<_> = (1..)
             .zip(bodies.into_iter().flatten())
             .map(|(index, body)| LogEntry { term: 1, index: LogIndex(index), body })
             .collect();
-        let entries: Result<_, _> = first.iter().map(LogEntry::to_raft).collect();
+        let entries: Result<_, _> = first_entries.iter().map(LogEntry::to_raft).collect();
         let entries = entries.map_err(|error| RestoreError::Refused(error.to_string()))?;
-        let state = RaftHardState { term: 1, commit: 1, ..RaftHardState::default() };
+        let hard_state = RaftHardState { term: 1, commit: 1, ..RaftHardState::default() };
         let identity = VoterIdentity { voter, node, starts: 1 };
-        let mut writes = vec![identity.to_write(), write_hard_state(&state)];
-        writes.extend(first.iter().map(write_entry));
-        let log = LogStore::new(state, (0, 0), entries, None);
+        let mut writes = vec![identity.to_write(), write_hard_state(&hard_state)];
+        writes.extend(first_entries.iter().map(write_entry));
+        let log = LogStore::new(hard_state, (0, 0), entries, None);
         let mut founder = Self::from_log(config, identity, log, now)?;
         founder.start_bootstrap(1, writes);
         Ok(founder)
@@ -127,9 +127,9 @@ impl Voter {
     pub fn restore(
         config: VoterConfig,
         now: Instant,
-        stored: &BTreeMap<DiskKey, DiskValue>,
+        disk: &BTreeMap<DiskKey, DiskValue>,
     ) -> Result<Self, RestoreError> {
-        let StoredVoter { identity, term, log, snapshot } = read_stored_voter(stored)?;
+        let StoredVoter { identity, term, log, snapshot } = read_stored_voter(disk)?;
         let identity = VoterIdentity { starts: identity.starts.saturating_add(1), ..identity };
         let mut voter = Self::from_log(config, identity, log, now)?;
         if let Some((meta, data)) = snapshot {
@@ -171,7 +171,7 @@ impl Voter {
             incoming_snapshot: None,
             last_heard: BTreeMap::new(),
             snapshot_offer_ticks: BTreeMap::new(),
-            dropped: BTreeMap::new(),
+            drop_counts: BTreeMap::new(),
             phase: VoterPhase::Running,
         };
         voter.addresses.learn([(identity.voter, identity.node)], &VoterSet::default());
@@ -205,13 +205,13 @@ impl Voter {
     }
 
     /// Returns the index of the last entry that was applied or is in a snapshot.
-    pub fn applied(&self) -> LogIndex {
+    pub fn applied_index(&self) -> LogIndex {
         LogIndex(self.raft.raft.raft_log.applied())
     }
 
     /// Returns the number of dropped messages by reason.
-    pub fn dropped(&self) -> &BTreeMap<DropReason, u64> {
-        &self.dropped
+    pub fn drop_counts(&self) -> &BTreeMap<DropReason, u64> {
+        &self.drop_counts
     }
 
     /// Returns whether the voter has hit an unrecoverable error and has stopped.
@@ -230,7 +230,7 @@ impl Voter {
     }
 
     pub(super) fn count_dropped(&mut self, reason: DropReason) {
-        *self.dropped.entry(reason).or_default() += 1;
+        *self.drop_counts.entry(reason).or_default() += 1;
     }
 
     pub(super) fn set_members(&mut self, members: VoterSet) {
@@ -287,9 +287,9 @@ impl Voter {
             Input::ReplaceVoters { promote, remove } => {
                 self.propose_change(VoterChange::Replace { promote, remove });
             }
-            Input::SnapshotReady { index, data } => self.snapshot_ready(index, data),
-            Input::SnapshotFetched { index, data } => self.snapshot_fetched(index, data),
-            Input::SnapshotFailed { index } => self.snapshot_failed(index),
+            Input::SnapshotReady { index, data } => self.on_snapshot_ready(index, data),
+            Input::SnapshotFetched { index, data } => self.on_snapshot_fetched(index, data),
+            Input::SnapshotFailed { index } => self.on_snapshot_failed(index),
         }
         if !self.has_failed() {
             self.process_ready();
@@ -376,8 +376,8 @@ impl Machine for Voter {
     }
 
     fn check(&self) {
-        let is_sound = self.members.voters.is_empty() || self.members.is_consistent();
-        assertion::invariant(is_sound, || {
+        let is_consistent = self.members.voters.is_empty() || self.members.is_consistent();
+        assertion::invariant(is_consistent, || {
             format!("the voters are inconsistent: {:?}", self.members)
         });
     }
@@ -393,10 +393,11 @@ fn new_raw_node(
     if id == VoterId(0) {
         return Err(RestoreError::Refused("a voter's id is not 0".to_owned()));
     }
-    let raft = config.to_raft(id, log.snapshot_index().0);
-    let built =
-        catch_unwind(AssertUnwindSafe(|| RawNode::new(&raft, log, &Logger::root(Discard, o!()))));
-    match built {
+    let raft_config = config.to_raft(id, log.snapshot_index().0);
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        RawNode::new(&raft_config, log, &Logger::root(Discard, o!()))
+    }));
+    match result {
         Ok(node) => node.map_err(|error: RaftError| RestoreError::Refused(error.to_string())),
         Err(panic) => Err(RestoreError::Refused(panic_text(panic.as_ref()))),
     }

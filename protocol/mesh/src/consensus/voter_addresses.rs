@@ -19,7 +19,7 @@ impl VoterAddresses {
 
     /// Returns the voters that live, or lived, on `node`.
     pub(super) fn voters_on(&self, node: NodeId) -> Vec<VoterId> {
-        self.nodes.iter().filter(|(_, on)| **on == node).map(|(voter, _)| *voter).collect()
+        self.nodes.iter().filter(|(_, host)| **host == node).map(|(voter, _)| *voter).collect()
     }
 
     /// Adopts the addresses from the log, which override addresses from any other source.

@@ -50,12 +50,15 @@ impl VoterSet {
 
     /// Returns whether the sets are consistent. Snapshots from peers must pass this check.
     pub(super) fn is_consistent(&self) -> bool {
-        let learner_votes = self
+        let has_voting_learner = self
             .learners
             .keys()
             .any(|id| self.voters.contains_key(id) || self.outgoing.contains_key(id));
-        let zero = self.all().any(|(id, _)| id == VoterId(0));
-        !self.voters.is_empty() && !learner_votes && !zero && self.all().count() <= MEMBERS_MAX
+        let has_zero_id = self.all().any(|(id, _)| id == VoterId(0));
+        !self.voters.is_empty()
+            && !has_voting_learner
+            && !has_zero_id
+            && self.all().count() <= MEMBERS_MAX
     }
 
     pub(super) fn to_raft(&self) -> ConfState {
@@ -187,9 +190,9 @@ fn check_replace(
     if remove.iter().any(|id| members.node(*id).is_none()) {
         return Err(VoterChangeError::NotMember);
     }
-    let stays = members.voters.keys().any(|id| !remove.contains(id));
-    let changes = !promote.is_empty() || !remove.is_empty();
-    if !changes || (promote.is_empty() && !stays) {
+    let any_voter_stays = members.voters.keys().any(|id| !remove.contains(id));
+    let has_effect = !promote.is_empty() || !remove.is_empty();
+    if !has_effect || (promote.is_empty() && !any_voter_stays) {
         return Err(VoterChangeError::Size);
     }
     Ok(())

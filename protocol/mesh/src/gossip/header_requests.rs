@@ -49,8 +49,8 @@ impl HeaderRequests {
     }
 
     pub(super) fn insert(&mut self, release: ReleaseId, request: HeaderRequest) {
-        let late_at = request.sent_at.after(REQUEST_TIMEOUT);
-        self.next_deadline = Some(self.next_deadline.map_or(late_at, |at| at.min(late_at)));
+        let deadline = request.sent_at.after(REQUEST_TIMEOUT);
+        self.next_deadline = Some(self.next_deadline.map_or(deadline, |at| at.min(deadline)));
         self.open.insert(release, request);
     }
 
@@ -76,12 +76,13 @@ impl HeaderRequests {
         if self.next_deadline.is_none_or(|at| now < at) {
             return Vec::new();
         }
-        let is_late = |request: &HeaderRequest| now.since(request.sent_at) >= REQUEST_TIMEOUT;
-        let late = self.open.iter().filter(|(_, request)| is_late(request));
-        let late: Vec<_> = late.map(|(release, request)| (*release, *request)).collect();
-        self.open.retain(|_, request| !is_late(request));
+        let is_overdue = |request: &HeaderRequest| now.since(request.sent_at) >= REQUEST_TIMEOUT;
+        let overdue_requests = self.open.iter().filter(|(_, request)| is_overdue(request));
+        let overdue_requests: Vec<_> =
+            overdue_requests.map(|(release, request)| (*release, *request)).collect();
+        self.open.retain(|_, request| !is_overdue(request));
         self.next_deadline =
             self.open.values().map(|request| request.sent_at.after(REQUEST_TIMEOUT)).min();
-        late.into_iter().filter(|(_, request)| request.tries < TRIES_MAX).collect()
+        overdue_requests.into_iter().filter(|(_, request)| request.tries < TRIES_MAX).collect()
     }
 }

@@ -22,14 +22,19 @@ pub type HeaderParser = fn(&SignedHeader) -> Option<(ServiceName, Sequence)>;
 pub(super) struct HeaderStore {
     parse_header: HeaderParser,
     headers: BTreeMap<ReleaseId, SignedHeader>,
-    services: BTreeMap<ServiceName, BTreeSet<(Sequence, ReleaseId)>>,
+    releases_by_service: BTreeMap<ServiceName, BTreeSet<(Sequence, ReleaseId)>>,
     digest: [u8; 32],
 }
 
 impl HeaderStore {
     pub(super) fn new(parse_header: HeaderParser) -> Self {
         let digest = digest(core::iter::empty());
-        Self { parse_header, headers: BTreeMap::new(), services: BTreeMap::new(), digest }
+        Self {
+            parse_header,
+            headers: BTreeMap::new(),
+            releases_by_service: BTreeMap::new(),
+            digest,
+        }
     }
 
     pub(super) fn can_read(&self, header: &SignedHeader) -> bool {
@@ -51,23 +56,24 @@ impl HeaderStore {
         let id = header.id();
         let Some((service, sequence)) = (self.parse_header)(&header) else { return vec![id] };
         self.headers.insert(id, header);
-        let releases = self.services.entry(service.clone()).or_default();
+        let releases = self.releases_by_service.entry(service.clone()).or_default();
         releases.insert((sequence, id));
         let mut evicted = Vec::new();
         if releases.len() > RELEASES_PER_SERVICE {
             evicted.extend(self.drop_oldest(&service));
         }
         if self.headers.len() > HEADERS_MAX {
-            let largest = self.services.iter().max_by_key(|(_, releases)| releases.len());
-            let largest = largest.map(|(service, _)| service.clone());
-            evicted.extend(largest.and_then(|service| self.drop_oldest(&service)));
+            let largest_service =
+                self.releases_by_service.iter().max_by_key(|(_, releases)| releases.len());
+            let largest_service = largest_service.map(|(service, _)| service.clone());
+            evicted.extend(largest_service.and_then(|service| self.drop_oldest(&service)));
         }
         self.digest = digest(self.headers.keys());
         evicted
     }
 
     fn drop_oldest(&mut self, service: &ServiceName) -> Option<ReleaseId> {
-        let (_, oldest) = self.services.get_mut(service)?.pop_first()?;
+        let (_, oldest) = self.releases_by_service.get_mut(service)?.pop_first()?;
         self.headers.remove(&oldest);
         Some(oldest)
     }

@@ -55,9 +55,9 @@ impl IgnoredReleases {
     fn insert(&mut self, release: ReleaseId, ignored: IgnoredRelease) {
         self.0.insert(release, ignored);
         if self.0.len() > IGNORED_MAX {
-            let first = self.0.iter().min_by_key(|(_, ignored)| ignored.until);
-            let first = first.map(|(release, _)| *release);
-            first.and_then(|release| self.0.remove(&release));
+            let first_to_expire = self.0.iter().min_by_key(|(_, ignored)| ignored.until);
+            let first_to_expire = first_to_expire.map(|(release, _)| *release);
+            first_to_expire.and_then(|release| self.0.remove(&release));
         }
     }
 }

@@ -39,7 +39,7 @@ use header_store::{HEADERS_MAX, HeaderStore};
 use ignored_releases::IgnoredReleases;
 use neighbor::GossipNeighbor;
 
-/// Up to a fifth of this interval is added as jitter.
+/// Time between two digests. Up to a fifth of it is added as jitter.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of neighbors above which each gets fewer digests.
@@ -64,10 +64,10 @@ const UNVERIFIED_MAX: usize = HEADERS_MAX;
 pub struct Gossip {
     neighbors: BTreeMap<NodeId, GossipNeighbor>,
     header_store: HeaderStore,
-    ignored: IgnoredReleases,
-    unverified: BTreeMap<ReleaseId, (NodeId, SignedHeader)>,
+    ignored_releases: IgnoredReleases,
+    unverified_headers: BTreeMap<ReleaseId, (NodeId, SignedHeader)>,
     requests: HeaderRequests,
-    unannounced: BTreeSet<ReleaseId>,
+    unannounced_releases: BTreeSet<ReleaseId>,
     head: LogHead,
     /// Term and leader that were last announced to the neighbors.
     announced_leader: (Term, Option<NodeId>),
@@ -79,14 +79,14 @@ pub struct Gossip {
 
 impl Gossip {
     /// Creates the state machine without any headers. `seed` determines its jitter.
-    pub fn new(seed: u64, position_of: HeaderParser) -> Self {
+    pub fn new(seed: u64, parse_header: HeaderParser) -> Self {
         Self {
             neighbors: BTreeMap::new(),
-            header_store: HeaderStore::new(position_of),
-            ignored: IgnoredReleases::default(),
-            unverified: BTreeMap::new(),
+            header_store: HeaderStore::new(parse_header),
+            ignored_releases: IgnoredReleases::default(),
+            unverified_headers: BTreeMap::new(),
             requests: HeaderRequests::default(),
-            unannounced: BTreeSet::new(),
+            unannounced_releases: BTreeSet::new(),
             head: LogHead::default(),
             announced_leader: (Term(0), None),
             next_announce_at: Instant::ZERO,
@@ -125,9 +125,9 @@ impl Gossip {
                 }
             }
             GossipMessage::Head(head) => self.on_head(from, head),
-            GossipMessage::Digest(theirs, head) => {
+            GossipMessage::Digest(their_digest, head) => {
                 self.on_head(from, head);
-                self.on_digest(now, from, theirs);
+                self.on_digest(now, from, their_digest);
             }
             GossipMessage::Ids(ids) if ids.len() <= HEADERS_MAX => self.pull(now, from, &ids),
             GossipMessage::Pull(ids) if ids.len() <= REQUESTS_MAX => self.send_headers(from, &ids),
@@ -149,11 +149,11 @@ impl Gossip {
         self.outputs.push_back(Output::NeighborHead { node: from, head });
     }
 
-    fn on_digest(&mut self, now: Instant, from: NodeId, theirs: [u8; 32]) {
-        let ours = self.header_store.digest();
+    fn on_digest(&mut self, now: Instant, from: NodeId, their_digest: [u8; 32]) {
+        let our_digest = self.header_store.digest();
         let Some(neighbor) = self.neighbors.get_mut(&from) else { return };
-        neighbor.digest = Some(theirs);
-        if neighbor.should_send_ids(now, ours, theirs) {
+        neighbor.digest = Some(their_digest);
+        if neighbor.should_send_ids(now, our_digest, their_digest) {
             let ids = self.headers().keys().copied().collect();
             self.send(from, GossipMessage::Ids(ids));
         }
@@ -161,43 +161,46 @@ impl Gossip {
 
     fn is_known(&self, now: Instant, release: ReleaseId) -> bool {
         self.headers().contains_key(&release)
-            || self.unverified.contains_key(&release)
-            || self.ignored.contains(now, release)
+            || self.unverified_headers.contains_key(&release)
+            || self.ignored_releases.contains(now, release)
     }
 
     fn pull(&mut self, now: Instant, from: NodeId, ids: &[ReleaseId]) {
         let room = self.requests.room_for(from);
-        let missing = |id: &ReleaseId| !self.requests.contains(*id) && !self.is_known(now, *id);
-        let missing = ids.iter().copied().filter(missing).take(room).collect_set();
+        let is_missing = |id: &ReleaseId| !self.requests.contains(*id) && !self.is_known(now, *id);
+        let missing_ids = ids.iter().copied().filter(is_missing).take(room).collect_set();
         if let Some(neighbor) = self.neighbors.get_mut(&from) {
             ids.iter().for_each(|id| neighbor.mark_known(*id));
         }
-        self.request(now, from, missing.into_iter().map(|id| (id, 1)).collect());
+        self.request(now, from, missing_ids.into_iter().map(|id| (id, 1)).collect());
     }
 
-    fn request(&mut self, now: Instant, peer: NodeId, missing: Vec<(ReleaseId, u32)>) {
-        if missing.is_empty() {
+    fn request(&mut self, now: Instant, peer: NodeId, ids_with_tries: Vec<(ReleaseId, u32)>) {
+        if ids_with_tries.is_empty() {
             return;
         }
-        for (id, tries) in &missing {
+        for (id, tries) in &ids_with_tries {
             self.requests.insert(*id, HeaderRequest { peer, sent_at: now, tries: *tries });
         }
-        self.send(peer, GossipMessage::Pull(missing.into_iter().map(|(id, _)| id).collect()));
+        self.send(
+            peer,
+            GossipMessage::Pull(ids_with_tries.into_iter().map(|(id, _)| id).collect()),
+        );
     }
 
     /// Requests overdue headers from other neighbors.
     fn retry_overdue(&mut self, now: Instant) {
-        let mut next: BTreeMap<NodeId, Vec<(ReleaseId, u32)>> = BTreeMap::new();
+        let mut retries_by_peer: BTreeMap<NodeId, Vec<(ReleaseId, u32)>> = BTreeMap::new();
         for (id, request) in self.requests.take_overdue(now) {
             let others = self.neighbors.iter().filter(|(_, it)| it.knows(id));
             let others = others.map(|(node, _)| *node).filter(|node| *node != request.peer);
             let others: Vec<_> = others.collect();
             if let Some(peer) = self.rng.pick(&others) {
-                next.entry(*peer).or_default().push((id, request.tries + 1));
+                retries_by_peer.entry(*peer).or_default().push((id, request.tries + 1));
             }
         }
-        for (peer, missing) in next {
-            self.request(now, peer, missing);
+        for (peer, ids_with_tries) in retries_by_peer {
+            self.request(now, peer, ids_with_tries);
         }
     }
 
@@ -231,20 +234,20 @@ impl Gossip {
         let id = header.id();
         let Some(neighbor) = self.neighbors.get_mut(&from) else { return };
         neighbor.mark_known(id);
-        let requested = self.requests.remove(id);
-        if self.is_known(now, id) || self.unverified.len() >= UNVERIFIED_MAX {
+        let was_requested = self.requests.remove(id);
+        if self.is_known(now, id) || self.unverified_headers.len() >= UNVERIFIED_MAX {
             return;
         }
         let allowed =
-            requested || self.neighbors.get_mut(&from).is_some_and(GossipNeighbor::allow_push);
+            was_requested || self.neighbors.get_mut(&from).is_some_and(GossipNeighbor::allow_push);
         if !allowed {
             return self.report_misbehavior(from, "pushes too many headers");
         }
         if !self.header_store.can_read(&header) {
-            self.ignored.ignore_rejected(now, id);
+            self.ignored_releases.ignore_rejected(now, id);
             return self.report_misbehavior(from, "sends a header that cannot be read");
         }
-        self.unverified.insert(id, (from, header.clone()));
+        self.unverified_headers.insert(id, (from, header.clone()));
         self.outputs.push_back(Output::Received { from, header });
     }
 
@@ -252,27 +255,27 @@ impl Gossip {
 
     fn publish(&mut self, now: Instant, header: SignedHeader) {
         let id = header.id();
-        self.ignored.remove(id);
+        self.ignored_releases.remove(id);
         if !self.store(now, header.clone()) {
             return;
         }
-        let uninformed = self.neighbors.iter_mut().filter(|(_, it)| !it.knows(id));
-        let mut others = Vec::new();
-        for (node, neighbor) in uninformed {
+        let neighbors_without_header = self.neighbors.iter_mut().filter(|(_, it)| !it.knows(id));
+        let mut recipients = Vec::new();
+        for (node, neighbor) in neighbors_without_header {
             neighbor.mark_known(id);
-            others.push(*node);
+            recipients.push(*node);
         }
-        for to in others {
+        for to in recipients {
             self.send(to, GossipMessage::Headers(vec![header.clone()]));
         }
     }
 
     fn on_verdict(&mut self, now: Instant, release: ReleaseId, keep: bool) {
-        let Some((_, header)) = self.unverified.remove(&release) else { return };
+        let Some((_, header)) = self.unverified_headers.remove(&release) else { return };
         if !keep {
-            self.ignored.ignore_rejected(now, release);
+            self.ignored_releases.ignore_rejected(now, release);
         } else if self.store(now, header) {
-            self.unannounced.insert(release);
+            self.unannounced_releases.insert(release);
         }
     }
 
@@ -284,8 +287,8 @@ impl Gossip {
         }
         let evicted = self.header_store.put(header);
         for release in &evicted {
-            self.ignored.ignore_evicted(now, *release);
-            self.unannounced.remove(release);
+            self.ignored_releases.ignore_evicted(now, *release);
+            self.unannounced_releases.remove(release);
         }
         !evicted.contains(&id)
     }
@@ -293,7 +296,8 @@ impl Gossip {
     // --- announcements ---------------------------------------------------------------------------
 
     fn has_news(&self) -> bool {
-        self.announced_leader != (self.head.term, self.head.leader) || !self.unannounced.is_empty()
+        self.announced_leader != (self.head.term, self.head.leader)
+            || !self.unannounced_releases.is_empty()
     }
 
     fn announce(&mut self, now: Instant) {
@@ -301,21 +305,22 @@ impl Gossip {
             return;
         }
         self.next_announce_at = now.after(ANNOUNCE_INTERVAL);
-        let fresh = core::mem::take(&mut self.unannounced);
+        let new_releases = core::mem::take(&mut self.unannounced_releases);
         let head = self.head;
         let leader = (head.term, head.leader);
-        let changed = core::mem::replace(&mut self.announced_leader, leader) != leader;
-        let mut news = Vec::new();
+        let leader_changed = core::mem::replace(&mut self.announced_leader, leader) != leader;
+        let mut announcements = Vec::new();
         for (to, neighbor) in &self.neighbors {
-            if changed && is_urgent(neighbor.head, head) {
-                news.push((*to, GossipMessage::Head(head)));
+            if leader_changed && is_urgent(neighbor.head, head) {
+                announcements.push((*to, GossipMessage::Head(head)));
             }
-            let ids: Vec<_> = fresh.iter().copied().filter(|id| !neighbor.knows(*id)).collect();
+            let ids: Vec<_> =
+                new_releases.iter().copied().filter(|id| !neighbor.knows(*id)).collect();
             if !ids.is_empty() {
-                news.push((*to, GossipMessage::Ids(ids)));
+                announcements.push((*to, GossipMessage::Ids(ids)));
             }
         }
-        for (to, message) in news {
+        for (to, message) in announcements {
             self.send(to, message);
         }
     }
@@ -326,12 +331,15 @@ impl Gossip {
         }
         let jitter = self.rng.below(DIGEST_INTERVAL.as_millis() as u64 / 5);
         self.next_digest_at = now.after(DIGEST_INTERVAL + Duration::from_millis(jitter));
-        let (ours, head) = (self.header_store.digest(), self.head);
-        let digest = GossipMessage::Digest(ours, head);
+        let (our_digest, head) = (self.header_store.digest(), self.head);
+        let digest = GossipMessage::Digest(our_digest, head);
         let many_neighbors = self.neighbors.len() > MANY_NEIGHBORS;
-        let due = |it: &mut GossipNeighbor| it.should_send_digest(ours, head, many_neighbors);
-        let due = self.neighbors.iter_mut().filter_map(|(node, it)| due(it).then_some(*node));
-        for to in due.collect::<Vec<_>>() {
+        let is_digest_due = |neighbor: &mut GossipNeighbor| {
+            neighbor.should_send_digest(our_digest, head, many_neighbors)
+        };
+        let recipients =
+            self.neighbors.iter_mut().filter_map(|(node, it)| is_digest_due(it).then_some(*node));
+        for to in recipients.collect::<Vec<_>>() {
             self.send(to, digest.clone());
         }
     }
@@ -347,11 +355,12 @@ impl Gossip {
     }
 }
 
-/// Returns whether a neighbor that reported `theirs` must be sent `ours` at once. Only a new term
-/// or leader is urgent: nodes connected to the leader get new entries from it, and the other nodes
-/// learn of them from digests.
-fn is_urgent(theirs: LogHead, ours: LogHead) -> bool {
-    ours.term > theirs.term || (ours.leader.is_some() && ours.leader != theirs.leader)
+/// Returns whether a neighbor that reported `their_head` must be sent `our_head` at once. Only a
+/// new term or leader is urgent: nodes connected to the leader get new entries from it, and the
+/// other nodes learn of them from digests.
+fn is_urgent(their_head: LogHead, our_head: LogHead) -> bool {
+    our_head.term > their_head.term
+        || (our_head.leader.is_some() && our_head.leader != their_head.leader)
 }
 
 /// Returns the approximate bytes of a header on the wire.
@@ -389,12 +398,12 @@ impl Machine for Gossip {
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
-        let news = self.has_news().then_some(self.next_announce_at);
-        earliest(earliest(news, self.requests.next_deadline()), Some(self.next_digest_at))
+        let announce_at = self.has_news().then_some(self.next_announce_at);
+        earliest(earliest(announce_at, self.requests.next_deadline()), Some(self.next_digest_at))
     }
 
     fn check(&self) {
-        let lost = self.unannounced.iter().find(|id| !self.headers().contains_key(id));
+        let lost = self.unannounced_releases.iter().find(|id| !self.headers().contains_key(id));
         assertion::invariant(lost.is_none(), || {
             format!("{lost:?} is to be announced, and is not here")
         });

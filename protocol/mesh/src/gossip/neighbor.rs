@@ -1,4 +1,7 @@
-//! What gossip tracks for each neighbor: the headers that it has, and its rate limits.
+//! What gossip tracks for each neighbor: the release headers that it has, and its rate limits.
+//!
+//! A digest is a hash of the ids of all headers that a node has. A head is a node's position in the
+//! log.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -30,7 +33,7 @@ const KNOWN_MAX: usize = 2 * HEADERS_MAX;
 /// Backoff for resending the list of ids while the same two digests differ. If one of two nodes
 /// rejects a header, their digests differ permanently. The first delay is slightly shorter than the
 /// digest interval, so that the next digest repairs a lost list.
-const COMPARE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(900), Duration::from_secs(10));
+const ID_LIST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(900), Duration::from_secs(10));
 
 /// Maximum number of consecutive digests that are skipped for a neighbor that agrees. It still gets
 /// one every 3.6 s, and membership considers a node unreachable after 5 s.
@@ -39,8 +42,8 @@ const SKIPPED_DIGESTS_MAX: u32 = 2;
 /// Pair of differing digests for which a list of ids was sent.
 #[derive(Clone, Copy, Debug)]
 struct DigestMismatch {
-    ours: [u8; 32],
-    theirs: [u8; 32],
+    our_digest: [u8; 32],
+    their_digest: [u8; 32],
     not_before: Instant,
     backoff: Backoff,
 }
@@ -52,13 +55,13 @@ pub(super) struct GossipNeighbor {
     pub(super) digest: Option<[u8; 32]>,
     /// Number of consecutive digests that were skipped for this neighbor.
     skipped_digests: u32,
-    known: BTreeSet<ReleaseId>,
+    known_releases: BTreeSet<ReleaseId>,
     last_mismatch: Option<DigestMismatch>,
     window_start: Instant,
-    messages: usize,
-    pushed: usize,
-    sent_bytes: usize,
-    reported: bool,
+    messages_in_window: usize,
+    pushes_in_window: usize,
+    bytes_sent_in_window: usize,
+    reported_in_window: bool,
 }
 
 impl GossipNeighbor {
@@ -67,13 +70,13 @@ impl GossipNeighbor {
             head: LogHead::default(),
             digest: None,
             skipped_digests: 0,
-            known: BTreeSet::new(),
+            known_releases: BTreeSet::new(),
             last_mismatch: None,
             window_start: now,
-            messages: 0,
-            pushed: 0,
-            sent_bytes: 0,
-            reported: false,
+            messages_in_window: 0,
+            pushes_in_window: 0,
+            bytes_sent_in_window: 0,
+            reported_in_window: false,
         }
     }
 
@@ -81,39 +84,39 @@ impl GossipNeighbor {
     pub(super) fn allow_message(&mut self, now: Instant) -> bool {
         if now.since(self.window_start) >= RATE_LIMIT_WINDOW {
             self.window_start = now;
-            (self.messages, self.pushed, self.sent_bytes) = (0, 0, 0);
-            self.reported = false;
+            (self.messages_in_window, self.pushes_in_window, self.bytes_sent_in_window) = (0, 0, 0);
+            self.reported_in_window = false;
         }
-        self.messages += 1;
-        self.messages <= MESSAGES_MAX
+        self.messages_in_window += 1;
+        self.messages_in_window <= MESSAGES_MAX
     }
 
     /// Counts a header that was not requested. Returns false if it exceeds the budget.
     pub(super) fn allow_push(&mut self) -> bool {
-        self.pushed += 1;
-        self.pushed <= PUSHED_MAX
+        self.pushes_in_window += 1;
+        self.pushes_in_window <= PUSHED_MAX
     }
 
     /// Counts header bytes requested by the neighbor. Returns false if they exceed the budget.
     pub(super) fn allow_bytes(&mut self, bytes: usize) -> bool {
-        self.sent_bytes = self.sent_bytes.saturating_add(bytes);
-        self.sent_bytes <= SENT_BYTES_MAX
+        self.bytes_sent_in_window = self.bytes_sent_in_window.saturating_add(bytes);
+        self.bytes_sent_in_window <= SENT_BYTES_MAX
     }
 
     /// Returns whether to report a violation by this neighbor: only the first one in each window.
     pub(super) fn should_report(&mut self) -> bool {
-        !core::mem::replace(&mut self.reported, true)
+        !core::mem::replace(&mut self.reported_in_window, true)
     }
 
     pub(super) fn knows(&self, release: ReleaseId) -> bool {
-        self.known.contains(&release)
+        self.known_releases.contains(&release)
     }
 
     pub(super) fn mark_known(&mut self, release: ReleaseId) {
-        if self.known.len() >= KNOWN_MAX {
-            self.known.clear();
+        if self.known_releases.len() >= KNOWN_MAX {
+            self.known_releases.clear();
         }
-        self.known.insert(release);
+        self.known_releases.insert(release);
     }
 
     /// Returns whether the neighbor gets a digest this time. A neighbor with a different digest or
@@ -122,7 +125,7 @@ impl GossipNeighbor {
     /// report it too.
     pub(super) fn should_send_digest(
         &mut self,
-        ours: [u8; 32],
+        our_digest: [u8; 32],
         head: LogHead,
         many_neighbors: bool,
     ) -> bool {
@@ -130,8 +133,9 @@ impl GossipNeighbor {
             true => (self.head.term, self.head.leader) == (head.term, head.leader),
             false => self.head == head,
         };
-        let skip =
-            self.digest == Some(ours) && same_log && self.skipped_digests < SKIPPED_DIGESTS_MAX;
+        let skip = self.digest == Some(our_digest)
+            && same_log
+            && self.skipped_digests < SKIPPED_DIGESTS_MAX;
         self.skipped_digests = if skip { self.skipped_digests + 1 } else { 0 };
         !skip
     }
@@ -141,19 +145,21 @@ impl GossipNeighbor {
     pub(super) fn should_send_ids(
         &mut self,
         now: Instant,
-        ours: [u8; 32],
-        theirs: [u8; 32],
+        our_digest: [u8; 32],
+        their_digest: [u8; 32],
     ) -> bool {
-        if ours == theirs {
+        if our_digest == their_digest {
             return false;
         }
-        let same = self.last_mismatch.filter(|it| (it.ours, it.theirs) == (ours, theirs));
-        if same.is_some_and(|it| now < it.not_before) {
+        let repeated_mismatch = self
+            .last_mismatch
+            .filter(|it| (it.our_digest, it.their_digest) == (our_digest, their_digest));
+        if repeated_mismatch.is_some_and(|it| now < it.not_before) {
             return false;
         }
-        let mut backoff = same.map_or(COMPARE_BACKOFF, |it| it.backoff);
+        let mut backoff = repeated_mismatch.map_or(ID_LIST_BACKOFF, |it| it.backoff);
         let not_before = now.after(backoff.fail());
-        self.last_mismatch = Some(DigestMismatch { ours, theirs, not_before, backoff });
+        self.last_mismatch = Some(DigestMismatch { our_digest, their_digest, not_before, backoff });
         true
     }
 }

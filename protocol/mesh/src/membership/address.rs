@@ -28,19 +28,20 @@ impl FromStr for NodeAddress {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        let bad = || AddressError(text.to_owned());
-        let (host, port) = text.rsplit_once(':').ok_or_else(bad)?;
-        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let good_host = match bare {
+        let invalid_address = || AddressError(text.to_owned());
+        let (host, port) = text.rsplit_once(':').ok_or_else(invalid_address)?;
+        let bracketed_host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let is_valid_host = match bracketed_host {
             Some(v6) => v6.parse::<core::net::Ipv6Addr>().is_ok(),
             None => {
-                let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-                !host.is_empty() && host.chars().all(letter)
+                let is_host_char =
+                    |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+                !host.is_empty() && host.chars().all(is_host_char)
             }
         };
-        let good_port = port.parse::<u16>().is_ok_and(|port| port != 0);
-        if text.len() > ADDRESS_BYTES_MAX || !good_host || !good_port {
-            return Err(bad());
+        let is_valid_port = port.parse::<u16>().is_ok_and(|port| port != 0);
+        if text.len() > ADDRESS_BYTES_MAX || !is_valid_host || !is_valid_port {
+            return Err(invalid_address());
         }
         Ok(Self(text.to_owned()))
     }

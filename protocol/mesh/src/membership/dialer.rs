@@ -53,8 +53,12 @@ impl Dialer {
 
     /// Returns whether `address` may be dialed now. If so, counts it as dialed.
     pub(super) fn try_start_dial(&mut self, now: Instant, address: &NodeAddress) -> bool {
-        let early = self.history.get(address).is_some_and(|history| now < history.not_before);
-        if early || self.local_addresses.contains(address) || self.in_flight.contains_key(address) {
+        let is_too_early =
+            self.history.get(address).is_some_and(|history| now < history.not_before);
+        if is_too_early
+            || self.local_addresses.contains(address)
+            || self.in_flight.contains_key(address)
+        {
             return false;
         }
         self.in_flight.insert(address.clone(), now);
@@ -63,17 +67,18 @@ impl Dialer {
 
     /// Counts dials without a result as failed after the timeout.
     pub(super) fn expire(&mut self, now: Instant) {
-        let late = |(address, at): (&NodeAddress, &Instant)| {
+        let address_if_timed_out = |(address, at): (&NodeAddress, &Instant)| {
             (now.since(*at) >= DIAL_TIMEOUT).then(|| address.clone())
         };
-        let late: Vec<_> = self.in_flight.iter().filter_map(late).collect();
-        for address in late {
+        let timed_out_addresses: Vec<_> =
+            self.in_flight.iter().filter_map(address_if_timed_out).collect();
+        for address in timed_out_addresses {
             self.record_failure(now, &address);
         }
     }
 
     /// Records that a dial led to a connection. The backoff changes only when the connection
-    /// closes, through `lasted` or `failed`.
+    /// closes, through `record_stable` or `record_failure`.
     pub(super) fn record_connected(&mut self, address: &NodeAddress) {
         self.in_flight.remove(address);
     }

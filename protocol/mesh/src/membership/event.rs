@@ -15,7 +15,7 @@ pub enum ConnectionEvent {
         node: NodeId,
         /// Dialed address, if this node opened the connection.
         address: Option<NodeAddress>,
-        /// Highest level that both nodes understand.
+        /// Highest compatibility level (version of the formats) that both nodes understand.
         level: Level,
     },
     /// A connection was closed.
@@ -32,7 +32,7 @@ pub enum ConnectionCommand {
     Dial {
         address: NodeAddress,
         /// Node that is expected at the address, if known.
-        expect: Option<NodeId>,
+        expected_node: Option<NodeId>,
     },
     /// Close the connection to a node.
     HangUp {

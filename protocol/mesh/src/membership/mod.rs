@@ -87,13 +87,14 @@ const UNWANTED_CLOSE_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 struct Connection {
+    /// Whether the node has proved its membership.
     admitted: bool,
     near: bool,
     /// Zone of the node, as last reported when it became near.
     zone: Option<ZoneName>,
     /// Address that was dialed, if this node dialed.
     address: Option<NodeAddress>,
-    since: Instant,
+    connected_at: Instant,
     last_heard: Instant,
     unwanted_since: Option<Instant>,
 }
@@ -102,7 +103,7 @@ struct Connection {
 #[derive(Clone, Copy, Debug)]
 struct MissingPeer {
     since: Instant,
-    dialed: Option<Instant>,
+    dialed_at: Option<Instant>,
 }
 
 /// Membership state machine of one node.
@@ -111,15 +112,15 @@ pub struct Membership {
     me: NodeId,
     roster: Arc<Roster>,
     view: BTreeSet<NodeId>,
-    links: BTreeMap<NodeId, Connection>,
-    missing: BTreeMap<NodeId, MissingPeer>,
+    connections: BTreeMap<NodeId, Connection>,
+    missing_peers: BTreeMap<NodeId, MissingPeer>,
     leader: Option<NodeId>,
-    bootstrap: Vec<NodeAddress>,
+    bootstrap_addresses: Vec<NodeAddress>,
     next_bootstrap_at: Instant,
     alone_since: Option<Instant>,
     address_book: AddressBook,
     /// Addresses that are newer than those in the roster.
-    moved: BTreeMap<NodeId, Vec<NodeAddress>>,
+    updated_addresses: BTreeMap<NodeId, Vec<NodeAddress>>,
     dialer: Dialer,
     now: Instant,
     next_poll_at: Instant,
@@ -133,14 +134,14 @@ impl Membership {
             me,
             roster: Arc::default(),
             view: BTreeSet::new(),
-            links: BTreeMap::new(),
-            missing: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            missing_peers: BTreeMap::new(),
             leader: None,
-            bootstrap: Vec::new(),
+            bootstrap_addresses: Vec::new(),
             next_bootstrap_at: Instant::ZERO,
             alone_since: None,
             address_book: AddressBook::default(),
-            moved: BTreeMap::new(),
+            updated_addresses: BTreeMap::new(),
             dialer: Dialer::new(Rng::new(seed)),
             now: Instant::ZERO,
             next_poll_at: Instant::ZERO,
@@ -148,8 +149,8 @@ impl Membership {
         }
     }
 
-    fn is_alive(&self, link: &Connection) -> bool {
-        link.admitted && self.now.since(link.last_heard) <= LIVENESS_TIMEOUT
+    fn is_alive(&self, connection: &Connection) -> bool {
+        connection.admitted && self.now.since(connection.last_heard) <= LIVENESS_TIMEOUT
     }
 
     fn is_member(&self) -> bool {
@@ -167,21 +168,22 @@ impl Membership {
         if Arc::ptr_eq(&roster, &self.roster) || roster == self.roster {
             return;
         }
-        let before = core::mem::replace(&mut self.roster, roster);
-        let gone = |node: &NodeId| before.get(*node).is_some() && self.roster.get(*node).is_none();
-        for node in self.links.keys().copied().filter(gone).collect::<Vec<_>>() {
+        let old_roster = core::mem::replace(&mut self.roster, roster);
+        let was_removed =
+            |node: &NodeId| old_roster.get(*node).is_some() && self.roster.get(*node).is_none();
+        for node in self.connections.keys().copied().filter(was_removed).collect::<Vec<_>>() {
             self.hang_up(node, "it is no member any more");
         }
         let roster = &self.roster;
-        self.moved.retain(|node, _| {
+        self.updated_addresses.retain(|node, _| {
             roster
                 .get(*node)
-                .zip(before.get(*node))
-                .is_some_and(|(a, b)| a.addresses == b.addresses)
+                .zip(old_roster.get(*node))
+                .is_some_and(|(new_entry, old_entry)| new_entry.addresses == old_entry.addresses)
         });
         self.view = view::choose_neighbors(self.me, &self.roster);
         self.address_book.update_from_roster(self.me, &self.roster, &self.view);
-        let members = self.links.keys().copied().filter(|it| self.roster.get(*it).is_some());
+        let members = self.connections.keys().copied().filter(|it| self.roster.get(*it).is_some());
         for node in members.collect::<Vec<_>>() {
             self.update_near(node);
         }
@@ -216,27 +218,27 @@ impl Membership {
         if let Some(address) = &address {
             self.dialer.record_connected(address);
         }
-        let link = Connection {
+        let connection = Connection {
             admitted: false,
             near: false,
             zone: None,
             address,
-            since: now,
+            connected_at: now,
             last_heard: now,
             unwanted_since: None,
         };
-        self.links.entry(node).or_insert(link);
-        self.missing.remove(&node);
+        self.connections.entry(node).or_insert(connection);
+        self.missing_peers.remove(&node);
     }
 
     fn on_admitted(&mut self, now: Instant, node: NodeId) {
-        let Some(link) = self.links.get_mut(&node) else { return };
-        link.last_heard = now;
-        if link.admitted {
+        let Some(connection) = self.connections.get_mut(&node) else { return };
+        connection.last_heard = now;
+        if connection.admitted {
             return;
         }
-        link.admitted = true;
-        if let Some(address) = &link.address {
+        connection.admitted = true;
+        if let Some(address) = &connection.address {
             self.address_book.record_success(node, address);
         }
         self.outputs.push_back(Output::Up { node });
@@ -247,35 +249,41 @@ impl Membership {
     /// same roster, because each can compute the other's choice. A node that is not a member yet
     /// treats every node as near.
     fn is_near(&self, node: NodeId) -> bool {
-        let chosen = || view::is_chosen_by(node, self.me, &self.roster);
-        !self.is_member() || self.view.contains(&node) || chosen()
+        let is_chosen_by_peer = || view::is_chosen_by(node, self.me, &self.roster);
+        !self.is_member() || self.view.contains(&node) || is_chosen_by_peer()
     }
 
     /// Reports whether `node` is near, if that or its zone has changed.
     fn update_near(&mut self, node: NodeId) {
         let near = self.is_near(node);
         let zone = self.roster.get(node).and_then(|entry| entry.zone.clone());
-        let Some(link) = self.links.get_mut(&node).filter(|link| link.admitted) else { return };
-        if near && !(link.near && link.zone == zone) {
+        let Some(connection) =
+            self.connections.get_mut(&node).filter(|connection| connection.admitted)
+        else {
+            return;
+        };
+        if near && !(connection.near && connection.zone == zone) {
             self.outputs.push_back(Output::Near { node, zone: zone.clone() });
-        } else if link.near && !near {
+        } else if connection.near && !near {
             self.outputs.push_back(Output::Far { node });
         }
-        (link.near, link.zone) = (near, zone);
+        (connection.near, connection.zone) = (near, zone);
     }
 
     fn on_disconnected(&mut self, now: Instant, node: NodeId) {
-        let Some(link) = self.links.remove(&node) else { return };
-        let good = link.admitted && now.since(link.since) >= STABLE_CONNECTION_DURATION;
-        let known = link.address.into_iter().chain(self.addresses(node)).collect_set();
-        for address in known {
-            match good {
+        let Some(connection) = self.connections.remove(&node) else { return };
+        let was_stable =
+            connection.admitted && now.since(connection.connected_at) >= STABLE_CONNECTION_DURATION;
+        let peer_addresses =
+            connection.address.into_iter().chain(self.addresses(node)).collect_set();
+        for address in peer_addresses {
+            match was_stable {
                 true => self.dialer.record_stable(now, &address),
                 // An address that always refuses connections is dialed with increasing backoff.
                 false => self.dialer.record_failure(now, &address),
             }
         }
-        if link.admitted {
+        if connection.admitted {
             self.outputs.push_back(Output::Down { node });
         }
         self.next_poll_at = now;
@@ -283,12 +291,12 @@ impl Membership {
 
     /// Returns the addresses at which `node` may be reached, best first.
     fn addresses(&self, node: NodeId) -> Vec<NodeAddress> {
-        let known = match self.address_book.addresses(node) {
+        let stored_addresses = match self.address_book.addresses(node) {
             [] => self.roster.get(node).map(|it| address_book::merge(&it.addresses, &[])),
-            known => Some(known.to_vec()),
+            book_addresses => Some(book_addresses.to_vec()),
         };
-        let moved = self.moved.get(&node).into_iter().flatten().cloned();
-        moved.chain(known.unwrap_or_default()).collect()
+        let updated_addresses = self.updated_addresses.get(&node).into_iter().flatten().cloned();
+        updated_addresses.chain(stored_addresses.unwrap_or_default()).collect()
     }
 
     // --- dialing and hanging up
@@ -308,38 +316,40 @@ impl Membership {
         if let Some(book) = self.address_book.take_pending_write(now) {
             self.outputs.push_back(Output::SaveAddressBook(book));
         }
-        let idle = self.missing.is_empty() && self.alone_since.is_none();
+        let idle = self.missing_peers.is_empty() && self.alone_since.is_none();
         self.next_poll_at = now.after(if idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
     }
 
     fn update_missing(&mut self, now: Instant) {
         let wanted = self.view.iter().chain(&self.leader).copied();
-        let missing: Vec<_> =
-            wanted.filter(|node| *node != self.me && !self.links.contains_key(node)).collect();
-        self.missing.retain(|node, _| missing.contains(node));
+        let missing: Vec<_> = wanted
+            .filter(|node| *node != self.me && !self.connections.contains_key(node))
+            .collect();
+        self.missing_peers.retain(|node, _| missing.contains(node));
         for node in missing {
-            self.missing.entry(node).or_insert(MissingPeer { since: now, dialed: None });
+            self.missing_peers.entry(node).or_insert(MissingPeer { since: now, dialed_at: None });
         }
     }
 
     fn update_alone_since(&mut self, now: Instant) {
-        let alone = !self.links.values().any(|link| self.is_alive(link));
+        let alone = !self.connections.values().any(|connection| self.is_alive(connection));
         self.alone_since = alone.then(|| self.alone_since.unwrap_or(now));
     }
 
     fn dial_missing(&mut self, now: Instant) {
-        for (node, missing) in self.missing.clone() {
+        for (node, missing) in self.missing_peers.clone() {
             // The leader does not dial nodes outside its view, so do not wait for it.
             let peer_dials_first = node < self.me && self.view.contains(&node);
             let too_early = peer_dials_first && now.since(missing.since) < DIAL_GRACE_PERIOD;
-            let waiting = missing.dialed.is_some_and(|at| now.since(at) < NEXT_ADDRESS_DELAY);
-            if too_early || waiting {
+            let dialed_recently =
+                missing.dialed_at.is_some_and(|at| now.since(at) < NEXT_ADDRESS_DELAY);
+            if too_early || dialed_recently {
                 continue;
             }
             let addresses = self.addresses(node);
             let dialed = addresses.into_iter().any(|it| self.dial(now, it, Some(node)));
-            if let Some(missing) = self.missing.get_mut(&node).filter(|_| dialed) {
-                missing.dialed = Some(now);
+            if let Some(missing) = self.missing_peers.get_mut(&node).filter(|_| dialed) {
+                missing.dialed_at = Some(now);
             }
         }
     }
@@ -354,8 +364,9 @@ impl Membership {
         if !self.is_isolated(now) {
             return;
         }
-        let unlinked = |node: &NodeId| !self.links.contains_key(node) && !self.wants(*node);
-        let mut nodes: Vec<_> = self.address_book.nodes().filter(unlinked).collect();
+        let is_fallback_candidate =
+            |node: &NodeId| !self.connections.contains_key(node) && !self.wants(*node);
+        let mut nodes: Vec<_> = self.address_book.nodes().filter(is_fallback_candidate).collect();
         self.dialer.shuffle(&mut nodes);
         for node in nodes {
             if self.dialer.in_flight() >= ADDRESS_BOOK_DIALS_MAX {
@@ -368,12 +379,12 @@ impl Membership {
     }
 
     fn dial_bootstrap(&mut self, now: Instant) {
-        let retry_due = !self.missing.is_empty() && now >= self.next_bootstrap_at;
+        let retry_due = !self.missing_peers.is_empty() && now >= self.next_bootstrap_at;
         if self.is_member() && !self.is_isolated(now) && !retry_due {
             return;
         }
         self.next_bootstrap_at = now.after(BOOTSTRAP_INTERVAL);
-        for address in self.bootstrap.clone() {
+        for address in self.bootstrap_addresses.clone() {
             if !self.is_connected_at(&address) {
                 self.dial(now, address, None);
             }
@@ -381,19 +392,22 @@ impl Membership {
     }
 
     fn is_connected_at(&self, address: &NodeAddress) -> bool {
-        let mut links = self.links.iter();
-        links.any(|(node, link)| {
-            link.address.as_ref() == Some(address) || self.addresses(*node).contains(address)
+        let mut connections = self.connections.iter();
+        connections.any(|(node, connection)| {
+            connection.address.as_ref() == Some(address) || self.addresses(*node).contains(address)
         })
     }
 
-    fn dial(&mut self, now: Instant, address: NodeAddress, expect: Option<NodeId>) -> bool {
-        let recorded = self.roster.get(self.me).map(|it| &it.addresses);
-        let is_local =
-            self.moved.get(&self.me).or(recorded).is_some_and(|it| it.contains(&address));
+    fn dial(&mut self, now: Instant, address: NodeAddress, expected_node: Option<NodeId>) -> bool {
+        let roster_addresses = self.roster.get(self.me).map(|it| &it.addresses);
+        let is_local = self
+            .updated_addresses
+            .get(&self.me)
+            .or(roster_addresses)
+            .is_some_and(|it| it.contains(&address));
         let allowed = !is_local && self.dialer.try_start_dial(now, &address);
         if allowed {
-            let dial = ConnectionCommand::Dial { address, expect };
+            let dial = ConnectionCommand::Dial { address, expected_node };
             self.outputs.push_back(Output::Connection(dial));
         }
         allowed
@@ -402,19 +416,19 @@ impl Membership {
     fn close_unwanted(&mut self, now: Instant) {
         // A node that is not a member yet keeps all its connections: it joins through them, and
         // does not know its neighbors yet.
-        let settled = self.is_member();
+        let is_member = self.is_member();
         let (leader, roster) = (self.leader, &self.roster);
         let mut unwanted = Vec::new();
-        for (node, link) in &mut self.links {
+        for (node, connection) in &mut self.connections {
             let dialed_by_us =
-                link.admitted && link.address.is_some() && roster.get(*node).is_some();
-            if !settled || !dialed_by_us || link.near || leader == Some(*node) {
-                link.unwanted_since = None;
+                connection.admitted && connection.address.is_some() && roster.get(*node).is_some();
+            if !is_member || !dialed_by_us || connection.near || leader == Some(*node) {
+                connection.unwanted_since = None;
                 continue;
             }
-            let since = *link.unwanted_since.get_or_insert(now);
+            let since = *connection.unwanted_since.get_or_insert(now);
             if now.since(since) >= UNWANTED_CLOSE_DELAY {
-                link.unwanted_since = Some(now); // repeated if the connection stays open
+                connection.unwanted_since = Some(now); // repeated if the connection stays open
                 unwanted.push(*node);
             }
         }
@@ -435,18 +449,18 @@ impl Machine for Membership {
             Input::Roster(roster) => self.on_roster(roster),
             Input::Bootstrap(mut addresses) => {
                 addresses.truncate(BOOTSTRAP_MAX);
-                self.bootstrap = addresses;
+                self.bootstrap_addresses = addresses;
             }
             Input::RestoreAddressBook(book) => self.address_book.restore(&book),
             Input::Connection(event) => self.on_connection_event(now, event),
             Input::Admitted { node } => self.on_admitted(now, node),
             Input::FrameReceived { node } => {
-                if let Some(link) = self.links.get_mut(&node) {
-                    link.last_heard = now;
+                if let Some(connection) = self.connections.get_mut(&node) {
+                    connection.last_heard = now;
                 }
             }
             Input::Moved { node, addresses } => {
-                self.moved.insert(node, addresses);
+                self.updated_addresses.insert(node, addresses);
                 self.next_poll_at = now;
             }
             Input::Leader(leader) => {
@@ -466,13 +480,13 @@ impl Machine for Membership {
     }
 
     fn check(&self) {
-        let is_other = !self.links.contains_key(&self.me);
-        assertion::invariant(is_other, || "a node is connected to itself".to_owned());
-        for (node, link) in &self.links {
-            assertion::invariant(link.admitted || !link.near, || {
+        let has_no_self_connection = !self.connections.contains_key(&self.me);
+        assertion::invariant(has_no_self_connection, || "a node is connected to itself".to_owned());
+        for (node, connection) in &self.connections {
+            assertion::invariant(connection.admitted || !connection.near, || {
                 format!("{node:?} gets chunks, and has not proved its membership")
             });
-            assertion::invariant(!self.missing.contains_key(node), || {
+            assertion::invariant(!self.missing_peers.contains_key(node), || {
                 format!("{node:?} is connected, and counts as absent")
             });
         }

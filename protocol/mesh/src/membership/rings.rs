@@ -24,9 +24,9 @@ struct HashRing(Vec<(RingPosition, NodeId)>);
 #[derive(Debug)]
 pub(super) struct HashRings {
     /// Rings of each zone. The outer `None` holds the rings that small zones share.
-    zones: BTreeMap<Option<Option<ZoneName>>, [HashRing; ZONE_RINGS]>,
-    shared: BTreeSet<Option<ZoneName>>,
-    mesh: [HashRing; MESH_RINGS],
+    zone_rings: BTreeMap<Option<Option<ZoneName>>, [HashRing; ZONE_RINGS]>,
+    zones_sharing_rings: BTreeSet<Option<ZoneName>>,
+    mesh_rings: [HashRing; MESH_RINGS],
 }
 
 impl HashRing {
@@ -42,12 +42,15 @@ impl HashRing {
         position: RingPosition,
         reach: usize,
     ) -> impl Iterator<Item = NodeId> {
-        let at = self.0.partition_point(|it| *it < (position, me));
-        let (before, after) = self.0.split_at(at);
-        let next = after.iter().chain(before).map(|(_, node)| *node);
-        let last = before.iter().rev().chain(after.iter().rev()).map(|(_, node)| *node);
-        let others = move |node: &NodeId| *node != me;
-        next.filter(others).take(reach).chain(last.filter(others).take(reach))
+        let split_index = self.0.partition_point(|it| *it < (position, me));
+        let (before, after) = self.0.split_at(split_index);
+        let successors = after.iter().chain(before).map(|(_, node)| *node);
+        let predecessors = before.iter().rev().chain(after.iter().rev()).map(|(_, node)| *node);
+        let is_other_node = move |node: &NodeId| *node != me;
+        successors
+            .filter(is_other_node)
+            .take(reach)
+            .chain(predecessors.filter(is_other_node).take(reach))
     }
 }
 
@@ -68,7 +71,7 @@ impl HashRings {
             }
         }
         zones.values_mut().flatten().chain(&mut mesh).for_each(HashRing::sort);
-        Self { zones, shared, mesh }
+        Self { zone_rings: zones, zones_sharing_rings: shared, mesh_rings: mesh }
     }
 
     /// Returns up to `reach` nodes on each side of `me`, summed over all rings of `zone`.
@@ -78,15 +81,15 @@ impl HashRings {
         zone: &Option<ZoneName>,
         reach: usize,
     ) -> impl Iterator<Item = NodeId> {
-        let zone_key = (!self.shared.contains(zone)).then(|| zone.clone());
-        let rings = self.zones.get(&zone_key).into_iter().flatten().zip(ring_positions(me));
+        let zone_key = (!self.zones_sharing_rings.contains(zone)).then(|| zone.clone());
+        let rings = self.zone_rings.get(&zone_key).into_iter().flatten().zip(ring_positions(me));
         rings.flat_map(move |(ring, position)| ring.neighbors(me, position, reach / ZONE_RINGS))
     }
 
     /// Returns the nodes next to `me` on each ring of the whole mesh.
     pub(super) fn in_mesh(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
         let positions = ring_positions(me).into_iter().skip(ZONE_RINGS);
-        self.mesh
+        self.mesh_rings
             .iter()
             .zip(positions)
             .flat_map(move |(ring, position)| ring.neighbors(me, position, 1))
@@ -101,15 +104,19 @@ fn zones_that_share(
     for entry in roster.values() {
         *sizes.entry(entry.zone.clone()).or_default() += 1;
     }
-    let mut ranked: Vec<_> = sizes.into_iter().map(|(zone, size)| (size, zone)).collect();
-    ranked.sort_unstable();
+    let mut zones_by_size: Vec<_> = sizes.into_iter().map(|(zone, size)| (size, zone)).collect();
+    zones_by_size.sort_unstable();
     let mut shared = BTreeSet::new();
-    let mut members = 0;
-    for (size, zone) in ranked {
-        if size >= min_zone_size && (members == 0 || members >= min_zone_size) {
+    let mut shared_member_count = 0;
+    for (size, zone) in zones_by_size {
+        // This zone is large enough for its own rings, and the shared rings do not need its
+        // members.
+        if size >= min_zone_size
+            && (shared_member_count == 0 || shared_member_count >= min_zone_size)
+        {
             break;
         }
-        members += size;
+        shared_member_count += size;
         shared.insert(zone);
     }
     shared

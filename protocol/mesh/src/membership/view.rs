@@ -62,8 +62,8 @@ fn fill_to_minimum(me: NodeId, roster: &Roster, view: &mut BTreeSet<NodeId>) {
     let others = roster.nodes().filter(|node| *node != me && !view.contains(node));
     let mut ranked: Vec<_> = others.map(|node| (affinity(me, node), node)).collect();
     ranked.sort_unstable();
-    let short = NEIGHBORS_MIN - view.len();
-    view.extend(ranked.into_iter().take(short).map(|(_, node)| node));
+    let missing_count = NEIGHBORS_MIN - view.len();
+    view.extend(ranked.into_iter().take(missing_count).map(|(_, node)| node));
 }
 
 /// Returns a hash that is the same from both ends, so that two nodes that are short of neighbors

@@ -1,6 +1,8 @@
 //! Announces new chunks to the neighbors: at once if a neighbor is waiting, otherwise in batches.
 //!
-//! An announcement to the node that sent the chunk also serves as its acknowledgment (ack).
+//! An announcement to the node that sent the chunk also serves as its acknowledgment (ack). A
+//! promise announces an owed chunk: one that this node will send without a request. A view is the
+//! state of one neighbor for one object.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -68,13 +70,13 @@ pub(super) enum AnnounceUrgency {
 /// Schedule of the announcements that have not been sent yet.
 #[derive(Debug)]
 pub(super) struct Announcements {
-    pace: AnnounceTiming,
-    due: BTreeSet<(Instant, ObjectId, NodeId)>,
+    timing: AnnounceTiming,
+    schedule: BTreeSet<(Instant, ObjectId, NodeId)>,
 }
 
 impl Announcements {
-    pub fn new(pace: AnnounceTiming) -> Self {
-        Self { pace, due: BTreeSet::new() }
+    pub fn new(timing: AnnounceTiming) -> Self {
+        Self { timing, schedule: BTreeSet::new() }
     }
 
     /// Adds a chunk to the announcements for a neighbor and schedules them. Returns true if they
@@ -82,7 +84,7 @@ impl Announcements {
     pub fn add(
         &mut self,
         now: Instant,
-        (id, node): (ObjectId, NodeId),
+        (object_id, node): (ObjectId, NodeId),
         pending: &mut PendingAnnouncements,
         index: u32,
         urgency: AnnounceUrgency,
@@ -92,28 +94,31 @@ impl Announcements {
         } else {
             pending.have.push(index);
         }
-        let full = pending.have.len() + pending.owed.len() >= ANNOUNCED_CHUNKS_MAX;
-        let after = |gap| {
-            self.pace.align_to_tick(pending.last_sent.map_or(now, |last| now.max(last.after(gap))))
+        let is_batch_full = pending.have.len() + pending.owed.len() >= ANNOUNCED_CHUNKS_MAX;
+        let next_time_with_gap = |gap| {
+            self.timing
+                .align_to_tick(pending.last_sent_at.map_or(now, |last| now.max(last.after(gap))))
         };
-        let at = match urgency {
-            _ if full => now,
-            AnnounceUrgency::Owed | AnnounceUrgency::Now => after(self.pace.urgent_gap),
-            AnnounceUrgency::Soon => after(SOON_GAP),
-            AnnounceUrgency::Later => self.pace.align_to_tick(now.after(self.pace.batch_delay)),
+        let send_at = match urgency {
+            _ if is_batch_full => now,
+            AnnounceUrgency::Owed | AnnounceUrgency::Now => {
+                next_time_with_gap(self.timing.urgent_gap)
+            }
+            AnnounceUrgency::Soon => next_time_with_gap(SOON_GAP),
+            AnnounceUrgency::Later => self.timing.align_to_tick(now.after(self.timing.batch_delay)),
         };
-        let sooner = pending.due.is_none_or(|due| at < due);
-        if sooner {
-            let old = pending.due.replace(at);
-            old.map(|old| self.due.remove(&(old, id, node)));
-            self.due.insert((at, id, node));
+        let is_sooner = pending.due_at.is_none_or(|due| send_at < due);
+        if is_sooner {
+            let old_due_at = pending.due_at.replace(send_at);
+            old_due_at.map(|old| self.schedule.remove(&(old, object_id, node)));
+            self.schedule.insert((send_at, object_id, node));
         }
-        at <= now
+        send_at <= now
     }
 
     /// Returns the time of the next announcement.
     pub fn next_due(&self) -> Option<Instant> {
-        self.due.first().map(|(at, ..)| *at)
+        self.schedule.first().map(|(at, ..)| *at)
     }
 }
 
@@ -122,33 +127,34 @@ impl Swarm {
     pub(super) fn announce_to(
         &mut self,
         now: Instant,
-        id: ObjectId,
+        object_id: ObjectId,
         node: NodeId,
         index: u32,
         urgency: AnnounceUrgency,
     ) {
-        let view = self.objects.get_mut(&id).and_then(|object| object.views.get_mut(&node));
+        let view = self.objects.get_mut(&object_id).and_then(|object| object.views.get_mut(&node));
         let Some(view) = view else { return };
-        if self.announcements.add(now, (id, node), &mut view.announcements, index, urgency) {
-            self.flush(now, id, node);
+        if self.announcements.add(now, (object_id, node), &mut view.announcements, index, urgency) {
+            self.flush(now, object_id, node);
         }
     }
 
     /// Sends the pending announcements for a neighbor now, if they acknowledge a chunk that it
     /// sent.
-    pub(super) fn send_acks(&mut self, now: Instant, id: ObjectId, node: NodeId) {
-        let view = self.objects.get(&id).and_then(|object| object.views.get(&node));
+    pub(super) fn send_acks(&mut self, now: Instant, object_id: ObjectId, node: NodeId) {
+        let view = self.objects.get(&object_id).and_then(|object| object.views.get(&node));
         if view.is_some_and(|view| view.announcements.has_ack) {
-            self.flush(now, id, node);
+            self.flush(now, object_id, node);
         }
     }
 
     /// Sends the announcements that are due.
     pub(super) fn flush_due(&mut self, now: Instant) {
-        let due =
-            |schedule: &Announcements| schedule.due.first().filter(|(at, ..)| *at <= now).copied();
-        while let Some((_, id, node)) = due(&self.announcements) {
-            self.flush(now, id, node);
+        let first_due = |schedule: &Announcements| {
+            schedule.schedule.first().filter(|(at, ..)| *at <= now).copied()
+        };
+        while let Some((_, object_id, node)) = first_due(&self.announcements) {
+            self.flush(now, object_id, node);
         }
     }
 
@@ -162,15 +168,16 @@ impl Swarm {
     /// Removes and returns the unsent announcements for a neighbor, or `None` if there are none.
     pub(super) fn take_announcements(
         &mut self,
-        id: ObjectId,
+        object_id: ObjectId,
         node: NodeId,
-        sent: Option<Instant>,
+        sent_at: Option<Instant>,
     ) -> Option<(Vec<u32>, Vec<u32>)> {
-        let view = self.objects.get_mut(&id).and_then(|object| object.views.get_mut(&node))?;
+        let view =
+            self.objects.get_mut(&object_id).and_then(|object| object.views.get_mut(&node))?;
         let pending = &mut view.announcements;
-        let due = pending.due.take()?;
-        self.announcements.due.remove(&(due, id, node));
-        (pending.last_sent, pending.has_ack) = (sent.or(pending.last_sent), false);
+        let due_at = pending.due_at.take()?;
+        self.announcements.schedule.remove(&(due_at, object_id, node));
+        (pending.last_sent_at, pending.has_ack) = (sent_at.or(pending.last_sent_at), false);
         Some((core::mem::take(&mut pending.have), core::mem::take(&mut pending.owed)))
     }
 }

@@ -1,5 +1,8 @@
 //! Handles received chunks: ends their requests, announces them, and penalizes senders of corrupt
 //! ones.
+//!
+//! The origin is the node where an object was published. A node that gets a chunk from it without a
+//! request owes the chunk to its neighbors. A view is the state of one neighbor for one object.
 
 use super::announce::AnnounceUrgency;
 use super::event::{Misbehavior, Output};
@@ -12,52 +15,62 @@ impl Swarm {
     pub(super) fn on_chunk_verified(
         &mut self,
         now: Instant,
-        id: ObjectId,
+        object_id: ObjectId,
         index: u32,
         from: NodeId,
     ) {
-        let Some(object) = self.objects.get_mut(&id) else { return };
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
         let Some(len) = object.chunk_len(index) else { return };
-        let new = object.have.insert(index);
+        let is_new = object.have.insert(index);
         self.flow_control.on_received(len);
-        if let Some(link) = self.links.get_mut(&from) {
-            link.reset_strikes();
+        if let Some(link) = self.neighbors.get_mut(&from) {
+            link.reset_late_requests();
         }
-        if !new {
+        if !is_new {
             object.progress.bytes_duplicate += u64::from(len);
             // The sender waits for its ack even for a duplicate.
-            self.announce_to(now, id, from, index, AnnounceUrgency::Now);
+            self.announce_to(now, object_id, from, index, AnnounceUrgency::Now);
             return;
         }
         object.count_received(from, len);
-        object.refresh_at = now.after(object.refresh.delay());
-        let promise = object.rarest.mark_received(index).filter(|promise| promise.by == from);
+        object.refresh_at = now.after(object.refresh_backoff.delay());
+        let promise =
+            object.missing_chunks.mark_received(index).filter(|promise| promise.sender == from);
         if let Some(promise) = promise {
-            object.record_push_delay(now.since(promise.at));
+            object.record_push_delay(now.since(promise.promised_at));
         }
         let complete = !object.is_incomplete();
-        let was_requested = self.finish_requests(now, id, index, from);
-        self.announce(now, id, index, from, was_requested);
+        let was_requested = self.finish_requests(now, object_id, index, from);
+        self.announce(now, object_id, index, from, was_requested);
         if complete {
-            self.outputs.push_back(Output::Complete { object: id });
+            self.outputs.push_back(Output::Complete { object: object_id });
         }
     }
 
     /// Ends all requests for a chunk that arrived. Returns true if the chunk was requested from
     /// `from`.
-    fn finish_requests(&mut self, now: Instant, id: ObjectId, index: u32, from: NodeId) -> bool {
-        let Some(object) = self.objects.get_mut(&id) else { return false };
+    fn finish_requests(
+        &mut self,
+        now: Instant,
+        object_id: ObjectId,
+        index: u32,
+        from: NodeId,
+    ) -> bool {
+        let Some(object) = self.objects.get_mut(&object_id) else { return false };
         let len = object.chunk_len(index).unwrap_or(0);
         let requests = object.requests.remove_chunk(index);
         let scale = object.timeout_scale(len);
         for request in &requests {
             self.flow_control.on_request_ended(len);
-            let Some(link) = self.links.get_mut(&request.to) else { continue };
+            let Some(link) = self.neighbors.get_mut(&request.to) else { continue };
             link.pending_requests = link.pending_requests.saturating_sub(1);
             if request.to == from {
                 link.record_delivery(now.since(request.sent_at).div_f64(scale));
             } else {
-                self.send(request.to, SwarmMessage::Cancel { object: id, indexes: vec![index] });
+                self.send(
+                    request.to,
+                    SwarmMessage::Cancel { object: object_id, indexes: vec![index] },
+                );
             }
         }
         requests.iter().any(|request| request.to == from)
@@ -68,36 +81,41 @@ impl Swarm {
     fn announce(
         &mut self,
         now: Instant,
-        id: ObjectId,
+        object_id: ObjectId,
         index: u32,
         from: NodeId,
         was_requested: bool,
     ) {
-        let owed = if was_requested { Vec::new() } else { self.forward_targets(id, index, from) };
-        let is_foreign = self.is_in_remote_zone(from);
-        let Some(object) = self.objects.get_mut(&id) else { return };
+        let forward_targets =
+            if was_requested { Vec::new() } else { self.forward_targets(object_id, index, from) };
+        let is_from_remote_zone = self.is_in_remote_zone(from);
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
         object.import.record_arrival(was_requested);
-        let is_origin = object.views.get(&from).is_some_and(|view| view.origin);
-        if is_origin && !was_requested {
+        let is_from_origin = object.views.get(&from).is_some_and(|view| view.is_origin);
+        if is_from_origin && !was_requested {
             object.received_first.insert(index);
         }
         // A sender waits for the ack only if it has more to send.
-        let is_awaited =
-            was_requested || is_origin || is_foreign || object.rarest.has_promise_from(from);
-        let hot = |node: &NodeId| self.links.get(node).is_some_and(|link| link.is_hot(now));
+        let is_awaited = was_requested
+            || is_from_origin
+            || is_from_remote_zone
+            || object.missing_chunks.has_promise_from(from);
+        let has_requested_recently = |node: &NodeId| {
+            self.neighbors.get(node).is_some_and(|link| link.has_requested_recently(now))
+        };
         let is_local =
-            |node: &NodeId| self.links.get(node).is_some_and(|link| !link.is_remote_zone);
+            |node: &NodeId| self.neighbors.get(node).is_some_and(|link| !link.is_remote_zone);
         let mut due_now = Vec::new();
         for (&node, view) in &mut object.views {
             let is_missing = !view.have.contains(index);
             let urgency = match () {
-                () if is_missing && owed.contains(&node) => AnnounceUrgency::Owed,
+                () if is_missing && forward_targets.contains(&node) => AnnounceUrgency::Owed,
                 () if node == from && is_awaited => AnnounceUrgency::Now,
                 // Nobody else in this zone has the chunk yet.
-                () if is_missing && (is_foreign || is_origin) && is_local(&node) => {
+                () if is_missing && (is_from_remote_zone || is_from_origin) && is_local(&node) => {
                     AnnounceUrgency::Now
                 }
-                () if is_missing && hot(&node) => AnnounceUrgency::Soon,
+                () if is_missing && has_requested_recently(&node) => AnnounceUrgency::Soon,
                 () => AnnounceUrgency::Later,
             };
             view.announcements.has_ack |= node == from;
@@ -105,12 +123,18 @@ impl Swarm {
                 view.owed.push_back(index);
                 object.may_have_work = true;
             }
-            if self.announcements.add(now, (id, node), &mut view.announcements, index, urgency) {
+            if self.announcements.add(
+                now,
+                (object_id, node),
+                &mut view.announcements,
+                index,
+                urgency,
+            ) {
                 due_now.push(node);
             }
         }
         for node in due_now {
-            self.flush(now, id, node);
+            self.flush(now, object_id, node);
         }
     }
 
@@ -118,13 +142,13 @@ impl Swarm {
     pub(super) fn on_chunk_corrupt(
         &mut self,
         now: Instant,
-        id: ObjectId,
+        object_id: ObjectId,
         index: u32,
         from: NodeId,
     ) {
         self.report_misbehavior(from, Misbehavior::Corrupt);
-        self.send(from, SwarmMessage::Refuse { object: id, indexes: vec![index] });
-        self.peer_penalty.penalize(now, id, from);
-        self.cancel_requests_to(id, from);
+        self.send(from, SwarmMessage::Refuse { object: object_id, indexes: vec![index] });
+        self.peer_penalties.penalize(now, object_id, from);
+        self.cancel_requests_to(object_id, from);
     }
 }

@@ -39,7 +39,9 @@ impl FromStr for Rate {
     type Err = RateError;
 
     fn from_str(text: &str) -> Result<Self, RateError> {
-        let begins_unit = |sign: char| sign.is_alphabetic() && !matches!(sign, 'e' | 'E');
+        // An `e` belongs to the number, as in `1e9`.
+        let begins_unit =
+            |character: char| character.is_alphabetic() && !matches!(character, 'e' | 'E');
         let (number, unit) = text.trim().split_at(text.trim().find(begins_unit).ok_or(RateError)?);
         let bits = number
             .trim()
@@ -68,6 +70,7 @@ fn unit_to_bits(unit: &str) -> Option<f64> {
     match (unit.get(prefix.len()..)?, lower.get(prefix.len()..)?) {
         ("B/s" | "Bps", _) | (_, "byte/s" | "bytes/s") => Some(factor * 8.0),
         ("bps", _) | (_, "bit" | "bit/s" | "bits/s") => Some(factor),
+        // `Mb/s` means bits. All in lower case, the unit is ambiguous.
         ("b/s", _) if unit != lower => Some(factor),
         _ => None,
     }
@@ -93,7 +96,7 @@ impl Throttle {
         (!wait.is_zero()).then(|| now.after(wait))
     }
 
-    pub fn is_open(&self, now: Instant) -> bool {
+    pub fn allows_transfer(&self, now: Instant) -> bool {
         self.blocked_until(now).is_none()
     }
 }

@@ -52,9 +52,9 @@ impl Bitmap {
     /// Creates the set of all numbers below `len`.
     pub fn full(len: u32) -> Self {
         let mut words = vec![u64::MAX; words_for(len)];
-        let rest = len % WORD_BITS;
-        if let Some(last) = words.last_mut().filter(|_| rest != 0) {
-            *last = (1 << rest) - 1;
+        let bits_in_last_word = len % WORD_BITS;
+        if let Some(last) = words.last_mut().filter(|_| bits_in_last_word != 0) {
+            *last = (1 << bits_in_last_word) - 1;
         }
         Self { len, ones: len, words }
     }
@@ -112,9 +112,12 @@ impl Bitmap {
     /// Returns the numbers in the set, ascending. Takes one step per word and per number.
     pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
         self.words.iter().zip(0u32..).flat_map(|(&word, word_index)| {
-            let next = |left: &u64| Some(left & (left - 1)).filter(|&left| left != 0);
-            core::iter::successors(Some(word).filter(|&word| word != 0), next)
-                .map(move |left| word_index * WORD_BITS + left.trailing_zeros())
+            let clear_lowest_bit = |remaining_bits: &u64| {
+                Some(remaining_bits & (remaining_bits - 1))
+                    .filter(|&remaining_bits| remaining_bits != 0)
+            };
+            core::iter::successors(Some(word).filter(|&word| word != 0), clear_lowest_bit)
+                .map(move |remaining_bits| word_index * WORD_BITS + remaining_bits.trailing_zeros())
         })
     }
 }
@@ -164,15 +167,15 @@ impl TryFrom<PackedBitmap> for Bitmap {
 fn unpack(len: u32, bytes: &[u8]) -> Result<Bitmap, BitmapError> {
     let mut words = vec![0u64; words_for(len)];
     for (word, part) in words.iter_mut().zip(bytes.chunks(8)) {
-        let mut whole = [0; 8];
-        whole.iter_mut().zip(part).for_each(|(to, from)| *to = *from);
-        *word = u64::from_le_bytes(whole);
+        let mut word_bytes = [0; 8];
+        word_bytes.iter_mut().zip(part).for_each(|(to, from)| *to = *from);
+        *word = u64::from_le_bytes(word_bytes);
     }
     let ones = words.iter().map(|word| word.count_ones()).sum();
-    let beyond = words
+    let has_bits_beyond_len = words
         .last()
         .is_some_and(|last| !len.is_multiple_of(WORD_BITS) && last >> (len % WORD_BITS) != 0);
-    if bytes.len() != len.div_ceil(8) as usize || beyond {
+    if bytes.len() != len.div_ceil(8) as usize || has_bits_beyond_len {
         return Err(BitmapError::Size { bits: len, bytes: bytes.len() });
     }
     Ok(Bitmap { len, ones, words })

@@ -1,4 +1,5 @@
-//! Inputs and outputs of the swarm.
+//! Inputs and outputs of the swarm, which distributes objects (ordered lists of chunks) between
+//! nodes. To seed an object is to publish it on its first node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ pub struct WantedObject {
     pub have: Bitmap,
     /// Whether the object was seeded on this node, which then sends each chunk once before it
     /// repeats any. Ignored unless `have` is full.
-    pub origin: bool,
+    pub is_origin: bool,
     /// Objects with a higher priority go first, such as a manifest before its content.
     pub priority: u8,
 }

@@ -58,12 +58,13 @@ impl FlowControl {
 
     /// Measures the rate, at most once per window.
     pub fn measure(&mut self, now: Instant) {
-        let passed = now.since(self.window_start);
-        if passed < MEASURE_INTERVAL {
+        let elapsed = now.since(self.window_start);
+        if elapsed < MEASURE_INTERVAL {
             return;
         }
-        let micros = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         let rate = self.window_bytes.saturating_mul(1_000_000) / micros.max(1);
+        // The estimate follows a higher rate at once, and a lower one gradually.
         self.bytes_per_second = (self.bytes_per_second + rate).div_ceil(2).max(rate);
         (self.window_start, self.window_bytes) = (now, 0);
     }
@@ -76,15 +77,16 @@ impl FlowControl {
 
     /// Returns whether `bytes` more may be requested.
     pub fn may_request(&self, bytes: u32) -> bool {
-        let least = (u64::from(bytes) * CHUNKS_MIN).min(BUDGET_MAX);
-        let budget = self.budget().max(least);
+        let budget_min = (u64::from(bytes) * CHUNKS_MIN).min(BUDGET_MAX);
+        let budget = self.budget().max(budget_min);
         self.requested_bytes == 0 || self.requested_bytes + u64::from(bytes) <= budget
     }
 
     /// Returns the number of unrequested bytes that each of `senders` may have in flight.
     pub fn credit(&self, senders: usize) -> u32 {
-        let each = self.budget() * CREDIT_FACTOR / u64::try_from(senders.max(1)).unwrap_or(1);
-        u32::try_from(each.min(self.budget())).unwrap_or(u32::MAX)
+        let credit_per_sender =
+            self.budget() * CREDIT_FACTOR / u64::try_from(senders.max(1)).unwrap_or(1);
+        u32::try_from(credit_per_sender.min(self.budget())).unwrap_or(u32::MAX)
     }
 }
 

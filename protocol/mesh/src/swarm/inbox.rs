@@ -1,5 +1,9 @@
 //! Handles control messages from neighbors. No message is trusted, because a neighbor may be faulty
 //! or malicious.
+//!
+//! A view is the state of one neighbor for one object. The origin is the node where an object was
+//! published; during its hold-off, it gets no requests. An owed or promised chunk is one that a
+//! node will send without a request.
 
 use super::event::{Misbehavior, Output, TransferCommand};
 use super::machine::Swarm;
@@ -17,7 +21,7 @@ pub(super) const REQUESTS_MAX: usize = 512;
 
 impl Swarm {
     pub(super) fn on_message(&mut self, now: Instant, from: NodeId, message: SwarmMessage) {
-        let Some(link) = self.links.get_mut(&from) else { return };
+        let Some(link) = self.neighbors.get_mut(&from) else { return };
         if !link.try_charge(now, message.cost()) {
             if link.should_report_flood(now) {
                 self.report_misbehavior(from, Misbehavior::Flood);
@@ -25,15 +29,15 @@ impl Swarm {
             return;
         }
         match message {
-            SwarmMessage::Interest { object, have, origin, answer } => {
+            SwarmMessage::Interest { object, have, is_origin: origin, wants_response: answer } => {
                 if origin {
                     self.send_reach(from);
                 }
-                let unaware = self.missed_announcements(object, from);
+                let has_missed_announcements = self.missed_announcements(object, from);
                 let is_new =
                     self.objects.get(&object).is_some_and(|it| !it.views.contains_key(&from));
                 self.on_interest(now, object, from, &have, origin);
-                self.send_interest_if(object, from, answer || unaware);
+                self.send_interest_if(object, from, answer || has_missed_announcements);
                 if is_new {
                     self.supply_new_zone(now, object, from);
                 }
@@ -56,142 +60,161 @@ impl Swarm {
     /// chunks. A chunk can overtake the first message of its sender, and is then announced only to
     /// the other neighbors. Without a response, this neighbor would send such chunks again and
     /// again.
-    fn missed_announcements(&self, id: ObjectId, node: NodeId) -> bool {
-        let object = self.objects.get(&id).filter(|object| !object.views.contains_key(&node));
+    fn missed_announcements(&self, object_id: ObjectId, node: NodeId) -> bool {
+        let object =
+            self.objects.get(&object_id).filter(|object| !object.views.contains_key(&node));
         object.is_some_and(|object| !object.progress.bytes_received.is_empty())
     }
 
     fn on_interest(
         &mut self,
         now: Instant,
-        id: ObjectId,
+        object_id: ObjectId,
         from: NodeId,
         have: &Bitmap,
         origin: bool,
     ) {
-        let Some(object) = self.objects.get_mut(&id) else { return };
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
         if have.len() != object.have.len() {
             self.report_misbehavior(from, Misbehavior::OutOfRange);
             return;
         }
-        let missing = object.is_incomplete();
+        let is_incomplete = object.is_incomplete();
         let view = object.views.entry(from).or_insert_with(|| NeighborView::new(have.len()));
-        view.origin = origin;
-        if origin && missing && view.have.count() == 0 && have.count() > 0 {
+        view.is_origin = origin;
+        // The origin reveals its chunks for the first time.
+        if origin && is_incomplete && view.have.count() == 0 && have.count() > 0 {
             object.origin_hold_off.start(now, from);
         }
-        let lost: Vec<u32> = view.have.iter().filter(|index| !have.contains(*index)).collect();
-        lost.into_iter().for_each(|index| object.record_missing(from, index));
-        self.update_counted(id, from);
+        let lost_chunks: Vec<u32> =
+            view.have.iter().filter(|index| !have.contains(*index)).collect();
+        lost_chunks.into_iter().for_each(|index| object.record_missing(from, index));
+        self.update_source_eligibility(object_id, from);
         for index in have.iter() {
-            self.on_neighbor_has_chunk(now, id, from, index);
+            self.on_neighbor_has_chunk(now, object_id, from, index);
         }
-        self.end_hold_offs(now, id);
+        self.end_hold_offs(now, object_id);
     }
 
     /// Decides whether a neighbor's chunks count as available copies. They do if the neighbor may
     /// get requests now.
-    pub(super) fn update_counted(&mut self, id: ObjectId, node: NodeId) {
-        let is_too_far = self.is_in_remote_zone(node) && !self.may_import(id);
-        let Some(object) = self.objects.get_mut(&id) else { return };
-        let suspended = self.links.get(&node).is_some_and(SwarmNeighbor::is_suspended);
+    pub(super) fn update_source_eligibility(&mut self, object_id: ObjectId, node: NodeId) {
+        let is_too_far = self.is_in_remote_zone(node) && !self.may_import(object_id);
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
+        let suspended = self.neighbors.get(&node).is_some_and(SwarmNeighbor::is_suspended);
         let excluded = is_too_far || object.origin_hold_off.contains(node);
-        object.set_counted(
+        object.set_source_eligibility(
             node,
-            !suspended && !excluded && !self.peer_penalty.is_penalized(id, node),
+            !suspended && !excluded && !self.peer_penalties.is_penalized(object_id, node),
         );
     }
 
     /// Ends the expired hold-offs of an object's origins, so that these origins can get requests.
-    pub(super) fn end_hold_offs(&mut self, now: Instant, id: ObjectId) {
-        let Some(object) = self.objects.get_mut(&id) else { return };
-        let all_responded = object.views.len() >= self.links.len();
+    pub(super) fn end_hold_offs(&mut self, now: Instant, object_id: ObjectId) {
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
+        let all_responded = object.views.len() >= self.neighbors.len();
         for node in object.origin_hold_off.expire(now, all_responded) {
-            self.update_counted(id, node);
+            self.update_source_eligibility(object_id, node);
         }
     }
 
     /// Ends expired penalties, so that these peers get requests again.
     pub(super) fn end_penalties(&mut self, now: Instant) {
-        for (id, node) in self.peer_penalty.expire(now) {
-            self.update_counted(id, node);
+        for (object_id, node) in self.peer_penalties.expire(now) {
+            self.update_source_eligibility(object_id, node);
         }
     }
 
     /// Sends a neighbor the list of local chunks, if `needed`. The list covers all pending
     /// announcements, except promises.
-    fn send_interest_if(&mut self, id: ObjectId, to: NodeId, needed: bool) {
-        let Some(object) = self.objects.get(&id).filter(|_| needed) else { return };
-        let interest = object.interest(id, false);
+    fn send_interest_if(&mut self, object_id: ObjectId, to: NodeId, needed: bool) {
+        let Some(object) = self.objects.get(&object_id).filter(|_| needed) else { return };
+        let interest = object.interest(object_id, false);
         self.send(to, interest);
         // The neighbor ignored the last credit if it had not accepted this node as a neighbor yet.
-        let granted = self.links.get(&to).map(|link| link.granted_credit);
-        if let Some(bytes) = granted.filter(|bytes| self.is_large_mesh() || *bytes == 0) {
+        let granted_credit = self.neighbors.get(&to).map(|link| link.granted_credit);
+        if let Some(bytes) = granted_credit.filter(|bytes| self.is_large_mesh() || *bytes == 0) {
             self.send(to, SwarmMessage::Credit { bytes });
         }
     }
 
-    fn validate_indexes(&mut self, id: ObjectId, from: NodeId, indexes: &[u32]) -> bool {
-        let Some(object) = self.objects.get(&id) else { return false };
-        let known = object.views.contains_key(&from);
-        let fits = indexes.iter().all(|index| *index < object.have.len());
-        if !fits {
+    fn validate_indexes(&mut self, object_id: ObjectId, from: NodeId, indexes: &[u32]) -> bool {
+        let Some(object) = self.objects.get(&object_id) else { return false };
+        let has_view = object.views.contains_key(&from);
+        let all_in_range = indexes.iter().all(|index| *index < object.have.len());
+        if !all_in_range {
             self.report_misbehavior(from, Misbehavior::OutOfRange);
         }
-        known && fits
+        has_view && all_in_range
     }
 
-    fn on_have(&mut self, now: Instant, id: ObjectId, from: NodeId, have: &[u32], owed: &[u32]) {
-        if !self.validate_indexes(id, from, have) || !self.validate_indexes(id, from, owed) {
+    fn on_have(
+        &mut self,
+        now: Instant,
+        object_id: ObjectId,
+        from: NodeId,
+        have: &[u32],
+        owed: &[u32],
+    ) {
+        if !self.validate_indexes(object_id, from, have)
+            || !self.validate_indexes(object_id, from, owed)
+        {
             return;
         }
         for &index in owed {
-            self.on_promise(now, id, from, index);
-            self.on_neighbor_has_chunk(now, id, from, index);
+            self.on_promise(now, object_id, from, index);
+            self.on_neighbor_has_chunk(now, object_id, from, index);
         }
-        have.iter().for_each(|index| self.on_neighbor_has_chunk(now, id, from, *index));
+        have.iter().for_each(|index| self.on_neighbor_has_chunk(now, object_id, from, *index));
         // The sender may wait for the ack of an earlier chunk before it sends the promised ones.
         if !owed.is_empty() {
-            self.send_acks(now, id, from);
+            self.send_acks(now, object_id, from);
         }
     }
 
-    fn on_promise(&mut self, now: Instant, id: ObjectId, by: NodeId, index: u32) {
-        let Some(object) = self.objects.get_mut(&id) else { return };
-        if object.views.get(&by).is_some_and(|view| view.counted) {
-            object.rarest.promise(index, by, now);
+    fn on_promise(&mut self, now: Instant, object_id: ObjectId, sender: NodeId, index: u32) {
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
+        if object.views.get(&sender).is_some_and(|view| view.is_eligible_source) {
+            object.missing_chunks.promise(index, sender, now);
         }
     }
 
-    fn on_neighbor_has_chunk(&mut self, now: Instant, id: ObjectId, node: NodeId, index: u32) {
-        let Some(object) = self.objects.get_mut(&id) else { return };
+    fn on_neighbor_has_chunk(
+        &mut self,
+        now: Instant,
+        object_id: ObjectId,
+        node: NodeId,
+        index: u32,
+    ) {
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
         object.record_have(now, node, index);
-        let Some(link) = self.links.get_mut(&node) else { return };
-        let (sent, sending) = (link.acknowledge(id, index), link.upload_parts > 0);
-        if let Some(view) = object.views.get_mut(&node).filter(|_| sent) {
+        let Some(link) = self.neighbors.get_mut(&node) else { return };
+        let (was_unacked, is_uploading) =
+            (link.acknowledge(object_id, index), link.upload_parts > 0);
+        if let Some(view) = object.views.get_mut(&node).filter(|_| was_unacked) {
             view.failed_pushes = 0;
         }
-        if sending {
-            self.cancel_upload((node, id, index));
+        if is_uploading {
+            self.cancel_upload((node, object_id, index));
         }
     }
 
-    fn on_request(&mut self, now: Instant, id: ObjectId, from: NodeId, indexes: &[u32]) {
-        if !self.validate_indexes(id, from, indexes) {
+    fn on_request(&mut self, now: Instant, object_id: ObjectId, from: NodeId, indexes: &[u32]) {
+        if !self.validate_indexes(object_id, from, indexes) {
             return;
         }
-        let Some(object) = self.objects.get_mut(&id) else { return };
-        let (mut refused, mut full) = (Vec::new(), false);
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
+        let (mut refused_indexes, mut is_queue_full) = (Vec::new(), false);
         for &index in indexes {
             let serves = object.serves(index);
             let Some(view) = object.views.get_mut(&from) else { return };
-            let in_flight = self.uploads.contains(&(from, id, index));
+            let in_flight = self.uploads.contains(&(from, object_id, index));
             if in_flight || view.requests.contains(&index) {
                 continue;
             }
-            full |= view.requests.len() >= REQUESTS_MAX;
-            if full || !serves {
-                refused.push(index);
+            is_queue_full |= view.requests.len() >= REQUESTS_MAX;
+            if is_queue_full || !serves {
+                refused_indexes.push(index);
             } else {
                 view.requests.push_back(index);
                 object.may_have_work = true;
@@ -199,47 +222,48 @@ impl Swarm {
                 object.record_missing(from, index);
             }
         }
-        if let Some(link) = self.links.get_mut(&from) {
+        if let Some(link) = self.neighbors.get_mut(&from) {
             link.record_request(now);
         }
-        if !refused.is_empty() {
-            self.send(from, SwarmMessage::Refuse { object: id, indexes: refused });
+        if !refused_indexes.is_empty() {
+            self.send(from, SwarmMessage::Refuse { object: object_id, indexes: refused_indexes });
         }
-        if full {
+        if is_queue_full {
             self.report_misbehavior(from, Misbehavior::TooManyRequests);
         }
     }
 
-    fn on_cancel(&mut self, id: ObjectId, from: NodeId, indexes: &[u32]) {
-        let view = self.objects.get_mut(&id).and_then(|object| object.views.get_mut(&from));
+    fn on_cancel(&mut self, object_id: ObjectId, from: NodeId, indexes: &[u32]) {
+        let view = self.objects.get_mut(&object_id).and_then(|object| object.views.get_mut(&from));
         let Some(view) = view else { return };
         let canceled = indexes.iter().collect_set();
         view.requests.retain(|index| !canceled.contains(index));
         view.owed.retain(|index| !canceled.contains(index));
         for &index in indexes {
-            if let Some(link) = self.links.get_mut(&from) {
-                link.acknowledge(id, index);
+            if let Some(link) = self.neighbors.get_mut(&from) {
+                link.acknowledge(object_id, index);
             }
-            if self.cancel_upload((from, id, index)) {
-                self.record_push_failure(id, from, index);
+            if self.cancel_upload((from, object_id, index)) {
+                self.record_push_failure(object_id, from, index);
             }
         }
     }
 
-    fn on_refuse(&mut self, id: ObjectId, from: NodeId, indexes: &[u32]) {
+    fn on_refuse(&mut self, object_id: ObjectId, from: NodeId, indexes: &[u32]) {
         for &index in indexes {
-            let sent = self.links.get_mut(&from).is_some_and(|it| it.acknowledge(id, index));
-            if sent {
-                self.record_push_failure(id, from, index);
-            } else if self.end_request(id, index, from) {
-                let Some(object) = self.objects.get_mut(&id) else { return };
+            let was_unacked =
+                self.neighbors.get_mut(&from).is_some_and(|it| it.acknowledge(object_id, index));
+            if was_unacked {
+                self.record_push_failure(object_id, from, index);
+            } else if self.end_request(object_id, index, from) {
+                let Some(object) = self.objects.get_mut(&object_id) else { return };
                 object.record_missing(from, index);
             }
         }
     }
 
-    pub(super) fn record_push_failure(&mut self, id: ObjectId, to: NodeId, index: u32) {
-        if let Some(object) = self.objects.get_mut(&id) {
+    pub(super) fn record_push_failure(&mut self, object_id: ObjectId, to: NodeId, index: u32) {
+        if let Some(object) = self.objects.get_mut(&object_id) {
             object.record_push_failure(to, index);
         }
     }
@@ -255,16 +279,16 @@ impl Swarm {
     }
 
     /// Removes the state of a neighbor for an object.
-    pub(super) fn drop_view(&mut self, now: Instant, id: ObjectId, node: NodeId) {
-        self.end_requests_to(id, node);
-        for key in self.uploads.matching(|key| (key.0, key.1) == (node, id)) {
+    pub(super) fn drop_view(&mut self, now: Instant, object_id: ObjectId, node: NodeId) {
+        self.end_requests_to(object_id, node);
+        for key in self.uploads.matching(|key| (key.0, key.1) == (node, object_id)) {
             self.cancel_upload(key);
         }
-        self.take_announcements(id, node, None);
-        if let Some(link) = self.links.get_mut(&node) {
-            link.forget(id);
+        self.take_announcements(object_id, node, None);
+        if let Some(link) = self.neighbors.get_mut(&node) {
+            link.forget(object_id);
         }
-        if let Some(object) = self.objects.get_mut(&id) {
+        if let Some(object) = self.objects.get_mut(&object_id) {
             object.drop_view(now, node);
         }
     }

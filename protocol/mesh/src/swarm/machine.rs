@@ -1,4 +1,7 @@
 //! State machine of the swarm: passes inputs to its parts and schedules the next wake-up.
+//!
+//! An object is an ordered list of chunks. An interest is the message that lists a node's chunks of
+//! an object. A credit is the number of bytes that a neighbor may send without a request.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -27,7 +30,7 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
 /// recovers from any lost message.
 const REFRESH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 /// Maximum number of neighbors: twice those of a full mesh. The membership keeps fewer.
-const LINKS_MAX: usize = 128;
+const NEIGHBORS_MAX: usize = 128;
 
 #[derive(Clone, Debug)]
 pub struct SwarmConfig {
@@ -45,18 +48,18 @@ pub struct Swarm {
     pub(super) zone: ZoneName,
     pub(super) rng: Rng,
     pub(super) mesh_size: usize,
-    pub(super) links: SwarmNeighbors,
+    pub(super) neighbors: SwarmNeighbors,
     pub(super) objects: BTreeMap<ObjectId, ObjectState>,
     /// Objects by priority, highest first.
-    pub(super) order: Vec<ObjectId>,
+    pub(super) objects_by_priority: Vec<ObjectId>,
     /// Releases that take priority over all others.
-    pub(super) urgent: BTreeSet<ReleaseId>,
+    pub(super) urgent_releases: BTreeSet<ReleaseId>,
     pub(super) bandwidth: Bandwidth,
     pub(super) upload_throttle: Throttle,
     pub(super) download_throttle: Throttle,
     pub(super) flow_control: FlowControl,
     pub(super) uploads: Uploads,
-    pub(super) peer_penalty: PeerPenalties,
+    pub(super) peer_penalties: PeerPenalties,
     pub(super) uploads_started: u64,
     pub(super) announcements: Announcements,
     pub(super) outputs: VecDeque<Output>,
@@ -71,16 +74,16 @@ impl Swarm {
             zone: config.zone,
             rng: Rng::new(config.seed),
             mesh_size: 0,
-            links: BTreeMap::new(),
+            neighbors: BTreeMap::new(),
             objects: BTreeMap::new(),
-            order: Vec::new(),
-            urgent: BTreeSet::new(),
+            objects_by_priority: Vec::new(),
+            urgent_releases: BTreeSet::new(),
             bandwidth: config.bandwidth,
             upload_throttle: Throttle::default(),
             download_throttle: Throttle::default(),
             flow_control: FlowControl::new(),
             uploads: Uploads::new(),
-            peer_penalty: PeerPenalties::default(),
+            peer_penalties: PeerPenalties::default(),
             uploads_started: 0,
             announcements: Announcements::new(config.announce_timing),
             outputs: VecDeque::new(),
@@ -97,17 +100,17 @@ impl Swarm {
     /// Returns whether an object was seeded here, and some of its chunks have not reached a first
     /// receiver.
     pub fn is_in_first_pass(&self, object: ObjectId) -> bool {
-        self.objects.get(&object).is_some_and(|it| it.seeding.is_some() && !it.revealed)
+        self.objects.get(&object).is_some_and(|it| it.first_pass.is_some() && !it.revealed)
     }
 
     /// Returns the objects that this node wants or serves, highest priority first.
     pub fn objects(&self) -> &[ObjectId] {
-        &self.order
+        &self.objects_by_priority
     }
 
     /// Returns the nodes with which this one exchanges chunks.
     pub fn neighbors(&self) -> impl Iterator<Item = NodeId> {
-        self.links.keys().copied()
+        self.neighbors.keys().copied()
     }
 
     /// Returns whether the mesh is so large that nodes have only some neighbors.
@@ -123,75 +126,89 @@ impl Swarm {
         self.outputs.push_back(Output::Misbehaved { node, reason });
     }
 
-    fn add_object(&mut self, now: Instant, want: WantedObject) {
-        let id = want.object;
-        let fits = u32::try_from(want.chunks.len()).is_ok_and(|len| len == want.have.len());
-        let known = self.objects.contains_key(&id);
-        if known || !fits || want.have.len() > CHUNKS_MAX || self.objects.len() >= OBJECTS_MAX {
-            tracing::debug!(object = %id, known, "not taken into the swarm");
+    fn add_object(&mut self, now: Instant, wanted_object: WantedObject) {
+        let object_id = wanted_object.object;
+        let bitmap_matches_chunks = u32::try_from(wanted_object.chunks.len())
+            .is_ok_and(|len| len == wanted_object.have.len());
+        let known = self.objects.contains_key(&object_id);
+        if known
+            || !bitmap_matches_chunks
+            || wanted_object.have.len() > CHUNKS_MAX
+            || self.objects.len() >= OBJECTS_MAX
+        {
+            tracing::debug!(object = %object_id, known, "not taken into the swarm");
             return;
         }
-        let object = ObjectState::new(now, want, REFRESH_BACKOFF, &mut self.rng);
-        let interest = object.interest(id, true);
+        let object = ObjectState::new(now, wanted_object, REFRESH_BACKOFF, &mut self.rng);
+        let interest = object.interest(object_id, true);
         if !object.is_incomplete() {
-            self.outputs.push_back(Output::Complete { object: id });
+            self.outputs.push_back(Output::Complete { object: object_id });
         }
-        self.objects.insert(id, object);
-        self.order.push(id);
+        self.objects.insert(object_id, object);
+        self.objects_by_priority.push(object_id);
         self.sort_objects();
-        for to in self.links.keys().copied().collect::<Vec<_>>() {
+        for to in self.neighbors.keys().copied().collect::<Vec<_>>() {
             self.send(to, interest.clone());
         }
     }
 
     fn sort_objects(&mut self) {
-        let priority = |id: &ObjectId| self.objects.get(id).map(|object| object.priority);
-        self.order.sort_by_key(|id| Reverse((self.urgent.contains(&id.release), priority(id))));
+        let priority =
+            |object_id: &ObjectId| self.objects.get(object_id).map(|object| object.priority);
+        self.objects_by_priority.sort_by_key(|object_id| {
+            Reverse((self.urgent_releases.contains(&object_id.release), priority(object_id)))
+        });
     }
 
     /// Returns whether chunks of an urgent release are requested. All other releases then wait.
     pub(super) fn is_fetching_urgently(&self) -> bool {
-        let urgent = self.order.iter().take_while(|id| self.urgent.contains(&id.release));
-        urgent.filter_map(|id| self.objects.get(id)).any(|object| object.requests.len() > 0)
+        let urgent = self
+            .objects_by_priority
+            .iter()
+            .take_while(|object_id| self.urgent_releases.contains(&object_id.release));
+        urgent
+            .filter_map(|object_id| self.objects.get(object_id))
+            .any(|object| object.requests.len() > 0)
     }
 
-    fn remove_object(&mut self, now: Instant, id: ObjectId) {
-        let Some(object) = self.objects.get(&id) else { return };
+    fn remove_object(&mut self, now: Instant, object_id: ObjectId) {
+        let Some(object) = self.objects.get(&object_id) else { return };
         for node in object.views.keys().copied().collect::<Vec<_>>() {
-            self.drop_view(now, id, node);
-            self.send(node, SwarmMessage::Leave { object: id });
+            self.drop_view(now, object_id, node);
+            self.send(node, SwarmMessage::Leave { object: object_id });
         }
-        self.objects.remove(&id);
-        self.order.retain(|other| *other != id);
+        self.objects.remove(&object_id);
+        self.objects_by_priority.retain(|other| *other != object_id);
     }
 
     fn on_peer_up(&mut self, now: Instant, node: NodeId, zone: ZoneName) {
-        if let Some(link) = self.links.get_mut(&node) {
-            link.set_zone(zone, &self.zone);
+        if let Some(neighbor) = self.neighbors.get_mut(&node) {
+            neighbor.set_zone(zone, &self.zone);
             return;
         }
-        if self.links.len() >= LINKS_MAX {
+        if self.neighbors.len() >= NEIGHBORS_MAX {
             tracing::warn!(%node, "more neighbors than there are to be: no chunks go there");
             return;
         }
-        self.links.insert(node, SwarmNeighbor::new(now, zone, &self.zone));
+        self.neighbors.insert(node, SwarmNeighbor::new(now, zone, &self.zone));
         if self.bandwidth.download.is_some() {
             self.send_credits();
         }
-        let interests = self.objects.iter().map(|(&id, object)| object.interest(id, true));
+        let interests =
+            self.objects.iter().map(|(&object_id, object)| object.interest(object_id, true));
         for message in interests.collect::<Vec<_>>() {
             self.send(node, message);
         }
     }
 
     fn on_peer_down(&mut self, now: Instant, node: NodeId) {
-        if !self.links.contains_key(&node) {
+        if !self.neighbors.contains_key(&node) {
             return;
         }
-        for id in self.order.clone() {
-            self.drop_view(now, id, node);
+        for object_id in self.objects_by_priority.clone() {
+            self.drop_view(now, object_id, node);
         }
-        self.links.remove(&node);
+        self.neighbors.remove(&node);
     }
 
     fn on_transfer_event(&mut self, now: Instant, event: TransferEvent) {
@@ -218,18 +235,19 @@ impl Swarm {
             self.flow_control.measure(now);
             self.send_credits();
             self.expire_unacked(now);
-            self.resume_links(now);
-            self.refresh(now);
-            for id in self.order.clone() {
-                self.update_import(now, id);
+            self.resume_suspended_neighbors(now);
+            self.refresh_stalled_objects(now);
+            for object_id in self.objects_by_priority.clone() {
+                self.update_import(now, object_id);
             }
         }
         self.end_penalties(now);
-        for id in self.order.clone() {
-            self.end_hold_offs(now, id);
-            let begins_at = self.objects.get(&id).and_then(|object| object.import.starts_at());
-            if begins_at.is_some_and(|at| at <= now) {
-                self.update_import(now, id);
+        for object_id in self.objects_by_priority.clone() {
+            self.end_hold_offs(now, object_id);
+            let import_starts_at =
+                self.objects.get(&object_id).and_then(|object| object.import.starts_at());
+            if import_starts_at.is_some_and(|at| at <= now) {
+                self.update_import(now, object_id);
             }
         }
         self.handle_late(now);
@@ -238,13 +256,13 @@ impl Swarm {
 
     fn send_credits(&mut self) {
         let requests_only = self.bandwidth.download.is_some() || self.is_fetching_urgently();
-        let credit = if requests_only { 0 } else { self.flow_control.credit(self.links.len()) };
+        let credit = if requests_only { 0 } else { self.flow_control.credit(self.neighbors.len()) };
         let mut recipients = Vec::new();
-        for (&node, link) in &mut self.links {
+        for (&node, neighbor) in &mut self.neighbors {
             // Small changes are not worth a message.
-            let changed = credit.abs_diff(link.granted_credit) > link.granted_credit / 2;
+            let changed = credit.abs_diff(neighbor.granted_credit) > neighbor.granted_credit / 2;
             if changed {
-                link.granted_credit = credit;
+                neighbor.granted_credit = credit;
                 recipients.push(node);
             }
         }
@@ -254,36 +272,38 @@ impl Swarm {
     }
 
     fn expire_unacked(&mut self, now: Instant) {
-        for (&node, link) in &mut self.links {
-            for (id, index) in link.expire(now) {
-                if let Some(object) = self.objects.get_mut(&id) {
+        for (&node, neighbor) in &mut self.neighbors {
+            for (object_id, index) in neighbor.expire(now) {
+                if let Some(object) = self.objects.get_mut(&object_id) {
                     object.record_push_failure(node, index);
                 }
             }
         }
     }
 
-    fn resume_links(&mut self, now: Instant) {
-        let resumed =
-            self.links.iter_mut().filter_map(|(&node, link)| link.resume(now).then_some(node));
+    fn resume_suspended_neighbors(&mut self, now: Instant) {
+        let resumed = self
+            .neighbors
+            .iter_mut()
+            .filter_map(|(&node, neighbor)| neighbor.resume(now).then_some(node));
         for node in resumed.collect::<Vec<_>>() {
-            for id in self.order.clone() {
-                self.update_counted(id, node);
+            for object_id in self.objects_by_priority.clone() {
+                self.update_source_eligibility(object_id, node);
             }
         }
     }
 
-    fn refresh(&mut self, now: Instant) {
+    fn refresh_stalled_objects(&mut self, now: Instant) {
         let mut interests = Vec::new();
-        for (&id, object) in &mut self.objects {
+        for (&object_id, object) in &mut self.objects {
             if !object.is_incomplete() || now < object.refresh_at {
                 continue;
             }
-            object.refresh.fail();
-            object.refresh_at = now.after(object.refresh.delay());
-            interests.push(object.interest(id, true));
+            object.refresh_backoff.fail();
+            object.refresh_at = now.after(object.refresh_backoff.delay());
+            interests.push(object.interest(object_id, true));
         }
-        let nodes: Vec<NodeId> = self.links.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.neighbors.keys().copied().collect();
         for (message, &to) in
             interests.iter().flat_map(|interest| nodes.iter().map(move |to| (interest, to)))
         {
@@ -293,27 +313,29 @@ impl Swarm {
 
     /// Returns the time at which the next task is due.
     fn next_wake(&self, now: Instant) -> Option<Instant> {
-        let mut wake = earliest(self.announcements.next_due(), self.peer_penalty.next_end());
+        let mut wake_at = earliest(self.announcements.next_due(), self.peer_penalties.next_end());
         let mut busy = !self.uploads.is_empty();
         for object in self.objects.values().filter(|object| object.is_incomplete()) {
-            wake = earliest(wake, object.requests.first_deadline());
-            wake = earliest(wake, object.promise_deadline());
-            wake = earliest(wake, object.origin_hold_off.next_end());
-            wake = earliest(wake, object.import.starts_at());
+            wake_at = earliest(wake_at, object.requests.first_deadline());
+            wake_at = earliest(wake_at, object.promise_deadline());
+            wake_at = earliest(wake_at, object.origin_hold_off.next_end());
+            wake_at = earliest(wake_at, object.import.starts_at());
             busy |= !object.views.is_empty();
         }
-        for seeding in self.objects.values().filter_map(|object| object.seeding.as_ref()) {
-            wake = earliest(wake, seeding.overdue_at(now).map(|(at, _)| at));
+        for seeding in self.objects.values().filter_map(|object| object.first_pass.as_ref()) {
+            wake_at = earliest(wake_at, seeding.next_take_back(now).map(|(at, _)| at));
         }
-        let throttles = self.links.values().map(|link| &link.throttle);
+        let throttles = self.neighbors.values().map(|neighbor| &neighbor.throttle);
         let throttles = throttles.chain([&self.upload_throttle, &self.download_throttle]);
-        let wake = throttles.map(|it| it.blocked_until(now)).fold(wake, earliest);
-        let is_paused =
-            |link: &SwarmNeighbor| link.granted_credit == 0 && self.bandwidth.download.is_none();
-        let needs_housekeeping =
-            |link: &SwarmNeighbor| link.has_unacked() || link.is_suspended() || is_paused(link);
-        let busy = busy || self.links.values().any(needs_housekeeping);
-        earliest(wake, busy.then_some(self.housekeeping_at))
+        let wake_at = throttles.map(|it| it.blocked_until(now)).fold(wake_at, earliest);
+        let is_paused = |neighbor: &SwarmNeighbor| {
+            neighbor.granted_credit == 0 && self.bandwidth.download.is_none()
+        };
+        let needs_housekeeping = |neighbor: &SwarmNeighbor| {
+            neighbor.has_unacked() || neighbor.is_suspended() || is_paused(neighbor)
+        };
+        let busy = busy || self.neighbors.values().any(needs_housekeeping);
+        earliest(wake_at, busy.then_some(self.housekeeping_at))
     }
 }
 
@@ -323,10 +345,10 @@ impl Machine for Swarm {
 
     fn handle(&mut self, now: Instant, input: Input) {
         match input {
-            Input::Want(want) => self.add_object(now, want),
+            Input::Want(wanted_object) => self.add_object(now, wanted_object),
             Input::Forget { object } => self.remove_object(now, object),
             Input::Urgent(releases) => {
-                self.urgent = releases;
+                self.urgent_releases = releases;
                 self.sort_objects();
             }
             Input::MeshSize { nodes } => self.mesh_size = nodes,
@@ -339,7 +361,7 @@ impl Machine for Swarm {
         if self.wake_at.is_some_and(|wake| now >= wake) {
             self.run_timers(now);
         }
-        self.pull(now);
+        self.request_chunks(now);
         self.start_uploads(now);
         self.wake_at = self.next_wake(now);
     }
@@ -353,19 +375,19 @@ impl Machine for Swarm {
     }
 
     fn check(&self) {
-        let uploading: u32 = self.links.values().map(|link| link.upload_parts).sum();
-        assertion::invariant(uploading == self.uploads.parts(), || {
+        let uploading: u32 = self.neighbors.values().map(|neighbor| neighbor.upload_parts).sum();
+        assertion::invariant(uploading == self.uploads.occupied_parts(), || {
             format!(
                 "{uploading} parts of slots are counted, and {} are taken",
-                self.uploads.parts()
+                self.uploads.occupied_parts()
             )
         });
-        let asked: u32 = self.links.values().map(|link| link.pending_requests).sum();
+        let asked: u32 = self.neighbors.values().map(|neighbor| neighbor.pending_requests).sum();
         let pending: usize = self.objects.values().map(|object| object.requests.len()).sum();
         assertion::invariant(asked as usize == pending, || {
             format!("{asked} requests are counted, and {pending} are pending")
         });
-        assertion::invariant(self.order.len() == self.objects.len(), || {
+        assertion::invariant(self.objects_by_priority.len() == self.objects.len(), || {
             "an object has no place in the order".to_owned()
         });
     }

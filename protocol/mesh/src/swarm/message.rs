@@ -48,9 +48,11 @@ pub enum SwarmMessage {
         have: Bitmap,
         /// Whether the object was seeded on the sender. The receiver must forward chunks that an
         /// origin pushes to it. `have` stays empty until the origin has sent each chunk once.
-        origin: bool,
+        #[serde(rename = "origin")]
+        is_origin: bool,
         /// Whether the sender requests the receiver's `Interest` in response.
-        answer: bool,
+        #[serde(rename = "answer")]
+        wants_response: bool,
     },
     /// The sender no longer serves or wants the object.
     Leave { object: ObjectId },

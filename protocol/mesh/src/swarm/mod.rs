@@ -15,7 +15,8 @@
 //! - [`event`]: inputs from the driver and outputs to it
 //! - [`bitmap`]: a set of chunks
 //! - `seeding`: the first pass of the origin
-//! - `rarest`, `pending_requests`, `selection`: missing chunks, pending requests and late chunks
+//! - `rarest`, `pending_requests`, `source_selection`: missing chunks, pending requests and late
+//!   chunks
 //! - `origin_hold_off`, `peer_penalty`: peers that get no requests for a while (new origins, and
 //!   senders of corrupt chunks)
 //! - `uploads`, `serve`: outgoing chunks
@@ -45,8 +46,8 @@ mod peer_penalty;
 mod pending_requests;
 mod rarest;
 mod seeding;
-mod selection;
 mod serve;
+mod source_selection;
 
 #[cfg(test)]
 mod tests;

@@ -19,7 +19,7 @@ const RESPONSE_TIME_MIN: Duration = Duration::from_millis(100);
 /// Maximum expected response time. A slower neighbor is as good as unreachable.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 /// Number of late requests in a row after which a neighbor is suspended.
-const STRIKES_MAX: u32 = 6;
+const LATE_REQUESTS_MAX: u32 = 6;
 const SUSPENSION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
 /// Number of bytes that a neighbor accepts without a request before it has sent its credit: one of
 /// the largest chunks of an ordinary release.
@@ -35,9 +35,8 @@ const BUDGET_PER_SECOND: u64 = 50_000;
 const BUDGET_MAX: u64 = 200_000;
 /// Minimum interval between two reports of a flood.
 const FLOOD_REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Time after its last request during which a neighbor counts as hot. New chunks are announced
-/// sooner to a hot neighbor.
-const HOT_DURATION: Duration = Duration::from_secs(2);
+/// Time after a neighbor's last request during which new chunks are announced sooner to it.
+const RECENT_REQUEST_WINDOW: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct SwarmNeighbor {
@@ -52,24 +51,25 @@ pub(super) struct SwarmNeighbor {
     response_time: Duration,
     /// Smoothed response time as of the last delivery. Late requests do not increase it.
     request_timeout: Duration,
-    strikes: u32,
+    late_requests_in_row: u32,
     suspended_until: Option<Instant>,
-    suspension: Backoff,
+    suspension_backoff: Backoff,
     /// Number of pending requests to the neighbor.
     pub pending_requests: u32,
-    /// Slot parts that the uploads to the neighbor occupy. See `uploads`.
+    /// Upload capacity that the uploads to the neighbor occupy, in parts of a slot. See `uploads`.
     pub upload_parts: u32,
     /// Sequence number of the last upload to the neighbor.
     pub last_upload: u64,
     credit: u64,
+    /// Send time and length of each unacknowledged chunk, by object and chunk index.
     unacked: BTreeMap<(ObjectId, u32), (Instant, u32)>,
     unacked_bytes: u64,
     /// Credit that this node last granted to the neighbor.
     pub granted_credit: u32,
-    last_request: Option<Instant>,
-    budget: u64,
-    budget_at: Instant,
-    flood_reported: Option<Instant>,
+    last_request_at: Option<Instant>,
+    message_budget: u64,
+    budget_refilled_at: Instant,
+    flood_reported_at: Option<Instant>,
 }
 
 impl SwarmNeighbor {
@@ -81,9 +81,9 @@ impl SwarmNeighbor {
             throttle: Throttle::default(),
             response_time: RESPONSE_TIME_INITIAL,
             request_timeout: RESPONSE_TIME_INITIAL,
-            strikes: 0,
+            late_requests_in_row: 0,
             suspended_until: None,
-            suspension: SUSPENSION_BACKOFF,
+            suspension_backoff: SUSPENSION_BACKOFF,
             pending_requests: 0,
             upload_parts: 0,
             last_upload: 0,
@@ -91,10 +91,10 @@ impl SwarmNeighbor {
             unacked: BTreeMap::new(),
             unacked_bytes: 0,
             granted_credit: u32::try_from(CREDIT_INITIAL).unwrap_or(u32::MAX),
-            last_request: None,
-            budget: BUDGET_MAX,
-            budget_at: now,
-            flood_reported: None,
+            last_request_at: None,
+            message_budget: BUDGET_MAX,
+            budget_refilled_at: now,
+            flood_reported_at: None,
         }
     }
 
@@ -114,27 +114,27 @@ impl SwarmNeighbor {
         self.request_timeout
     }
 
-    /// Records that the neighbor sent a requested chunk after `took`.
-    pub fn record_delivery(&mut self, took: Duration) {
+    /// Records that the neighbor sent a requested chunk after `elapsed`.
+    pub fn record_delivery(&mut self, elapsed: Duration) {
         self.response_time =
-            smooth(self.response_time, took).clamp(RESPONSE_TIME_MIN, RESPONSE_TIME_MAX);
+            smooth(self.response_time, elapsed).clamp(RESPONSE_TIME_MIN, RESPONSE_TIME_MAX);
         self.request_timeout = self.response_time;
-        self.reset_strikes();
+        self.reset_late_requests();
     }
 
     /// Resets the count of late requests, because the neighbor has sent something.
-    pub fn reset_strikes(&mut self) {
-        self.strikes = 0;
+    pub fn reset_late_requests(&mut self) {
+        self.late_requests_in_row = 0;
     }
 
     /// Records that a request is late. Returns true if the neighbor is suspended because of it.
     pub fn record_late(&mut self, now: Instant) -> bool {
         self.response_time = (self.response_time * 5 / 4).min(RESPONSE_TIME_MAX);
-        self.strikes += 1;
-        if self.strikes < STRIKES_MAX || self.suspended_until.is_some() {
+        self.late_requests_in_row += 1;
+        if self.late_requests_in_row < LATE_REQUESTS_MAX || self.suspended_until.is_some() {
             return false;
         }
-        self.suspended_until = Some(now.after(self.suspension.fail()));
+        self.suspended_until = Some(now.after(self.suspension_backoff.fail()));
         true
     }
 
@@ -144,12 +144,14 @@ impl SwarmNeighbor {
 
     /// Ends the suspension if its time is over, or at once if the neighbor has just sent something.
     pub fn resume(&mut self, now: Instant) -> bool {
-        let over = self.suspended_until.is_some_and(|until| until <= now || self.strikes == 0);
-        if over {
+        let is_over = self
+            .suspended_until
+            .is_some_and(|until| until <= now || self.late_requests_in_row == 0);
+        if is_over {
             self.suspended_until = None;
-            self.strikes = 0;
+            self.late_requests_in_row = 0;
         }
-        over
+        is_over
     }
 
     /// Returns whether the neighbor accepts `bytes` more without a request. Any credit is enough
@@ -166,8 +168,8 @@ impl SwarmNeighbor {
 
     /// Returns whether an upload to the neighbor may start, given that its uploads may occupy
     /// `limit` slot parts.
-    pub fn is_free(&self, now: Instant, limit: u32) -> bool {
-        self.upload_parts < limit && self.throttle.is_open(now)
+    pub fn can_start_upload(&self, now: Instant, limit: u32) -> bool {
+        self.upload_parts < limit && self.throttle.allows_transfer(now)
     }
 
     pub fn set_credit(&mut self, bytes: u32) {
@@ -176,8 +178,8 @@ impl SwarmNeighbor {
 
     /// Records that a chunk is being sent to the neighbor.
     pub fn record_sent(&mut self, now: Instant, object: ObjectId, index: u32, len: u32) {
-        let full = self.unacked.len() >= UNACKED_MAX;
-        if !full && self.unacked.insert((object, index), (now, len)).is_none() {
+        let is_full = self.unacked.len() >= UNACKED_MAX;
+        if !is_full && self.unacked.insert((object, index), (now, len)).is_none() {
             self.unacked_bytes += u64::from(len);
         }
     }
@@ -185,9 +187,9 @@ impl SwarmNeighbor {
     /// Records that the neighbor has the chunk or cannot use it. Returns true if the chunk was sent
     /// and not yet acknowledged.
     pub fn acknowledge(&mut self, object: ObjectId, index: u32) -> bool {
-        let sent = self.unacked.remove(&(object, index));
-        self.unacked_bytes -= sent.map_or(0, |(_, len)| u64::from(len));
-        sent.is_some()
+        let unacked_entry = self.unacked.remove(&(object, index));
+        self.unacked_bytes -= unacked_entry.map_or(0, |(_, len)| u64::from(len));
+        unacked_entry.is_some()
     }
 
     /// Frees the credit that an object's chunks use, because no ack can come for them any more.
@@ -201,8 +203,8 @@ impl SwarmNeighbor {
 
     /// Removes and returns the chunks whose ack is long overdue, which frees their credit.
     pub fn expire(&mut self, now: Instant) -> Vec<(ObjectId, u32)> {
-        let old = |sent: &Instant| now.since(*sent) >= UNACKED_AGE_MAX;
-        let expired = self.unacked.iter().filter(|(_, (sent, _))| old(sent));
+        let is_overdue = |sent_at: &Instant| now.since(*sent_at) >= UNACKED_AGE_MAX;
+        let expired = self.unacked.iter().filter(|(_, (sent_at, _))| is_overdue(sent_at));
         let expired: Vec<(ObjectId, u32)> = expired.map(|(&key, _)| key).collect();
         for &(object, index) in &expired {
             self.acknowledge(object, index);
@@ -215,33 +217,34 @@ impl SwarmNeighbor {
     }
 
     pub fn record_request(&mut self, now: Instant) {
-        self.last_request = Some(now);
+        self.last_request_at = Some(now);
     }
 
     /// Returns whether the neighbor has requested chunks in the last seconds.
-    pub fn is_hot(&self, now: Instant) -> bool {
-        self.last_request.is_some_and(|at| now.since(at) < HOT_DURATION)
+    pub fn has_requested_recently(&self, now: Instant) -> bool {
+        self.last_request_at.is_some_and(|at| now.since(at) < RECENT_REQUEST_WINDOW)
     }
 
     /// Charges the cost of a message to the neighbor's budget (a token bucket). Returns false if
     /// the budget is too low.
     pub fn try_charge(&mut self, now: Instant, cost: u64) -> bool {
-        let earned = now.since(self.budget_at).as_micros() * u128::from(BUDGET_PER_SECOND);
+        let earned = now.since(self.budget_refilled_at).as_micros() * u128::from(BUDGET_PER_SECOND);
         let earned = u64::try_from(earned / 1_000_000).unwrap_or(u64::MAX);
         if earned > 0 {
-            self.budget = self.budget.saturating_add(earned).min(BUDGET_MAX);
-            self.budget_at = now;
+            self.message_budget = self.message_budget.saturating_add(earned).min(BUDGET_MAX);
+            self.budget_refilled_at = now;
         }
-        let enough = self.budget >= cost;
-        self.budget -= if enough { cost } else { 0 };
-        enough
+        let has_enough_budget = self.message_budget >= cost;
+        self.message_budget -= if has_enough_budget { cost } else { 0 };
+        has_enough_budget
     }
 
     /// Returns whether a flood is to be reported now. Limits the rate of these reports.
     pub fn should_report_flood(&mut self, now: Instant) -> bool {
-        let lately = self.flood_reported.is_some_and(|at| now.since(at) < FLOOD_REPORT_INTERVAL);
-        self.flood_reported = if lately { self.flood_reported } else { Some(now) };
-        !lately
+        let reported_recently =
+            self.flood_reported_at.is_some_and(|at| now.since(at) < FLOOD_REPORT_INTERVAL);
+        self.flood_reported_at = if reported_recently { self.flood_reported_at } else { Some(now) };
+        !reported_recently
     }
 }
 
@@ -266,7 +269,7 @@ mod tests {
     fn neighbor_that_is_always_late_is_suspended_longer_each_time() {
         let (mut link, mut now, mut last) = (link(), Instant::ZERO, Duration::ZERO);
         for _ in 0..3 {
-            assert_eq!((0..STRIKES_MAX).filter(|_| link.record_late(now)).count(), 1);
+            assert_eq!((0..LATE_REQUESTS_MAX).filter(|_| link.record_late(now)).count(), 1);
             let began = now;
             while !link.resume(now) {
                 now = now.after(Duration::from_millis(100));

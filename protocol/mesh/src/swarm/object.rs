@@ -1,7 +1,8 @@
-//! State of one object on this node: the local chunks, the pending requests, and the chunks of each
-//! neighbor.
+//! State of one object (an ordered list of chunks) on this node: the local chunks, the pending
+//! requests, and the chunks of each neighbor.
 //!
-//! A push is a chunk that is sent without a request, and a promise announces a push. The endgame is
+//! A push is a chunk that is sent without a request, and a promise announces a push; until then the
+//! chunk is owed. The origin is the node where the object was seeded (published). The endgame is
 //! the phase in which few chunks are missing and all of them are in flight.
 
 use core::time::Duration;
@@ -48,8 +49,8 @@ pub(super) struct PendingAnnouncements {
     /// Whether one of the chunks came from the neighbor, so that the announcement acknowledges it.
     pub has_ack: bool,
     /// Time at which the announcements are due.
-    pub due: Option<Instant>,
-    pub last_sent: Option<Instant>,
+    pub due_at: Option<Instant>,
+    pub last_sent_at: Option<Instant>,
 }
 
 /// State of one neighbor for one object.
@@ -58,11 +59,11 @@ pub(super) struct NeighborView {
     /// Chunks that the neighbor says it has.
     pub have: Bitmap,
     /// Whether the object was seeded on the neighbor.
-    pub origin: bool,
+    pub is_origin: bool,
     /// Whether the neighbor's chunks count as available copies. They do unless the neighbor has a
     /// penalty, is suspended for being late, is held off as an origin, or is in a zone from which
     /// this node does not import.
-    pub counted: bool,
+    pub is_eligible_source: bool,
     /// Chunks that the neighbor requested.
     pub requests: VecDeque<u32>,
     /// Chunks that this node owes to the neighbor, oldest first. Contains each chunk at most once.
@@ -77,8 +78,8 @@ impl NeighborView {
     pub fn new(len: u32) -> Self {
         Self {
             have: Bitmap::empty(len),
-            origin: false,
-            counted: false,
+            is_origin: false,
+            is_eligible_source: false,
             requests: VecDeque::new(),
             owed: VecDeque::new(),
             failed_pushes: 0,
@@ -97,11 +98,12 @@ impl NeighborView {
 pub(super) struct ObjectState {
     pub chunks: Arc<[ChunkRef]>,
     pub have: Bitmap,
-    pub origin: bool,
+    pub is_origin: bool,
     pub priority: u8,
-    pub rarest: RarestFirst,
+    pub missing_chunks: RarestFirst,
     pub requests: ChunkRequests,
-    pub seeding: Option<FirstPass>,
+    /// Only on an origin: its progress in sending each chunk once.
+    pub first_pass: Option<FirstPass>,
     /// Whether neighbors may see which chunks are here. An origin hides them until it has sent each
     /// one once.
     pub revealed: bool,
@@ -116,25 +118,31 @@ pub(super) struct ObjectState {
     push_delay: Duration,
     /// Time at which the neighbors are asked again what they have, if nothing arrives before.
     pub refresh_at: Instant,
-    pub refresh: Backoff,
+    pub refresh_backoff: Backoff,
 }
 
 impl ObjectState {
-    pub fn new(now: Instant, want: WantedObject, refresh: Backoff, rng: &mut Rng) -> Self {
-        let WantedObject { chunks, have, origin, priority, .. } = want;
+    pub fn new(
+        now: Instant,
+        wanted_object: WantedObject,
+        refresh_backoff: Backoff,
+        rng: &mut Rng,
+    ) -> Self {
+        let WantedObject { chunks, have, is_origin: origin, priority, .. } = wanted_object;
         let origin = origin && have.is_full();
-        let bytes = |index: u32| chunks.get(index as usize).map_or(0, |chunk| u64::from(chunk.len));
+        let chunk_bytes =
+            |index: u32| chunks.get(index as usize).map_or(0, |chunk| u64::from(chunk.len));
         let progress = TransferProgress {
             have: have.count(),
             total: have.len(),
-            bytes_have: have.iter().map(bytes).sum(),
+            bytes_have: have.iter().map(chunk_bytes).sum(),
             bytes_total: chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
             ..TransferProgress::default()
         };
         Self {
-            rarest: RarestFirst::new(&have, rng),
+            missing_chunks: RarestFirst::new(&have, rng),
             requests: ChunkRequests::default(),
-            seeding: origin.then(|| FirstPass::new(have.len(), rng)),
+            first_pass: origin.then(|| FirstPass::new(have.len(), rng)),
             revealed: !origin || have.is_empty(),
             views: BTreeMap::new(),
             may_have_work: false,
@@ -143,11 +151,11 @@ impl ObjectState {
             received_first: Bitmap::empty(have.len()),
             progress,
             push_delay: PUSH_DELAY_INITIAL,
-            refresh_at: now.after(refresh.delay()),
-            refresh,
+            refresh_at: now.after(refresh_backoff.delay()),
+            refresh_backoff,
             chunks,
             have,
-            origin,
+            is_origin: origin,
             priority,
         }
     }
@@ -163,9 +171,10 @@ impl ObjectState {
 
     /// Returns whether chunks wait to be sent.
     pub fn has_work(&mut self) -> bool {
-        let pass = self.seeding.as_ref().is_some_and(|seeding| !seeding.all_sent());
+        let has_unsent_first_pass_chunks =
+            self.first_pass.as_ref().is_some_and(|first_pass| !first_pass.all_sent());
         self.may_have_work = self.may_have_work && self.views.values().any(NeighborView::has_work);
-        pass || self.may_have_work
+        has_unsent_first_pass_chunks || self.may_have_work
     }
 
     /// Returns whether a neighbor may request the chunk.
@@ -174,10 +183,10 @@ impl ObjectState {
     }
 
     /// Returns the `Interest` message that lists the local chunks.
-    pub fn interest(&self, object: ObjectId, answer: bool) -> SwarmMessage {
-        let hidden = || Bitmap::empty(self.have.len());
-        let have = if self.revealed { self.have.clone() } else { hidden() };
-        SwarmMessage::Interest { object, have, origin: self.origin, answer }
+    pub fn interest(&self, object: ObjectId, wants_response: bool) -> SwarmMessage {
+        let empty_bitmap = || Bitmap::empty(self.have.len());
+        let have = if self.revealed { self.have.clone() } else { empty_bitmap() };
+        SwarmMessage::Interest { object, have, is_origin: self.is_origin, wants_response }
     }
 
     /// Returns the average length of a chunk, in bytes.
@@ -194,23 +203,24 @@ impl ObjectState {
     /// Returns whether few chunks are missing and all of them are in flight.
     pub fn is_endgame(&self) -> bool {
         let missing = self.have.len() - self.have.count();
-        missing <= ENDGAME_CHUNKS && self.rarest.nothing_ready()
+        missing <= ENDGAME_CHUNKS && self.missing_chunks.nothing_ready()
     }
 
-    /// Records that a promised chunk arrived after `took`.
-    pub fn record_push_delay(&mut self, took: Duration) {
-        self.push_delay = smooth(self.push_delay, took);
+    /// Records that a promised chunk arrived after `elapsed`.
+    pub fn record_push_delay(&mut self, elapsed: Duration) {
+        self.push_delay = smooth(self.push_delay, elapsed);
     }
 
     /// Returns the age from which a promise is late.
     pub fn push_timeout(&self) -> Duration {
-        let (factor, least) = if self.is_endgame() { ENDGAME_PUSH_TIMEOUT } else { PUSH_TIMEOUT };
-        (self.push_delay * factor).clamp(least, PUSH_TIMEOUT_MAX)
+        let (factor, timeout_min) =
+            if self.is_endgame() { ENDGAME_PUSH_TIMEOUT } else { PUSH_TIMEOUT };
+        (self.push_delay * factor).clamp(timeout_min, PUSH_TIMEOUT_MAX)
     }
 
     /// Returns the time from which the oldest promise is late.
     pub fn promise_deadline(&self) -> Option<Instant> {
-        self.rarest.oldest_promise().map(|at| at.after(self.push_timeout()))
+        self.missing_chunks.oldest_promise().map(|at| at.after(self.push_timeout()))
     }
 
     /// Counts a chunk that arrived.
@@ -218,28 +228,28 @@ impl ObjectState {
         let progress = &mut self.progress;
         progress.have += 1;
         progress.bytes_have += u64::from(len);
-        let known = progress.bytes_received.contains_key(&from);
-        if known || progress.bytes_received.len() < SENDERS_MAX {
+        let is_known_sender = progress.bytes_received.contains_key(&from);
+        if is_known_sender || progress.bytes_received.len() < SENDERS_MAX {
             *progress.bytes_received.entry(from).or_default() += u64::from(len);
         }
     }
 
     /// Starts or stops counting a neighbor's chunks as copies.
-    pub fn set_counted(&mut self, node: NodeId, counted: bool) {
+    pub fn set_source_eligibility(&mut self, node: NodeId, is_eligible: bool) {
         let Some(view) = self.views.get_mut(&node) else { return };
-        if view.counted == counted {
+        if view.is_eligible_source == is_eligible {
             return;
         }
-        view.counted = counted;
+        view.is_eligible_source = is_eligible;
         for index in view.have.iter() {
-            if counted {
-                self.rarest.add_copy(index);
+            if is_eligible {
+                self.missing_chunks.add_copy(index);
             } else {
-                self.rarest.remove_copy(index);
+                self.missing_chunks.remove_copy(index);
             }
         }
-        if !counted {
-            self.rarest.drop_promises_of(node);
+        if !is_eligible {
+            self.missing_chunks.drop_promises_of(node);
         }
     }
 
@@ -249,11 +259,11 @@ impl ObjectState {
         if !view.have.insert(index) {
             return false;
         }
-        if view.counted {
-            self.rarest.add_copy(index);
+        if view.is_eligible_source {
+            self.missing_chunks.add_copy(index);
         }
-        if let Some(seeding) = &mut self.seeding {
-            seeding.record_arrival(now, index, node);
+        if let Some(first_pass) = &mut self.first_pass {
+            first_pass.record_arrival(now, index, node);
         }
         true
     }
@@ -261,8 +271,8 @@ impl ObjectState {
     /// Records that a neighbor does not have a chunk after all.
     pub fn record_missing(&mut self, node: NodeId, index: u32) {
         let Some(view) = self.views.get_mut(&node) else { return };
-        if view.have.remove(index) && view.counted {
-            self.rarest.remove_copy(index);
+        if view.have.remove(index) && view.is_eligible_source {
+            self.missing_chunks.remove_copy(index);
         }
     }
 
@@ -272,20 +282,20 @@ impl ObjectState {
         if let Some(view) = self.views.get_mut(&node) {
             view.failed_pushes = view.failed_pushes.saturating_add(1);
         }
-        if let Some(seeding) = &mut self.seeding {
-            seeding.record_failure(index, node);
+        if let Some(first_pass) = &mut self.first_pass {
+            first_pass.record_failure(index, node);
         }
     }
 
     /// Removes a neighbor that is gone, and returns its state.
     pub fn drop_view(&mut self, now: Instant, node: NodeId) -> Option<NeighborView> {
-        self.set_counted(node, false);
+        self.set_source_eligibility(node, false);
         self.origin_hold_off.remove(node);
         let view = self.views.remove(&node)?;
         let views = &self.views;
-        if let Some(seeding) = &mut self.seeding {
-            seeding.remove_neighbor(now, node, &view.have, |index| {
-                views.values().any(|view| view.counted && view.have.contains(index))
+        if let Some(first_pass) = &mut self.first_pass {
+            first_pass.remove_neighbor(now, node, &view.have, |index| {
+                views.values().any(|view| view.is_eligible_source && view.have.contains(index))
             });
         }
         Some(view)

@@ -1,4 +1,5 @@
-//! Delays requests to an origin until the other neighbors have reported which chunks they have.
+//! Delays requests to an origin (the node where an object was published) until the other neighbors
+//! have reported which chunks they have.
 //!
 //! All nodes share the uplink of an origin, and the origin is often the first to respond to a new
 //! node. Without this hold-off, the new node would request its chunks from the origin.
@@ -16,27 +17,27 @@ const HOLD_OFF_MAX: Duration = Duration::from_millis(500);
 /// Origins of one object that are held off. At most one for each neighbor.
 #[derive(Debug, Default)]
 pub(super) struct OriginHoldOff {
-    until: BTreeMap<NodeId, Instant>,
+    ends_at: BTreeMap<NodeId, Instant>,
 }
 
 impl OriginHoldOff {
     /// Starts the hold-off of an origin that has revealed its chunks for the first time.
     pub fn start(&mut self, now: Instant, origin: NodeId) {
-        self.until.insert(origin, now.after(HOLD_OFF_MAX));
+        self.ends_at.insert(origin, now.after(HOLD_OFF_MAX));
     }
 
     pub fn contains(&self, node: NodeId) -> bool {
-        self.until.contains_key(&node)
+        self.ends_at.contains_key(&node)
     }
 
     pub fn remove(&mut self, node: NodeId) {
-        self.until.remove(&node);
+        self.ends_at.remove(&node);
     }
 
     /// Ends the expired hold-offs, or all of them if every neighbor has responded. Returns the
     /// released origins.
     pub fn expire(&mut self, now: Instant, all_responded: bool) -> Vec<NodeId> {
-        let expired = self.until.iter().filter(|(_, until)| all_responded || **until <= now);
+        let expired = self.ends_at.iter().filter(|(_, until)| all_responded || **until <= now);
         let expired: Vec<NodeId> = expired.map(|(&node, _)| node).collect();
         expired.iter().for_each(|node| self.remove(*node));
         expired
@@ -44,6 +45,6 @@ impl OriginHoldOff {
 
     /// Returns the time at which the next hold-off is over.
     pub fn next_end(&self) -> Option<Instant> {
-        self.until.values().min().copied()
+        self.ends_at.values().min().copied()
     }
 }

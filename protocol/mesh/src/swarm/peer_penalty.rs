@@ -40,8 +40,9 @@ impl PeerPenalties {
         self.penalties
             .retain(|_, penalty| !penalty.expired || now.since(penalty.until) < PENALTY_RETENTION);
         let key = (object, node);
-        let known = self.penalties.contains_key(&key);
-        if self.is_penalized(object, node) || (self.penalties.len() >= PENALTIES_MAX && !known) {
+        let has_record = self.penalties.contains_key(&key);
+        if self.is_penalized(object, node) || (self.penalties.len() >= PENALTIES_MAX && !has_record)
+        {
             return;
         }
         let mut backoff =

@@ -32,7 +32,7 @@ type Rank = (u16, u32, u32);
 struct Chunk {
     state: ChunkState,
     copies: u16,
-    tie: u32,
+    tie_break: u32,
     /// Whether a promise for the chunk was not kept in time. The node then does not wait for a
     /// second promise.
     promise_broken: bool,
@@ -41,20 +41,20 @@ struct Chunk {
 /// Promise to send a chunk without a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChunkPromise {
-    pub by: NodeId,
-    pub at: Instant,
+    pub sender: NodeId,
+    pub promised_at: Instant,
 }
 
 /// The missing chunks of one object.
 #[derive(Debug)]
 pub(super) struct RarestFirst {
     chunks: Vec<Chunk>,
-    ready: BTreeSet<Rank>,
+    requestable: BTreeSet<Rank>,
     promises: BTreeMap<u32, ChunkPromise>,
     /// Promises by age. Entries that are not in `promises` are stale and are skipped.
-    oldest: VecDeque<(Instant, u32)>,
+    promises_by_age: VecDeque<(Instant, u32)>,
     /// Nodes whose promises are late, for chunks that have not been requested yet.
-    late: BTreeMap<u32, NodeId>,
+    late_promises: BTreeMap<u32, NodeId>,
 }
 
 impl RarestFirst {
@@ -62,31 +62,37 @@ impl RarestFirst {
         let chunk = |index| Chunk {
             state: if have.contains(index) { ChunkState::Local } else { ChunkState::Unavailable },
             copies: 0,
-            tie: u32::try_from(rng.below(1 << 32)).unwrap_or(0),
+            tie_break: u32::try_from(rng.below(1 << 32)).unwrap_or(0),
             promise_broken: false,
         };
         let chunks = (0..have.len()).map(chunk).collect();
         let (ready, promises) = (BTreeSet::new(), BTreeMap::new());
-        Self { chunks, ready, promises, oldest: VecDeque::new(), late: BTreeMap::new() }
+        Self {
+            chunks,
+            requestable: ready,
+            promises,
+            promises_by_age: VecDeque::new(),
+            late_promises: BTreeMap::new(),
+        }
     }
 
-    /// Adds a copy of the chunk at a trusted neighbor.
+    /// Adds a copy of the chunk at a neighbor that may get requests.
     pub fn add_copy(&mut self, index: u32) {
         self.change_copies(index, 1);
     }
 
-    /// Removes a copy of the chunk at a trusted neighbor.
+    /// Removes a copy of the chunk at a neighbor that may get requests.
     pub fn remove_copy(&mut self, index: u32) {
         self.change_copies(index, -1);
     }
 
-    fn change_copies(&mut self, index: u32, by: i16) {
+    fn change_copies(&mut self, index: u32, delta: i16) {
         let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
-        let before = (chunk.copies, chunk.tie, index);
-        chunk.copies = chunk.copies.saturating_add_signed(by);
+        let old_rank = (chunk.copies, chunk.tie_break, index);
+        chunk.copies = chunk.copies.saturating_add_signed(delta);
         match chunk.state {
             ChunkState::Unavailable | ChunkState::Ready => {
-                self.ready.remove(&before);
+                self.requestable.remove(&old_rank);
                 self.update_availability(index);
             }
             ChunkState::Local | ChunkState::Promised | ChunkState::Requested => {}
@@ -98,13 +104,13 @@ impl RarestFirst {
         let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
         chunk.state = if chunk.copies == 0 { ChunkState::Unavailable } else { ChunkState::Ready };
         if chunk.state == ChunkState::Ready {
-            self.ready.insert((chunk.copies, chunk.tie, index));
+            self.requestable.insert((chunk.copies, chunk.tie_break, index));
         }
     }
 
-    fn leave_ready(&mut self, index: u32, state: ChunkState) {
+    fn set_unrequestable_state(&mut self, index: u32, state: ChunkState) {
         let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
-        self.ready.remove(&(chunk.copies, chunk.tie, index));
+        self.requestable.remove(&(chunk.copies, chunk.tie_break, index));
         chunk.state = state;
     }
 
@@ -114,24 +120,26 @@ impl RarestFirst {
 
     /// Waits for a promised chunk instead of requesting it, unless an earlier promise for it was
     /// broken.
-    pub fn promise(&mut self, index: u32, by: NodeId, at: Instant) {
+    pub fn promise(&mut self, index: u32, sender: NodeId, promised_at: Instant) {
         let Some(chunk) = self.chunks.get(index as usize) else { return };
         if chunk.promise_broken
             || !matches!(chunk.state, ChunkState::Unavailable | ChunkState::Ready)
         {
             return;
         }
-        self.leave_ready(index, ChunkState::Promised);
-        self.promises.insert(index, ChunkPromise { by, at });
-        self.oldest.push_back((at, index));
+        self.set_unrequestable_state(index, ChunkState::Promised);
+        self.promises.insert(index, ChunkPromise { sender, promised_at });
+        self.promises_by_age.push_back((promised_at, index));
     }
 
     /// Drops the promises made before `cutoff`, so that their chunks can be requested.
     pub fn expire_promises(&mut self, cutoff: Instant) {
-        while let Some(&(at, index)) = self.oldest.front().filter(|(at, _)| *at < cutoff) {
-            self.oldest.pop_front();
-            if let Some(promise) = self.promises.get(&index).filter(|promise| promise.at == at) {
-                self.late.insert(index, promise.by);
+        while let Some(&(at, index)) = self.promises_by_age.front().filter(|(at, _)| *at < cutoff) {
+            self.promises_by_age.pop_front();
+            if let Some(promise) =
+                self.promises.get(&index).filter(|promise| promise.promised_at == at)
+            {
+                self.late_promises.insert(index, promise.sender);
                 self.drop_promise(index, true);
             }
         }
@@ -139,19 +147,19 @@ impl RarestFirst {
 
     /// Returns the time of the oldest promise.
     pub fn oldest_promise(&self) -> Option<Instant> {
-        self.oldest.front().map(|&(at, _)| at)
+        self.promises_by_age.front().map(|&(at, _)| at)
     }
 
     /// Drops the promises of a peer that is gone, so that other peers can promise the same chunks.
     pub fn drop_promises_of(&mut self, node: NodeId) {
-        let broken = self.promises.iter().filter(|(_, promise)| promise.by == node);
-        for index in broken.map(|(&index, _)| index).collect::<Vec<_>>() {
+        let promises_of_node = self.promises.iter().filter(|(_, promise)| promise.sender == node);
+        for index in promises_of_node.map(|(&index, _)| index).collect::<Vec<_>>() {
             self.drop_promise(index, false);
         }
     }
 
     pub fn has_promise_from(&self, node: NodeId) -> bool {
-        self.promises.values().any(|promise| promise.by == node)
+        self.promises.values().any(|promise| promise.sender == node)
     }
 
     fn drop_promise(&mut self, index: u32, promise_broken: bool) {
@@ -165,8 +173,8 @@ impl RarestFirst {
     /// Records that the chunk was requested. Returns the node whose late promise the request
     /// replaces, if any.
     pub fn mark_requested(&mut self, index: u32) -> Option<NodeId> {
-        self.leave_ready(index, ChunkState::Requested);
-        self.late.remove(&index)
+        self.set_unrequestable_state(index, ChunkState::Requested);
+        self.late_promises.remove(&index)
     }
 
     /// Records that no request for the chunk is left and that it has not arrived.
@@ -178,31 +186,32 @@ impl RarestFirst {
 
     /// Records that the chunk has arrived. Returns its pending promise, if any.
     pub fn mark_received(&mut self, index: u32) -> Option<ChunkPromise> {
-        self.leave_ready(index, ChunkState::Local);
-        self.late.remove(&index);
+        self.set_unrequestable_state(index, ChunkState::Local);
+        self.late_promises.remove(&index);
         self.promises.remove(&index)
     }
 
     /// Returns whether there is no chunk that can be requested.
     pub fn nothing_ready(&self) -> bool {
-        self.ready.is_empty()
+        self.requestable.is_empty()
     }
 
     /// Returns up to `count` chunks that can be requested: half of them the rarest, half from a
     /// random position on. Without the second half, rare chunks whose few holders are busy would
     /// hold up all others.
     pub fn candidates(&self, count: usize, rng: &mut Rng) -> Vec<u32> {
-        let rarest = self.ready.iter().take(count / 2);
-        let mut found: Vec<u32> = rarest.map(|rank| rank.2).collect();
-        if self.ready.len() <= found.len() {
-            return found;
+        let rarest = self.requestable.iter().take(count / 2);
+        let mut candidates: Vec<u32> = rarest.map(|rank| rank.2).collect();
+        if self.requestable.len() <= candidates.len() {
+            return candidates;
         }
-        let last = self.ready.last().map_or(0, |rank| rank.0);
-        let tie = u32::try_from(rng.below(1 << 32)).unwrap_or(0);
-        let copies = u16::try_from(rng.below(u64::from(last) + 1)).unwrap_or(0);
-        let others = self.ready.range((copies, tie, 0)..).take(count / 2).map(|rank| rank.2);
-        found.extend(others);
-        found
+        let copies_max = self.requestable.last().map_or(0, |rank| rank.0);
+        let tie_break = u32::try_from(rng.below(1 << 32)).unwrap_or(0);
+        let copies = u16::try_from(rng.below(u64::from(copies_max) + 1)).unwrap_or(0);
+        let others =
+            self.requestable.range((copies, tie_break, 0)..).take(count / 2).map(|rank| rank.2);
+        candidates.extend(others);
+        candidates
     }
 }
 

@@ -1,4 +1,5 @@
-//! First pass of an origin: each chunk is sent once before any is sent twice.
+//! First pass of an origin (the node where an object was published): each chunk is sent once before
+//! any is sent twice.
 //!
 //! The first receiver of a chunk must forward it to all other nodes (Mutualcast: Li, Chou, Zhang,
 //! "Mutualcast: an efficient mechanism for one-to-many content distribution", 2005). A receiver's
@@ -31,13 +32,13 @@ const LAG_THRESHOLD: (u32, u32) = (4, 32);
 /// Assignment of a chunk to its first receiver, which has to forward it.
 #[derive(Debug)]
 struct ChunkAssignment {
-    to: NodeId,
-    at: Instant,
+    receiver: NodeId,
+    sent_at: Instant,
     /// Number of neighbors that were missing the chunk when it was sent, not counting the first
     /// receiver.
     missing_initially: u32,
     /// Number of these neighbors that have not announced the chunk yet.
-    missing: u32,
+    still_missing: u32,
     /// Whether `to` has acknowledged the chunk.
     received: bool,
     /// Whether `to` was already late when it got the chunk, which means that no better receiver was
@@ -47,7 +48,7 @@ struct ChunkAssignment {
 
 impl ChunkAssignment {
     fn is_forwarded(&self) -> bool {
-        self.received && self.missing <= self.missing_initially / STRAGGLER_FRACTION
+        self.received && self.still_missing <= self.missing_initially / STRAGGLER_FRACTION
     }
 }
 
@@ -63,15 +64,17 @@ struct ReceiverStats {
     /// Whether a chunk was taken back from the receiver, and it has acknowledged none since.
     is_late: bool,
     /// Chunks of this receiver that do not count as forwarded yet, oldest first.
-    open: BTreeSet<(Instant, u32)>,
+    unforwarded: BTreeSet<(Instant, u32)>,
 }
 
 impl ReceiverStats {
-    /// Returns the turnaround time, taking into account how long the oldest open chunk has taken so
-    /// far.
+    /// Returns the turnaround time, taking into account how long the oldest unforwarded chunk has
+    /// taken so far.
     fn current_turnaround(&self, now: Instant) -> Option<Duration> {
-        let open = self.open.first().map(|(at, _)| now.since(*at));
-        self.turnaround.map_or(open, |past| Some(open.map_or(past, |open| past.max(open))))
+        let oldest_age = self.unforwarded.first().map(|(at, _)| now.since(*at));
+        self.turnaround.map_or(oldest_age, |smoothed| {
+            Some(oldest_age.map_or(smoothed, |open| smoothed.max(open)))
+        })
     }
 }
 
@@ -83,7 +86,7 @@ pub(super) struct FirstPass {
     /// different chunks.
     cursor: u32,
     /// Number of chunks that were assigned so far.
-    sent: u32,
+    assigned_count: u32,
     assignments: BTreeMap<u32, ChunkAssignment>,
     /// Chunks that were sent and that their first receiver has not confirmed, oldest first.
     unconfirmed: BTreeSet<(Instant, u32)>,
@@ -95,7 +98,7 @@ impl FirstPass {
         Self {
             unsent: (0..chunks).collect_set(),
             cursor: u32::try_from(rng.below(u64::from(chunks))).unwrap_or(0),
-            sent: 0,
+            assigned_count: 0,
             assignments: BTreeMap::new(),
             unconfirmed: BTreeSet::new(),
             receivers: BTreeMap::new(),
@@ -112,13 +115,13 @@ impl FirstPass {
         self.unsent.is_empty() && self.unconfirmed.is_empty()
     }
 
-    fn in_order(&self) -> impl Iterator<Item = u32> + '_ {
+    fn unsent_from_cursor(&self) -> impl Iterator<Item = u32> + '_ {
         self.unsent.range(self.cursor..).chain(self.unsent.range(..self.cursor)).copied()
     }
 
     /// Returns the next unsent chunk that satisfies `fits`.
-    pub fn find(&self, fits: impl Fn(u32) -> bool) -> Option<u32> {
-        self.in_order().find(|index| fits(*index))
+    pub fn find_unsent(&self, fits: impl Fn(u32) -> bool) -> Option<u32> {
+        self.unsent_from_cursor().find(|index| fits(*index))
     }
 
     /// Skips the next chunks that no neighbor accepts as a push. Nodes that are missing them
@@ -126,9 +129,10 @@ impl FirstPass {
     ///
     /// One call skips all such chunks, because there may be no later event to skip the rest. If
     /// little has changed since the last release, that is nearly all chunks.
-    pub fn skip_while(&mut self, needless: impl Fn(u32) -> bool) {
-        let needless: Vec<u32> = self.in_order().take_while(|index| needless(*index)).collect();
-        needless.iter().for_each(|index| {
+    pub fn skip_while(&mut self, is_unneeded: impl Fn(u32) -> bool) {
+        let unneeded_chunks: Vec<u32> =
+            self.unsent_from_cursor().take_while(|index| is_unneeded(*index)).collect();
+        unneeded_chunks.iter().for_each(|index| {
             self.unsent.remove(index);
         });
     }
@@ -138,13 +142,13 @@ impl FirstPass {
         self.unsent.remove(&index);
         self.cursor = index + 1;
         self.unassign(index);
-        self.sent = self.sent.saturating_add(1);
+        self.assigned_count = self.assigned_count.saturating_add(1);
         let is_last_resort = self.receivers.get(&to).is_some_and(|it| it.is_late);
         let assignment = ChunkAssignment {
-            to,
-            at: now,
+            receiver: to,
+            sent_at: now,
             missing_initially: missing,
-            missing,
+            still_missing: missing,
             received: false,
             is_last_resort,
         };
@@ -152,7 +156,7 @@ impl FirstPass {
         self.unconfirmed.insert((now, index));
         let receiver = self.receivers.entry(to).or_default();
         receiver.debt += u64::from(missing);
-        receiver.open.insert((now, index));
+        receiver.unforwarded.insert((now, index));
     }
 
     /// Returns the number of copies that a receiver still has to forward.
@@ -162,15 +166,18 @@ impl FirstPass {
 
     /// Returns the turnaround time above which a receiver is slow.
     pub fn slow_threshold(&self, now: Instant) -> Duration {
-        let paces = self.receivers.values().filter_map(|receiver| receiver.current_turnaround(now));
-        (median(paces).unwrap_or_default() * SLOW_FACTOR).max(SLOW_MIN)
+        let turnarounds =
+            self.receivers.values().filter_map(|receiver| receiver.current_turnaround(now));
+        (median(turnarounds).unwrap_or_default() * SLOW_FACTOR).max(SLOW_MIN)
     }
 
     /// Returns whether a receiver is late with an ack, or its turnaround exceeds `slow_threshold`.
     pub fn is_slow(&self, now: Instant, node: NodeId, slow_threshold: Duration) -> bool {
         let is_slow = |receiver: &ReceiverStats| {
             receiver.is_late
-                || receiver.current_turnaround(now).is_some_and(|pace| pace > slow_threshold)
+                || receiver
+                    .current_turnaround(now)
+                    .is_some_and(|turnaround| turnaround > slow_threshold)
         };
         self.receivers.get(&node).is_some_and(is_slow)
     }
@@ -182,44 +189,46 @@ impl FirstPass {
     pub fn lag_threshold(&self, counts: impl Iterator<Item = u32>) -> u32 {
         median(counts)
             .unwrap_or_default()
-            .saturating_sub((self.sent / LAG_THRESHOLD.0).max(LAG_THRESHOLD.1))
+            .saturating_sub((self.assigned_count / LAG_THRESHOLD.0).max(LAG_THRESHOLD.1))
     }
 
-    /// Records that the neighbor `at` has the chunk.
-    pub fn record_arrival(&mut self, now: Instant, index: u32, at: NodeId) {
+    /// Records that the neighbor `node` has the chunk.
+    pub fn record_arrival(&mut self, now: Instant, index: u32, node: NodeId) {
         let Some(assignment) = self.assignments.get_mut(&index) else { return };
-        let receiver = self.receivers.entry(assignment.to).or_default();
-        if assignment.to == at {
-            self.unconfirmed.remove(&(assignment.at, index));
-            let took = now.since(assignment.at);
-            receiver.ack_delay = Some(receiver.ack_delay.map_or(took, |old| smooth(old, took)));
+        let receiver = self.receivers.entry(assignment.receiver).or_default();
+        if assignment.receiver == node {
+            self.unconfirmed.remove(&(assignment.sent_at, index));
+            let elapsed = now.since(assignment.sent_at);
+            receiver.ack_delay =
+                Some(receiver.ack_delay.map_or(elapsed, |old| smooth(old, elapsed)));
             (assignment.received, receiver.is_late) = (true, false);
-        } else if assignment.missing > 0 {
-            assignment.missing -= 1;
+        } else if assignment.still_missing > 0 {
+            assignment.still_missing -= 1;
             receiver.debt -= 1;
         }
-        if assignment.is_forwarded() && receiver.open.remove(&(assignment.at, index)) {
-            let took = now.since(assignment.at);
-            receiver.turnaround = Some(receiver.turnaround.map_or(took, |old| smooth(old, took)));
+        if assignment.is_forwarded() && receiver.unforwarded.remove(&(assignment.sent_at, index)) {
+            let elapsed = now.since(assignment.sent_at);
+            receiver.turnaround =
+                Some(receiver.turnaround.map_or(elapsed, |old| smooth(old, elapsed)));
         }
-        if assignment.missing == 0 && assignment.received {
+        if assignment.still_missing == 0 && assignment.received {
             self.assignments.remove(&index);
         }
     }
 
     /// Forgets the first receiver of a chunk.
     fn unassign(&mut self, index: u32) {
-        let Some(old) = self.assignments.remove(&index) else { return };
-        self.unconfirmed.remove(&(old.at, index));
-        if let Some(receiver) = self.receivers.get_mut(&old.to) {
-            receiver.debt -= u64::from(old.missing);
-            receiver.open.remove(&(old.at, index));
+        let Some(assignment) = self.assignments.remove(&index) else { return };
+        self.unconfirmed.remove(&(assignment.sent_at, index));
+        if let Some(receiver) = self.receivers.get_mut(&assignment.receiver) {
+            receiver.debt -= u64::from(assignment.still_missing);
+            receiver.unforwarded.remove(&(assignment.sent_at, index));
         }
     }
 
     /// Records that the chunk did not reach its first receiver and must be sent again.
     pub fn record_failure(&mut self, index: u32, to: NodeId) {
-        if self.assignments.get(&index).is_some_and(|it| it.to == to && !it.received) {
+        if self.assignments.get(&index).is_some_and(|it| it.receiver == to && !it.received) {
             self.unassign(index);
             self.unsent.insert(index);
         }
@@ -228,9 +237,9 @@ impl FirstPass {
     /// Takes an overdue chunk back from its first receiver once every chunk was sent, so that it
     /// goes to another one. Returns the chunk and that receiver.
     pub fn take_back(&mut self, now: Instant) -> Option<(u32, NodeId)> {
-        let index = self.overdue_at(now).filter(|(at, _)| *at <= now)?.1;
-        let to = self.assignments.get(&index)?.to;
-        let turnaround = now.since(self.assignments.get(&index)?.at);
+        let index = self.next_take_back(now).filter(|(at, _)| *at <= now)?.1;
+        let to = self.assignments.get(&index)?.receiver;
+        let turnaround = now.since(self.assignments.get(&index)?.sent_at);
         self.record_failure(index, to);
         let receiver = self.receivers.entry(to).or_default();
         receiver.turnaround = receiver.turnaround.max(Some(turnaround));
@@ -241,35 +250,37 @@ impl FirstPass {
 
     /// Returns the oldest unconfirmed chunk and the time at which to take it back, once all chunks
     /// are sent.
-    pub fn overdue_at(&self, now: Instant) -> Option<(Instant, u32)> {
+    pub fn next_take_back(&self, now: Instant) -> Option<(Instant, u32)> {
         let &(at, index) = self.unconfirmed.first().filter(|_| self.all_sent())?;
         let assignment = self.assignments.get(&index)?;
         // Use the ack delay: a turnaround takes several times as long, and with few receivers this
         // wait itself would increase it.
-        let others = self.receivers.iter().filter(|(node, _)| **node != assignment.to);
-        let usual = median(others.filter_map(|(_, it)| it.ack_delay))
+        let others = self.receivers.iter().filter(|(node, _)| **node != assignment.receiver);
+        let median_ack_delay = median(others.filter_map(|(_, it)| it.ack_delay))
             .filter(|_| !assignment.is_last_resort);
-        let timeout = usual.map_or(Duration::MAX, |it| (it * SLOW_FACTOR).max(SLOW_MIN));
+        let timeout = median_ack_delay.map_or(Duration::MAX, |it| (it * SLOW_FACTOR).max(SLOW_MIN));
         Some((at.after(timeout.min(self.slow_threshold(now))), index))
     }
 
     /// Removes a disconnected neighbor, which had the chunks in `have`. Chunks that were assigned
-    /// to it are sent again, unless `elsewhere` returns true for them.
+    /// to it are sent again, unless `is_on_other_neighbor` returns true for them.
     pub fn remove_neighbor(
         &mut self,
         now: Instant,
         node: NodeId,
         have: &Bitmap,
-        elsewhere: impl Fn(u32) -> bool,
+        is_on_other_neighbor: impl Fn(u32) -> bool,
     ) {
-        let open: Vec<(u32, NodeId)> =
-            self.assignments.iter().map(|(&index, it)| (index, it.to)).collect();
-        for (index, to) in open {
+        let assigned_chunks: Vec<(u32, NodeId)> =
+            self.assignments.iter().map(|(&index, it)| (index, it.receiver)).collect();
+        for (index, to) in assigned_chunks {
+            // The removed neighbor no longer needs this chunk, which lowers the receiver's debt
+            // like an arrival.
             if to != node && !have.contains(index) {
                 self.record_arrival(now, index, node);
             } else if to == node {
                 self.unassign(index);
-                if !elsewhere(index) {
+                if !is_on_other_neighbor(index) {
                     self.unsent.insert(index);
                 }
             }
@@ -306,7 +317,7 @@ mod tests {
         assert_eq!(seeding.debt(A), 2, "its own copy pays nothing back");
         seeding.record_arrival(ms(1), 0, B);
         assert_eq!(seeding.debt(A), 1);
-        assert_eq!(seeding.in_order().collect::<Vec<_>>(), vec![1]);
+        assert_eq!(seeding.unsent_from_cursor().collect::<Vec<_>>(), vec![1]);
     }
 
     #[test]
@@ -317,7 +328,7 @@ mod tests {
         seeding.assign(ms(0), 2, B, 1);
         assert!(seeding.all_sent() && !seeding.is_done());
         seeding.remove_neighbor(ms(1), A, &Bitmap::empty(3), |index| index == 0);
-        assert_eq!(seeding.in_order().collect::<Vec<_>>(), vec![1]);
+        assert_eq!(seeding.unsent_from_cursor().collect::<Vec<_>>(), vec![1]);
         assert_eq!((seeding.debt(A), seeding.debt(B)), (0, 0));
     }
 

@@ -1,5 +1,10 @@
 //! Chooses the next chunk to upload and its receiver: first-pass chunks of an origin, then
 //! requested chunks, then promised ones.
+//!
+//! The origin is the node where an object was published. In its first pass it sends each chunk
+//! once, and the receiver forwards it; a receiver's debt is the number of copies that it still has
+//! to forward. A view is the state of one neighbor for one object. Each upload occupies a slot, or
+//! some parts of one.
 
 use std::collections::BTreeMap;
 
@@ -17,119 +22,145 @@ use baton_base::time::Instant;
 impl Swarm {
     /// Starts uploads while there is a free slot and something to send.
     pub(super) fn start_uploads(&mut self, now: Instant) {
-        self.take_back(now);
-        self.reveal();
-        while let Some((id, to, index)) = self.next_upload(now) {
-            self.start_upload(now, id, to, index);
+        self.take_back_overdue_chunks(now);
+        self.reveal_after_first_pass();
+        while let Some((object_id, to, index)) = self.next_upload(now) {
+            self.start_upload(now, object_id, to, index);
         }
     }
 
     /// Takes the last chunks of a first pass back from slow receivers, so that they go to others.
-    fn take_back(&mut self, now: Instant) {
-        let mut taken = Vec::new();
-        for (&id, object) in &mut self.objects {
-            let Some(seeding) = &mut object.seeding else { continue };
-            while let Some((index, from)) = seeding.take_back(now) {
-                taken.push((from, id, index));
+    fn take_back_overdue_chunks(&mut self, now: Instant) {
+        let mut overdue_uploads = Vec::new();
+        for (&object_id, object) in &mut self.objects {
+            let Some(first_pass) = &mut object.first_pass else { continue };
+            while let Some((index, from)) = first_pass.take_back(now) {
+                overdue_uploads.push((from, object_id, index));
             }
         }
-        for key in taken {
+        for key in overdue_uploads {
             self.cancel_upload(key);
-            if let Some(link) = self.links.get_mut(&key.0) {
-                link.acknowledge(key.1, key.2);
+            if let Some(neighbor) = self.neighbors.get_mut(&key.0) {
+                neighbor.acknowledge(key.1, key.2);
             }
         }
     }
 
     fn next_upload(&mut self, now: Instant) -> Option<(ObjectId, NodeId, u32)> {
-        if !self.uploads.has_slot(now) || !self.upload_throttle.is_open(now) {
+        if !self.uploads.has_slot(now) || !self.upload_throttle.allows_transfer(now) {
             return None;
         }
-        let large = self.is_large_mesh();
-        for &id in &self.order {
-            let Some(object) = self.objects.get_mut(&id) else { continue };
+        let is_large_mesh = self.is_large_mesh();
+        for &object_id in &self.objects_by_priority {
+            let Some(object) = self.objects.get_mut(&object_id) else { continue };
             if !object.has_work() {
                 continue;
             }
-            let limit = receiver_parts_limit(object);
-            let (links, uploads) = (&self.links, &self.uploads);
-            let first = next_first_pass_upload(now, id, object, links, uploads, limit);
-            let next =
-                first.or_else(|| next_queued_upload(now, id, object, links, uploads, limit, large));
+            let parts_limit = receiver_parts_limit(object);
+            let (neighbors, uploads) = (&self.neighbors, &self.uploads);
+            let first_pass_upload =
+                next_first_pass_upload(now, object_id, object, neighbors, uploads, parts_limit);
+            let next = first_pass_upload.or_else(|| {
+                next_queued_upload(
+                    now,
+                    object_id,
+                    object,
+                    neighbors,
+                    uploads,
+                    parts_limit,
+                    is_large_mesh,
+                )
+            });
             if let Some((to, index)) = next {
-                return Some((id, to, index));
+                return Some((object_id, to, index));
             }
         }
         None
     }
 
-    fn start_upload(&mut self, now: Instant, id: ObjectId, to: NodeId, index: u32) {
-        let Some(link) = self.links.get_mut(&to) else { return };
-        let Some(object) = self.objects.get(&id) else { return };
+    fn start_upload(&mut self, now: Instant, object_id: ObjectId, to: NodeId, index: u32) {
+        let Some(neighbor) = self.neighbors.get_mut(&to) else { return };
+        let Some(object) = self.objects.get(&object_id) else { return };
         let len = object.chunk_len(index).unwrap_or(0);
-        link.record_sent(now, id, index, len);
+        neighbor.record_sent(now, object_id, index, len);
         self.uploads_started += 1;
-        link.last_upload = self.uploads_started;
-        link.upload_parts += slot_parts(len);
-        self.uploads.start(now, (to, id, index), slot_parts(len));
-        let upload = TransferCommand::Upload { to, object: id, index };
+        neighbor.last_upload = self.uploads_started;
+        neighbor.upload_parts += slot_parts(len);
+        self.uploads.start(now, (to, object_id, index), slot_parts(len));
+        let upload = TransferCommand::Upload { to, object: object_id, index };
         self.outputs.push_back(Output::Transfer(upload));
-        self.charge_upload(now, id, to, len.into());
+        self.charge_upload(now, object_id, to, len.into());
     }
 
     /// Counts an upload against the bandwidth limits. All nodes in this zone that know the object
     /// share the link to another zone evenly.
-    fn charge_upload(&mut self, now: Instant, id: ObjectId, to: NodeId, bytes: u64) {
+    fn charge_upload(&mut self, now: Instant, object_id: ObjectId, to: NodeId, bytes: u64) {
         self.upload_throttle.charge(now, bytes, self.bandwidth.upload);
         let limit = self.bandwidth.between_zones;
-        let link = self.links.get(&to).filter(|link| link.is_remote_zone && limit.is_some());
-        let Some((zone, mut throttle)) = link.map(|it| (it.zone.clone(), it.throttle)) else {
+        let neighbor =
+            self.neighbors.get(&to).filter(|neighbor| neighbor.is_remote_zone && limit.is_some());
+        let Some((zone, mut throttle)) = neighbor.map(|it| (it.zone.clone(), it.throttle)) else {
             return;
         };
-        let views = self.objects.get(&id).into_iter().flat_map(|object| &object.views);
-        let sharing = 1 + views.filter(|(node, _)| !self.is_in_remote_zone(**node)).count() as u64;
-        throttle.charge(now, bytes * sharing, limit);
-        self.links.values_mut().filter(|it| it.zone == zone).for_each(|it| it.throttle = throttle);
+        let views = self.objects.get(&object_id).into_iter().flat_map(|object| &object.views);
+        let nodes_sharing_link =
+            1 + views.filter(|(node, _)| !self.is_in_remote_zone(**node)).count() as u64;
+        throttle.charge(now, bytes * nodes_sharing_link, limit);
+        self.neighbors
+            .values_mut()
+            .filter(|it| it.zone == zone)
+            .for_each(|it| it.throttle = throttle);
     }
 
-    pub(super) fn on_uploaded(&mut self, now: Instant, to: NodeId, id: ObjectId, index: u32) {
-        let Some(object) = self.objects.get_mut(&id) else { return };
+    pub(super) fn on_uploaded(
+        &mut self,
+        now: Instant,
+        to: NodeId,
+        object_id: ObjectId,
+        index: u32,
+    ) {
+        let Some(object) = self.objects.get_mut(&object_id) else { return };
         object.progress.bytes_sent += u64::from(object.chunk_len(index).unwrap_or(0));
-        if let Some(parts) = self.uploads.finish(now, &(to, id, index)) {
+        if let Some(parts) = self.uploads.finish(now, &(to, object_id, index)) {
             self.free_slot(to, parts);
         }
     }
 
-    pub(super) fn on_upload_failed(&mut self, to: NodeId, id: ObjectId, index: u32) {
-        let Some(parts) = self.uploads.end(&(to, id, index)) else { return };
+    pub(super) fn on_upload_failed(&mut self, to: NodeId, object_id: ObjectId, index: u32) {
+        let Some(parts) = self.uploads.end(&(to, object_id, index)) else { return };
         self.free_slot(to, parts);
-        if let Some(link) = self.links.get_mut(&to) {
-            link.acknowledge(id, index);
+        if let Some(neighbor) = self.neighbors.get_mut(&to) {
+            neighbor.acknowledge(object_id, index);
         }
-        self.record_push_failure(id, to, index);
+        self.record_push_failure(object_id, to, index);
     }
 
     pub(super) fn free_slot(&mut self, to: NodeId, parts: u32) {
-        if let Some(link) = self.links.get_mut(&to) {
-            link.upload_parts = link.upload_parts.saturating_sub(parts);
+        if let Some(neighbor) = self.neighbors.get_mut(&to) {
+            neighbor.upload_parts = neighbor.upload_parts.saturating_sub(parts);
         }
     }
 
     /// Reveals the chunks of each origin whose first pass is over, so that neighbors can request
     /// them.
-    fn reveal(&mut self) {
+    fn reveal_after_first_pass(&mut self) {
         let mut interests = Vec::new();
-        for (&id, object) in &mut self.objects {
-            if !object.revealed && object.seeding.as_ref().is_some_and(|it| it.is_done()) {
+        for (&object_id, object) in &mut self.objects {
+            if !object.revealed && object.first_pass.as_ref().is_some_and(|it| it.is_done()) {
                 object.revealed = true;
                 // Only releases are reported here. A portion has no manifest.
-                if id.part == ReleasePart::Content
-                    && self.order.contains(&ObjectId { part: ReleasePart::Manifest, ..id })
+                if object_id.part == ReleasePart::Content
+                    && self
+                        .objects_by_priority
+                        .contains(&ObjectId { part: ReleasePart::Manifest, ..object_id })
                 {
-                    tracing::info!(release = id.release.short(), "every chunk was sent once");
+                    tracing::info!(
+                        release = object_id.release.short(),
+                        "every chunk was sent once"
+                    );
                     failpoint::reach(Failpoint::SeededOnce);
                 }
-                let interest = object.interest(id, false);
+                let interest = object.interest(object_id, false);
                 interests.extend(object.views.keys().map(|&node| (node, interest.clone())));
             }
         }
@@ -151,50 +182,58 @@ fn receiver_parts_limit(object: &ObjectState) -> u32 {
 /// missing.
 fn next_first_pass_upload(
     now: Instant,
-    id: ObjectId,
+    object_id: ObjectId,
     object: &mut ObjectState,
-    links: &SwarmNeighbors,
+    neighbors: &SwarmNeighbors,
     uploads: &Uploads,
-    limit: u32,
+    parts_limit: u32,
 ) -> Option<(NodeId, u32)> {
-    let seeding = object.seeding.as_mut().filter(|seeding| !seeding.all_sent())?;
+    let first_pass = object.first_pass.as_mut().filter(|first_pass| !first_pass.all_sent())?;
     let (views, chunks) = (&object.views, &object.chunks);
     if views.is_empty() {
         return None;
     }
     let accepts_pushes = |(node, view): &(&NodeId, &NeighborView)| {
-        let has_credit = links.get(node).is_some_and(SwarmNeighbor::accepts_pushes);
+        let has_credit = neighbors.get(node).is_some_and(SwarmNeighbor::accepts_pushes);
         has_credit && view.failed_pushes < FAILED_PUSHES_MAX && !view.have.is_full()
     };
     let receivers: Vec<_> = views.iter().filter(accepts_pushes).collect();
     // No receiver is missing these chunks, because the receivers got them from each other.
-    seeding.skip_while(|index| receivers.iter().all(|(_, view)| view.have.contains(index)));
-    for rank in rank_receivers(now, receivers, seeding, links) {
-        let free = |node: &NodeId| {
-            links.get(node).filter(|it| it.is_free(now, limit) && it.has_credit_for(1))
+    first_pass.skip_while(|index| receivers.iter().all(|(_, view)| view.have.contains(index)));
+    for rank in rank_receivers(now, receivers, first_pass, neighbors) {
+        let neighbor_if_free = |node: &NodeId| {
+            neighbors.get(node).filter(|neighbor| {
+                neighbor.can_start_upload(now, parts_limit) && neighbor.has_credit_for(1)
+            })
         };
-        let free = rank.iter().filter_map(|(node, view)| Some((**node, *view, free(node)?)));
-        let free: Vec<_> = free.collect();
-        let wants = |(node, view, _): &(NodeId, &NeighborView, &SwarmNeighbor), index| {
-            !view.have.contains(index) && !uploads.contains(&(*node, id, index))
+        let free_receivers =
+            rank.iter().filter_map(|(node, view)| Some((**node, *view, neighbor_if_free(node)?)));
+        let free_receivers: Vec<_> = free_receivers.collect();
+        let needs_chunk = |(node, view, _): &(NodeId, &NeighborView, &SwarmNeighbor), index| {
+            !view.have.contains(index) && !uploads.contains(&(*node, object_id, index))
         };
-        let wanted = |index| free.iter().any(|it| wants(it, index));
-        let next = if free.is_empty() { None } else { seeding.find(wanted) };
-        if let Some(index) = next {
+        let is_needed = |index| free_receivers.iter().any(|it| needs_chunk(it, index));
+        let next_index =
+            if free_receivers.is_empty() { None } else { first_pass.find_unsent(is_needed) };
+        if let Some(index) = next_index {
             let len = chunks.get(index as usize).map_or(0, |chunk| chunk.len);
             // The receiver forwards the chunk to all others. A receiver with much debt would keep
             // them waiting.
-            let able = free.iter().filter(|it| wants(it, index) && it.2.has_credit_for(len));
-            let least =
-                able.map(|(node, _, link)| (seeding.debt(*node), link.last_upload, *node)).min();
-            let (_, _, to) = least?;
-            let missing = views.values().filter(|view| !view.have.contains(index)).count();
-            let others = u32::try_from(missing).unwrap_or(u32::MAX).saturating_sub(1);
-            seeding.assign(now, index, to, others);
+            let eligible_receivers = free_receivers
+                .iter()
+                .filter(|receiver| needs_chunk(receiver, index) && receiver.2.has_credit_for(len));
+            let least_indebted = eligible_receivers
+                .map(|(node, _, neighbor)| (first_pass.debt(*node), neighbor.last_upload, *node))
+                .min();
+            let (_, _, to) = least_indebted?;
+            let missing_count = views.values().filter(|view| !view.have.contains(index)).count();
+            let copies_to_forward =
+                u32::try_from(missing_count).unwrap_or(u32::MAX).saturating_sub(1);
+            first_pass.assign(now, index, to, copies_to_forward);
             return Some((to, index));
         }
         let is_missing = |index| rank.iter().any(|(_, view)| !view.have.contains(index));
-        if seeding.find(is_missing).is_some() {
+        if first_pass.find_unsent(is_missing).is_some() {
             return None; // wait for a busy receiver before using a slow one
         }
     }
@@ -209,32 +248,36 @@ fn next_first_pass_upload(
 fn rank_receivers<'a>(
     now: Instant,
     receivers: Vec<(&'a NodeId, &'a NeighborView)>,
-    seeding: &FirstPass,
-    links: &SwarmNeighbors,
+    first_pass: &FirstPass,
+    neighbors: &SwarmNeighbors,
 ) -> [Vec<(&'a NodeId, &'a NeighborView)>; 3] {
-    let slow_threshold = seeding.slow_threshold(now);
-    let lag_threshold = seeding.lag_threshold(receivers.iter().map(|(_, view)| view.have.count()));
+    let slow_threshold = first_pass.slow_threshold(now);
+    let lag_threshold =
+        first_pass.lag_threshold(receivers.iter().map(|(_, view)| view.have.count()));
     let (slow, fast): (Vec<_>, Vec<_>) = receivers.into_iter().partition(|(node, view)| {
-        view.have.count() < lag_threshold || seeding.is_slow(now, **node, slow_threshold)
+        view.have.count() < lag_threshold || first_pass.is_slow(now, **node, slow_threshold)
     });
     // The median, because a single neighbor may lie.
-    let reach = |node: &NodeId| links.get(node).map_or(0, |link| link.reachable_zones);
-    let mut reaches: Vec<_> = fast.iter().map(|(node, _)| reach(node)).collect();
-    reaches.sort_unstable();
-    let usual = reaches.get(reaches.len() / 2).copied().unwrap_or_default();
-    let (fast, mut narrow): (Vec<_>, Vec<_>) =
-        fast.into_iter().partition(|(node, _)| reach(node) >= usual);
+    let reachable_zones =
+        |node: &NodeId| neighbors.get(node).map_or(0, |neighbor| neighbor.reachable_zones);
+    let mut zone_counts: Vec<_> = fast.iter().map(|(node, _)| reachable_zones(node)).collect();
+    zone_counts.sort_unstable();
+    let median_zone_count = zone_counts.get(zone_counts.len() / 2).copied().unwrap_or_default();
+    let (fast, mut reaching_few_zones): (Vec<_>, Vec<_>) =
+        fast.into_iter().partition(|(node, _)| reachable_zones(node) >= median_zone_count);
     let other_zone =
-        |node: &NodeId| links.get(node).filter(|it| it.is_remote_zone).map(|it| &it.zone);
+        |node: &NodeId| neighbors.get(node).filter(|it| it.is_remote_zone).map(|it| &it.zone);
     let (mut local, mut remote): (Vec<_>, Vec<_>) =
         fast.into_iter().partition(|(node, _)| other_zone(node).is_none());
-    let mut sizes = BTreeMap::<_, usize>::new();
-    remote.iter().for_each(|(node, _)| *sizes.entry(other_zone(node)).or_default() += 1);
-    let crossings = local.len() + 2 * sizes.into_values().max().unwrap_or_default();
+    let mut receivers_per_zone = BTreeMap::<_, usize>::new();
+    remote
+        .iter()
+        .for_each(|(node, _)| *receivers_per_zone.entry(other_zone(node)).or_default() += 1);
+    let crossings = local.len() + 2 * receivers_per_zone.into_values().max().unwrap_or_default();
     if 3 * crossings <= 4 * (local.len() + remote.len()) {
         local.append(&mut remote);
     }
-    remote.append(&mut narrow);
+    remote.append(&mut reaching_few_zones);
     [local, remote, slow]
 }
 
@@ -242,7 +285,7 @@ fn rank_receivers<'a>(
 ///
 /// - fewest uploads in progress
 /// - other zones first, because a whole zone waits for such a receiver
-/// - in a `large` mesh, fewest chunks
+/// - in a `is_large_mesh` mesh, fewest chunks
 /// - least recently served
 ///
 /// Without the third criterion, a receiver with busy neighbors would finish long after the others:
@@ -250,28 +293,36 @@ fn rank_receivers<'a>(
 /// nodes.
 fn next_queued_upload(
     now: Instant,
-    id: ObjectId,
+    object_id: ObjectId,
     object: &mut ObjectState,
-    links: &SwarmNeighbors,
+    neighbors: &SwarmNeighbors,
     uploads: &Uploads,
-    limit: u32,
-    large: bool,
+    parts_limit: u32,
+    is_large_mesh: bool,
 ) -> Option<(NodeId, u32)> {
-    let waiting = object.views.iter().filter(|(_, view)| view.has_work());
-    let free = waiting.filter_map(|(&node, view)| {
-        let link = links.get(&node).filter(|link| link.is_free(now, limit))?;
-        let has = if large { view.have.count() } else { 0 };
-        Some((link.upload_parts, !link.is_remote_zone, has, link.last_upload, node))
+    let waiting_views = object.views.iter().filter(|(_, view)| view.has_work());
+    let free_receivers = waiting_views.filter_map(|(&node, view)| {
+        let neighbor =
+            neighbors.get(&node).filter(|neighbor| neighbor.can_start_upload(now, parts_limit))?;
+        let chunk_count = if is_large_mesh { view.have.count() } else { 0 };
+        Some((
+            neighbor.upload_parts,
+            !neighbor.is_remote_zone,
+            chunk_count,
+            neighbor.last_upload,
+            node,
+        ))
     });
-    let mut free: Vec<(u32, bool, u32, u64, NodeId)> = free.collect();
-    free.sort_unstable();
-    for (.., node) in free {
-        let (Some(link), Some(view)) = (links.get(&node), object.views.get_mut(&node)) else {
+    let mut free_receivers: Vec<(u32, bool, u32, u64, NodeId)> = free_receivers.collect();
+    free_receivers.sort_unstable();
+    for (.., node) in free_receivers {
+        let (Some(neighbor), Some(view)) = (neighbors.get(&node), object.views.get_mut(&node))
+        else {
             continue;
         };
-        let in_flight = |index: u32| uploads.contains(&(node, id, index));
+        let in_flight = |index: u32| uploads.contains(&(node, object_id, index));
         let len_of = |index: u32| object.chunks.get(index as usize).map_or(0, |chunk| chunk.len);
-        if let Some(index) = next_chunk_for(view, link, in_flight, len_of) {
+        if let Some(index) = next_chunk_for(view, neighbor, in_flight, len_of) {
             return Some((node, index));
         }
     }
@@ -282,7 +333,7 @@ fn next_queued_upload(
 /// that the receiver got from elsewhere.
 fn next_chunk_for(
     view: &mut NeighborView,
-    link: &SwarmNeighbor,
+    neighbor: &SwarmNeighbor,
     in_flight: impl Fn(u32) -> bool,
     len_of: impl Fn(u32) -> u32,
 ) -> Option<u32> {
@@ -297,7 +348,7 @@ fn next_chunk_for(
         // Later chunks wait too, because the oldest promise is the first to time out at the
         // receiver.
         if needed
-            && (!link.has_credit_for(len_of(index)) || view.failed_pushes >= FAILED_PUSHES_MAX)
+            && (!neighbor.has_credit_for(len_of(index)) || view.failed_pushes >= FAILED_PUSHES_MAX)
         {
             return None;
         }

@@ -51,44 +51,44 @@ pub(super) struct Uploads {
     /// Start of each upload, and the parts that it takes.
     running: BTreeMap<UploadKey, (Instant, u32)>,
     /// Sum of these parts.
-    parts: u32,
+    occupied_parts: u32,
     /// Parts by start time, so that each event can find the stalled uploads quickly among hundreds
     /// of small files.
-    by_start: BTreeMap<Instant, u32>,
+    parts_by_start_time: BTreeMap<Instant, u32>,
     typical_duration: Duration,
-    ended: u32,
+    ended_count: u32,
 }
 
 impl Uploads {
     pub fn new() -> Self {
         Self {
             running: BTreeMap::new(),
-            parts: 0,
-            by_start: BTreeMap::new(),
+            occupied_parts: 0,
+            parts_by_start_time: BTreeMap::new(),
             typical_duration: TYPICAL_DURATION_INITIAL,
-            ended: 0,
+            ended_count: 0,
         }
     }
 
     /// Returns whether another upload may start.
     pub fn has_slot(&self, now: Instant) -> bool {
-        let limit = UPLOADS_MAX.min(UPLOADS_INITIAL + self.ended / 2) * SLOT_PARTS;
-        if self.parts < limit {
+        let limit = UPLOADS_MAX.min(UPLOADS_INITIAL + self.ended_count / 2) * SLOT_PARTS;
+        if self.occupied_parts < limit {
             return true;
         }
         let stall_time = (self.typical_duration * STALL_FACTOR).max(STALL_DURATION_MIN);
         let stalled = self
-            .by_start
+            .parts_by_start_time
             .iter()
             .take_while(|(started_at, _)| now.since(**started_at) >= stall_time);
-        let active = self.parts - stalled.map(|(_, parts)| parts).sum::<u32>();
-        active < limit && self.parts < UPLOADS_HARD_MAX * SLOT_PARTS
+        let active_parts = self.occupied_parts - stalled.map(|(_, parts)| parts).sum::<u32>();
+        active_parts < limit && self.occupied_parts < UPLOADS_HARD_MAX * SLOT_PARTS
     }
 
     pub fn start(&mut self, now: Instant, key: UploadKey, parts: u32) {
         self.running.insert(key, (now, parts));
-        self.parts += parts;
-        *self.by_start.entry(now).or_default() += parts;
+        self.occupied_parts += parts;
+        *self.parts_by_start_time.entry(now).or_default() += parts;
     }
 
     pub fn contains(&self, key: &UploadKey) -> bool {
@@ -110,11 +110,15 @@ impl Uploads {
 
     fn remove(&mut self, key: &UploadKey) -> Option<(Instant, u32)> {
         let (started_at, parts) = self.running.remove(key)?;
-        self.parts -= parts;
-        if let Some(left @ 1..) = self.by_start.remove(&started_at).map(|all| all - parts) {
-            self.by_start.insert(started_at, left);
+        self.occupied_parts -= parts;
+        if let Some(remaining_parts @ 1..) = self
+            .parts_by_start_time
+            .remove(&started_at)
+            .map(|parts_at_start_time| parts_at_start_time - parts)
+        {
+            self.parts_by_start_time.insert(started_at, remaining_parts);
         }
-        self.ended = self.ended.saturating_add(1);
+        self.ended_count = self.ended_count.saturating_add(1);
         Some((started_at, parts))
     }
 
@@ -127,8 +131,8 @@ impl Uploads {
     }
 
     /// Returns the parts of slots that are taken.
-    pub fn parts(&self) -> u32 {
-        self.parts
+    pub fn occupied_parts(&self) -> u32 {
+        self.occupied_parts
     }
 }
 

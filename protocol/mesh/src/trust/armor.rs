@@ -21,20 +21,25 @@ pub(super) fn encode(prefix: &str, mut bytes: Vec<u8>) -> String {
     format!("{prefix}{}", BASE64URL_NOPAD.encode(&bytes))
 }
 
-/// Decodes a text with at most `max` characters after its prefix. Surrounding white space and a
-/// byte order mark are ignored.
-pub(super) fn decode(prefix: &str, text: &str, max: usize) -> Result<Vec<u8>, ArmorError> {
+/// Decodes a text with at most `text_bytes_max` characters after its prefix. Surrounding white
+/// space and a byte order mark are ignored.
+pub(super) fn decode(
+    prefix: &str,
+    text: &str,
+    text_bytes_max: usize,
+) -> Result<Vec<u8>, ArmorError> {
     let text = text
         .trim_start_matches('\u{feff}')
         .trim()
         .strip_prefix(prefix)
         .ok_or(ArmorError::Prefix)?;
-    if text.len() > max {
+    if text.len() > text_bytes_max {
         return Err(ArmorError::Damaged);
     }
     let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| ArmorError::Damaged)?;
-    let (body, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(ArmorError::Damaged)?;
-    (checksum(body) == *sum).then(|| body.to_vec()).ok_or(ArmorError::Damaged)
+    let (body, stored_checksum) =
+        bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(ArmorError::Damaged)?;
+    (checksum(body) == *stored_checksum).then(|| body.to_vec()).ok_or(ArmorError::Damaged)
 }
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {

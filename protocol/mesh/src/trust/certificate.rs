@@ -20,7 +20,8 @@ pub struct TokenGrant {
     /// admission.
     pub expires: UnixTime,
     /// Maximum number of nodes that the token may admit.
-    pub uses: u32,
+    #[serde(rename = "uses")]
+    pub uses_max: u32,
     /// Role that the admitted nodes get.
     pub role: MemberRole,
     /// Groups in which the admitted nodes may take part.

@@ -1,4 +1,7 @@
 //! Verification of a node's certificate: root → token → node.
+//!
+//! The root key signs a grant, which states what a join token allows. The token signs the node's
+//! key.
 
 use crate::trust::certificate::{MemberRole, NodeCertificate, SignedGrant, TokenGrant};
 use crate::trust::format_v1::GrantV1;
@@ -162,7 +165,7 @@ mod tests {
             mesh: mesh(),
             token,
             expires: UnixTime(1_800_000_000),
-            uses: 3,
+            uses_max: 3,
             role,
             rights: ServerRights::all(),
         }
@@ -180,7 +183,7 @@ mod tests {
         let cert = certificate(&expected, MemberRole::Member);
         assert_eq!(verify(mesh(), &cert), Ok(expected));
         let founded = founder_certificate(&root(), [9; 32], NodeId([3; 32]));
-        assert_eq!(verify(mesh(), &founded).map(|grant| grant.uses), Ok(1));
+        assert_eq!(verify(mesh(), &founded).map(|grant| grant.uses_max), Ok(1));
     }
 
     #[test]
@@ -212,7 +215,7 @@ mod tests {
     #[test]
     fn certificate_with_a_swapped_grant_is_rejected() {
         let mut cert = certificate(&grant(MemberRole::Member), MemberRole::Member);
-        let better = codec::encode(&TokenGrant { uses: 1000, ..grant(MemberRole::Member) });
+        let better = codec::encode(&TokenGrant { uses_max: 1000, ..grant(MemberRole::Member) });
         cert.by_root = root().sign(SignaturePurpose::Grant, &better);
         cert.grant = better;
         assert_eq!(verify(mesh(), &cert), Err(ChainError::ForgedNode));

@@ -113,8 +113,8 @@ impl Rights {
 
     /// Returns whether the key may deploy releases of a service to a group.
     pub fn may_deploy(&self, service: &ServiceName, group: &GroupName) -> bool {
-        let only_deploys = self.deployments.contains(group) && self.services.contains(service);
-        only_deploys || self.groups.contains(group)
+        let has_deploy_right = self.deployments.contains(group) && self.services.contains(service);
+        has_deploy_right || self.groups.contains(group)
     }
 }
 
@@ -150,8 +150,8 @@ impl<T: Ord> Scope<T> {
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Only(mut names), Self::Only(more)) => {
-                names.extend(more);
+            (Self::Only(mut names), Self::Only(other_names)) => {
+                names.extend(other_names);
                 Self::Only(names)
             }
             _ => Self::All,
@@ -249,14 +249,14 @@ impl KnownCredentials {
     /// Adds a verified credential, unless a newer one of the same key is known. Returns whether it
     /// is the newest one now. Beyond [`CREDENTIALS_MAX`] keys, no new key is added.
     pub fn add(&mut self, credential: Credential) -> bool {
-        let known = self.0.get(&credential.key);
-        let has_room = known.is_some() || self.0.len() < CREDENTIALS_MAX;
-        let is_newest = known.is_none_or(|known| known.serial < credential.serial);
+        let known_credential = self.0.get(&credential.key);
+        let has_room = known_credential.is_some() || self.0.len() < CREDENTIALS_MAX;
+        let is_newest = known_credential.is_none_or(|known| known.serial < credential.serial);
         if has_room && is_newest {
             self.0.insert(credential.key, credential);
             return true;
         }
-        known == Some(&credential)
+        known_credential == Some(&credential)
     }
 
     /// Returns the newer of `credential` and the known credential for the same key.
@@ -280,7 +280,7 @@ impl KnownCredentials {
 #[derive(Clone, Debug)]
 pub struct Signer {
     key: SecretKey,
-    signed: SignedCredential,
+    signed_credential: SignedCredential,
     credential: Credential,
 }
 
@@ -321,7 +321,7 @@ impl Signer {
     ) -> Self {
         let (mesh, id) = (MeshId(root.public()), KeyId(key.public()));
         let credential = Credential { mesh, key: id, name, serial: 1, expires, rights };
-        Self { key, signed: SignedCredential::issue(root, &credential), credential }
+        Self { key, signed_credential: SignedCredential::issue(root, &credential), credential }
     }
 
     pub(crate) fn key(&self) -> &SecretKey {
@@ -350,7 +350,7 @@ impl Signer {
 
     /// Returns the credential as the root key has signed it.
     pub fn signed_credential(&self) -> &SignedCredential {
-        &self.signed
+        &self.signed_credential
     }
 
     pub fn credential(&self) -> &Credential {
@@ -360,7 +360,7 @@ impl Signer {
     /// Returns the secret text, from which the signer can be read again. Whoever has it has all
     /// rights of the key.
     pub fn to_secret_text(&self) -> String {
-        let body = SignerBody { seed: self.key.seed(), credential: self.signed.clone() };
+        let body = SignerBody { seed: self.key.seed(), credential: self.signed_credential.clone() };
         armor::encode(PREFIX, codec::encode(&body))
     }
 }
@@ -380,8 +380,10 @@ impl FromStr for Signer {
         // verifies the credential against its own mesh.
         let mesh = codec::decode::<Credential>(&signed.bytes)?.mesh;
         let credential = signed.verify(mesh).map_err(|_| SignerError::Forged)?;
-        let matches = credential.key == KeyId(key.public());
-        matches.then_some(Self { key, signed, credential }).ok_or(SignerError::Forged)
+        let belongs_to_key = credential.key == KeyId(key.public());
+        belongs_to_key
+            .then_some(Self { key, signed_credential: signed, credential })
+            .ok_or(SignerError::Forged)
     }
 }
 
@@ -420,14 +422,14 @@ impl fmt::Display for Rights {
             Scope::All => "their deployment to all groups".to_owned(),
             only => format!("their deployment to {only}"),
         };
-        let orders = match &self.groups {
+        let commands = match &self.groups {
             Scope::All => "orders about all groups and servers".to_owned(),
             only => format!("orders about {only}"),
         };
         let parts = [
             (releases, self.services.is_empty()),
             (deployments, self.deployments.is_empty()),
-            (orders, self.groups.is_empty()),
+            (commands, self.groups.is_empty()),
         ];
         let parts = parts.into_iter().filter(|(_, is_empty)| !is_empty).map(|(part, _)| part);
         let parts: Vec<_> = parts.collect();
@@ -523,8 +525,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_flipped_bit_is_refused(bit in 0..signer().signed.bytes.len() * 8) {
-            let mut signed = signer().signed;
+        fn any_flipped_bit_is_refused(bit in 0..signer().signed_credential.bytes.len() * 8) {
+            let mut signed = signer().signed_credential;
             signed.bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(signed.verify(mesh()).is_err());
         }

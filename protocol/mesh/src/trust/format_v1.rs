@@ -1,5 +1,5 @@
-//! Grants and tokens in format 1. A grant is signed and cannot be rewritten, so it is converted
-//! each time it is read.
+//! Grants (what a join token allows) and tokens in format 1. A grant is signed and cannot be
+//! rewritten, so it is converted each time it is read.
 
 use serde::Deserialize;
 
@@ -20,6 +20,6 @@ pub(crate) struct GrantV1(MeshId, KeyId, UnixTime, u32, MemberRole);
 
 impl From<GrantV1> for TokenGrant {
     fn from(GrantV1(mesh, token, expires, uses, role): GrantV1) -> Self {
-        Self { mesh, token, expires, uses, role, rights: ServerRights::all() }
+        Self { mesh, token, expires, uses_max: uses, role, rights: ServerRights::all() }
     }
 }

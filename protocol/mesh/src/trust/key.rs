@@ -27,7 +27,7 @@ impl fmt::Debug for Signature {
 /// valid for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignaturePurpose {
-    /// The root key signs the grant of a join token.
+    /// The root key signs the grant of a join token, which states what the token allows.
     Grant,
     /// A token signs the admission of a node.
     Admission,
@@ -48,7 +48,7 @@ pub enum SignaturePurpose {
     /// An operator's pass, with which a server may read the output of a group's service on other
     /// servers.
     OutputPass,
-    /// Portion of a release that a publisher is making.
+    /// Chunks of a large file (a portion) that are sent while their release is still being made.
     Portion,
     /// Call to the server that builds for a key.
     BuildCall,
@@ -117,23 +117,23 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// Verifies that `public` signed `bytes` for this purpose. The check is strict, so that all nodes
-/// agree: it rejects weak keys, and encodings that only some libraries accept.
+/// Verifies that `public_key` signed `bytes` for this purpose. The check is strict, so that all
+/// nodes agree: it rejects weak keys, and encodings that only some libraries accept.
 ///
 /// # Errors
 /// [`BadSignature`], also if the key or the signature is malformed.
 pub fn verify(
-    public: &[u8; 32],
+    public_key: &[u8; 32],
     purpose: SignaturePurpose,
     bytes: &[u8],
     signature: &Signature,
 ) -> Result<(), BadSignature> {
     let message = purpose.message(bytes);
-    let cache_key = CacheKey::new(public, &signature.0, &message);
+    let cache_key = CacheKey::new(public_key, &signature.0, &message);
     if cache_key.is_cached() {
         return Ok(());
     }
-    let key = VerifyingKey::from_bytes(public).map_err(|_| BadSignature)?;
+    let key = VerifyingKey::from_bytes(public_key).map_err(|_| BadSignature)?;
     let signature = ed25519_dalek::Signature::from_slice(&signature.0).map_err(|_| BadSignature)?;
     key.verify_strict(&message, &signature).map_err(|_| BadSignature)?;
     cache_key.mark_valid();
@@ -150,13 +150,13 @@ mod tests {
         let signature = key.sign(SignaturePurpose::Grant, b"x");
         assert_eq!(verify(&key.public(), SignaturePurpose::Grant, b"x", &signature), Ok(()));
         let other = SecretKey::from_seed([2; 32]).public();
-        for (public, purpose, bytes) in [
+        for (public_key, purpose, bytes) in [
             (key.public(), SignaturePurpose::Release, b"x"),
             (key.public(), SignaturePurpose::Admission, b"x"),
             (key.public(), SignaturePurpose::Grant, b"y"),
             (other, SignaturePurpose::Grant, b"x"),
         ] {
-            assert_eq!(verify(&public, purpose, bytes, &signature), Err(BadSignature));
+            assert_eq!(verify(&public_key, purpose, bytes, &signature), Err(BadSignature));
         }
     }
 

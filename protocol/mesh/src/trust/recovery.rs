@@ -35,8 +35,8 @@ pub fn to_text(key: &SecretKey) -> String {
     let seed = key.seed();
     let letters = BASE32.encode(&[seed.as_slice(), &checksum(&seed)].concat());
     let mut text = String::with_capacity(LETTERS + LETTERS / GROUP_LETTERS);
-    for (n, letter) in letters.chars().enumerate() {
-        if n > 0 && n % GROUP_LETTERS == 0 {
+    for (position, letter) in letters.chars().enumerate() {
+        if position > 0 && position % GROUP_LETTERS == 0 {
             text.push('-');
         }
         text.push(letter);
@@ -49,17 +49,17 @@ pub fn to_text(key: &SecretKey) -> String {
 pub fn from_text(text: &str) -> Result<SecretKey, RecoveryError> {
     let letters: Vec<char> =
         text.chars().filter(|c| !c.is_whitespace() && *c != '-').map(normalize_letter).collect();
-    if let Some(n) = letters.iter().position(|c| !matches!(c, 'A'..='Z' | '2'..='7')) {
-        let letter = letters.get(n).copied().unwrap_or_default();
-        return Err(RecoveryError::Letter { letter, group: n / GROUP_LETTERS + 1 });
+    if let Some(position) = letters.iter().position(|c| !matches!(c, 'A'..='Z' | '2'..='7')) {
+        let letter = letters.get(position).copied().unwrap_or_default();
+        return Err(RecoveryError::Letter { letter, group: position / GROUP_LETTERS + 1 });
     }
     let letters: String = letters.into_iter().collect();
     if letters.len() != LETTERS {
         return Err(RecoveryError::Length(letters.len()));
     }
     let bytes = BASE32.decode(letters.as_bytes()).map_err(|_| RecoveryError::Checksum)?;
-    let (seed, sum) = bytes.split_first_chunk::<32>().ok_or(RecoveryError::Checksum)?;
-    if checksum(seed) != sum {
+    let (seed, stored_checksum) = bytes.split_first_chunk::<32>().ok_or(RecoveryError::Checksum)?;
+    if checksum(seed) != stored_checksum {
         return Err(RecoveryError::Checksum);
     }
     Ok(SecretKey::from_seed(*seed))
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn golden_text() {
-        let key = SecretKey::from_seed(core::array::from_fn(|n| n as u8));
+        let key = SecretKey::from_seed(core::array::from_fn(|position| position as u8));
         assert_eq!(
             to_text(&key),
             "AAAQ-EAYE-AUDA-OCAJ-BIFQ-YDIO-B4IB-CEQT-CQKR-MFYY-DENB-WHA5-DYPZ-JCVX"

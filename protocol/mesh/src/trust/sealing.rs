@@ -1,4 +1,5 @@
-//! Encryption to an Ed25519 key, by HPKE (RFC 9180) with X25519, HKDF-SHA256 and ChaCha20-Poly1305.
+//! Sealing: encryption to an Ed25519 key, by HPKE (RFC 9180) with X25519, HKDF-SHA256 and
+//! ChaCha20-Poly1305.
 //!
 //! The key is converted to X25519, as `age` does with ssh keys. So every node and every recovery
 //! key can receive secrets.
@@ -22,28 +23,31 @@ pub const OVERHEAD_BYTES: usize = 32 + 16;
 pub struct SealedBox(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
 impl SealedBox {
-    /// Encrypts `text` to the key `public`, for one `context`. Returns `None` if `public` is not a
-    /// valid key.
+    /// Encrypts the plaintext to the public key, for one `context`. Returns `None` if the key is
+    /// not valid.
     ///
     /// The protocol crates have no cryptographic random generator. So the ephemeral key is derived
     /// from the secret `entropy` and from all other inputs.
     pub fn new(
-        public: &[u8; 32],
+        public_key: &[u8; 32],
         context: &[u8],
-        text: &[u8],
+        plaintext: &[u8],
         entropy: &SecretKey,
     ) -> Option<Self> {
-        let public = VerifyingKey::from_bytes(public).ok()?.to_montgomery().to_bytes();
-        let mut seed = blake3::Hasher::new_derive_key("baton v1 ephemeral key of a sealed text");
-        for part in [&entropy.seed()[..], &public, blake3::hash(context).as_bytes(), text] {
-            seed.update(part);
+        let public_key = VerifyingKey::from_bytes(public_key).ok()?.to_montgomery().to_bytes();
+        let mut seed_hasher =
+            blake3::Hasher::new_derive_key("baton v1 ephemeral key of a sealed text");
+        for part in [&entropy.seed()[..], &public_key, blake3::hash(context).as_bytes(), plaintext]
+        {
+            seed_hasher.update(part);
         }
-        let mut rng = ChaCha20Rng::from_seed(*seed.finalize().as_bytes());
-        let public = <X25519HkdfSha256 as Kem>::PublicKey::from_bytes(&public).ok()?;
+        let mut rng = ChaCha20Rng::from_seed(*seed_hasher.finalize().as_bytes());
+        let public_key = <X25519HkdfSha256 as Kem>::PublicKey::from_bytes(&public_key).ok()?;
         let seal =
             hpke::single_shot_seal_with_rng::<ChaCha20Poly1305, HkdfSha256, X25519HkdfSha256>;
-        let (key, text) = seal(&OpModeS::Base, &public, context, text, &[], &mut rng).ok()?;
-        Some(Self([key.to_bytes().as_slice(), &text].concat()))
+        let (ephemeral_key, ciphertext) =
+            seal(&OpModeS::Base, &public_key, context, plaintext, &[], &mut rng).ok()?;
+        Some(Self([ephemeral_key.to_bytes().as_slice(), &ciphertext].concat()))
     }
 
     /// Returns the plaintext, or `None` if the box was sealed to another key or for another
@@ -51,10 +55,11 @@ impl SealedBox {
     pub fn open(&self, key: &SecretKey, context: &[u8]) -> Option<Vec<u8>> {
         let secret = SigningKey::from_bytes(&key.seed()).to_scalar_bytes();
         let secret = <X25519HkdfSha256 as Kem>::PrivateKey::from_bytes(&secret).ok()?;
-        let (sender, text) = self.0.split_at_checked(32)?;
-        let sender = <X25519HkdfSha256 as Kem>::EncappedKey::from_bytes(sender).ok()?;
+        let (ephemeral_key, ciphertext) = self.0.split_at_checked(32)?;
+        let ephemeral_key =
+            <X25519HkdfSha256 as Kem>::EncappedKey::from_bytes(ephemeral_key).ok()?;
         let open = hpke::single_shot_open::<ChaCha20Poly1305, HkdfSha256, X25519HkdfSha256>;
-        open(&OpModeR::Base, &secret, &sender, context, text, &[]).ok()
+        open(&OpModeR::Base, &secret, &ephemeral_key, context, ciphertext, &[]).ok()
     }
 }
 

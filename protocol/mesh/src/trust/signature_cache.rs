@@ -14,34 +14,36 @@ pub(super) struct CacheKey([u8; 32]);
 
 #[derive(Debug, Default)]
 struct SignatureCache {
-    new: BTreeSet<CacheKey>,
-    old: BTreeSet<CacheKey>,
+    current_generation: BTreeSet<CacheKey>,
+    previous_generation: BTreeSet<CacheKey>,
 }
 
 thread_local! {
-    static PASSED: RefCell<SignatureCache> = RefCell::default();
+    static VERIFIED_SIGNATURES: RefCell<SignatureCache> = RefCell::default();
 }
 
 impl CacheKey {
-    pub(super) fn new(public: &[u8; 32], signature: &[u8], message: &[u8]) -> Self {
+    pub(super) fn new(public_key: &[u8; 32], signature: &[u8], message: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
         // The length separates the signature from the message, so that no bytes can move from one
         // to the other.
-        hasher.update(public).update(&(signature.len() as u64).to_le_bytes());
+        hasher.update(public_key).update(&(signature.len() as u64).to_le_bytes());
         Self(*hasher.update(signature).update(message).finalize().as_bytes())
     }
 
     /// Returns whether the same signature was recently verified as valid.
     pub(super) fn is_cached(&self) -> bool {
-        PASSED.with_borrow(|cache| cache.new.contains(self) || cache.old.contains(self))
+        VERIFIED_SIGNATURES.with_borrow(|cache| {
+            cache.current_generation.contains(self) || cache.previous_generation.contains(self)
+        })
     }
 
     pub(super) fn mark_valid(self) {
-        PASSED.with_borrow_mut(|cache| {
-            if cache.new.len() >= CACHE_ENTRIES_MAX / 2 {
-                cache.old = core::mem::take(&mut cache.new);
+        VERIFIED_SIGNATURES.with_borrow_mut(|cache| {
+            if cache.current_generation.len() >= CACHE_ENTRIES_MAX / 2 {
+                cache.previous_generation = core::mem::take(&mut cache.current_generation);
             }
-            cache.new.insert(self);
+            cache.current_generation.insert(self);
         });
     }
 }

@@ -28,9 +28,11 @@ pub struct Takeover {
     pub voter: NodeId,
     /// Log index at which the voter continues. All servers with an older state trust only this
     /// voter.
-    pub at: LogIndex,
+    #[serde(rename = "at")]
+    pub start_index: LogIndex,
     /// Servers that an admin has declared to be off. They are removed from the mesh.
-    pub lost: BTreeSet<NodeId>,
+    #[serde(rename = "lost")]
+    pub lost_servers: BTreeSet<NodeId>,
 }
 
 /// Takeover as the root key has signed it.
@@ -90,7 +92,8 @@ mod tests {
         let (root, other) = (SecretKey::from_seed([1; 32]), SecretKey::from_seed([2; 32]));
         let mesh = MeshId(root.public());
         let lost = [NodeId([8; 32])].into();
-        let takeover = Takeover { mesh, voter: NodeId([7; 32]), at: LogIndex(5), lost };
+        let takeover =
+            Takeover { mesh, voter: NodeId([7; 32]), start_index: LogIndex(5), lost_servers: lost };
         assert_eq!(SignedTakeover::issue(&root, &takeover).verify(mesh), Ok(takeover.clone()));
         let forged = SignedTakeover::issue(&other, &takeover);
         assert_eq!(forged.verify(mesh), Err(TakeoverError::Forged(BadSignature)));

@@ -1,4 +1,7 @@
 //! Join tokens: one line of text that admits new servers to a mesh.
+//!
+//! A token holds a secret key and a grant: the statement of what the token allows, which the mesh's
+//! root key has signed.
 
 use core::fmt;
 use core::str::FromStr;
@@ -111,15 +114,15 @@ pub struct KnownVoters {
 
 impl KnownVoters {
     /// Returns whether these voters are newer than the state of a node that has applied the log up
-    /// to `applied`.
-    pub fn are_newer_than(&self, applied: LogIndex) -> bool {
-        applied < self.as_of
+    /// to `applied_index`.
+    pub fn are_newer_than(&self, applied_index: LogIndex) -> bool {
+        applied_index < self.as_of
     }
 
-    /// Returns whether a node that has applied the log up to `applied` must trust `node` as a
+    /// Returns whether a node that has applied the log up to `applied_index` must trust `node` as a
     /// voter.
-    pub fn vouch_for(&self, node: NodeId, applied: LogIndex) -> bool {
-        self.are_newer_than(applied) && self.nodes.contains(&node)
+    pub fn vouch_for(&self, node: NodeId, applied_index: LogIndex) -> bool {
+        self.are_newer_than(applied_index) && self.nodes.contains(&node)
     }
 }
 
@@ -129,7 +132,7 @@ pub struct TokenTerms {
     /// Time after which the token admits nobody.
     pub expires: UnixTime,
     /// Maximum number of nodes that the token may admit.
-    pub uses: u32,
+    pub uses_max: u32,
     /// Role that the admitted nodes get.
     pub role: MemberRole,
     /// Groups in which the admitted nodes may take part.
@@ -156,14 +159,15 @@ impl JoinToken {
         terms: TokenTerms,
         mut contacts: MeshContacts,
     ) -> Self {
-        let TokenTerms { expires, uses, role, rights } = terms;
+        let TokenTerms { expires, uses_max: uses, role, rights } = terms;
         contacts.voters.nodes.truncate(TOKEN_VOTERS_MAX);
         contacts.addresses.retain(|address| address.len() <= TOKEN_ADDRESS_BYTES_MAX);
         contacts.addresses.truncate(TOKEN_ADDRESSES_MAX);
         let mesh = MeshId(root.public());
         let secret = SecretKey::from_seed(token_secret);
         let token = KeyId(secret.public());
-        let grant = codec::encode(&TokenGrant { mesh, token, expires, uses, role, rights });
+        let grant =
+            codec::encode(&TokenGrant { mesh, token, expires, uses_max: uses, role, rights });
         let by_root = root.sign(SignaturePurpose::Grant, &grant);
         Self { mesh, mesh_name, grant, by_root, secret, contacts }
     }
@@ -231,7 +235,7 @@ pub fn founder_certificate(
         mesh: MeshId(root.public()),
         token: KeyId(secret.public()),
         expires: UnixTime(0),
-        uses: 1,
+        uses_max: 1,
         role: MemberRole::Member,
         rights: ServerRights::all(),
     });
@@ -261,8 +265,8 @@ impl FromStr for JoinToken {
             ArmorError::Prefix => TokenError::Prefix,
             ArmorError::Damaged => TokenError::Checksum,
         })?;
-        let read = codec::decode(&body);
-        Self::from_body(read.map_err(|error| match format_v1::is_token(&body) {
+        let decode_result = codec::decode(&body);
+        Self::from_body(decode_result.map_err(|error| match format_v1::is_token(&body) {
             true => TokenError::FormatV1,
             false => error.into(),
         })?)
@@ -281,7 +285,7 @@ mod tests {
         let contacts = MeshContacts { voters: voters(1), addresses };
         let terms = TokenTerms {
             expires: UnixTime(1_800_000_000),
-            uses: 3,
+            uses_max: 3,
             role,
             rights: ServerRights::all(),
         };
@@ -315,7 +319,7 @@ mod tests {
         let cert = read.certify(NodeId([3; 32]), MemberRole::Member).unwrap();
         let mesh = MeshId(SecretKey::from_seed([1; 32]).public());
         let grant = chain::verify(mesh, &cert).unwrap();
-        assert_eq!((grant.uses, grant.expires), (3, UnixTime(1_800_000_000)));
+        assert_eq!((grant.uses_max, grant.expires), (3, UnixTime(1_800_000_000)));
     }
 
     #[test]
@@ -338,7 +342,7 @@ mod tests {
     #[test]
     fn tampered_grant_is_rejected() {
         let mut grant: TokenGrant = codec::decode(&body().grant).unwrap();
-        grant.uses = 1_000;
+        grant.uses_max = 1_000;
         let tampered = text_of(&TokenBody { grant: codec::encode(&grant), ..body() });
         let forged = TokenError::Chain(ChainError::ForgedGrant);
         assert_eq!(tampered.parse::<JoinToken>().unwrap_err(), forged);
@@ -358,7 +362,7 @@ mod tests {
         let name = "x".repeat(64).parse().unwrap();
         let terms = TokenTerms {
             expires: UnixTime(u64::MAX),
-            uses: u32::MAX,
+            uses_max: u32::MAX,
             role: MemberRole::Member,
             rights: ServerRights::all(),
         };

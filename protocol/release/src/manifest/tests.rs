@@ -30,7 +30,7 @@ fn verify(entries: Vec<ManifestEntry<String>>) -> Result<Manifest, ManifestError
         params: ChunkParams::SMALL,
         service: None,
         entries,
-        needs_case: false,
+        has_case_clash: false,
     });
     UnverifiedManifest::decode(&frame)?.verify()
 }
@@ -48,7 +48,7 @@ fn sample() -> Manifest {
             interval: Duration::from_secs(1),
             timeout: Duration::from_secs(2),
             deadline: Duration::from_secs(60),
-            question: Default::default(),
+            http_options: Default::default(),
             pages: None,
             intended: Default::default(),
         },
@@ -63,11 +63,11 @@ fn sample() -> Manifest {
         assets: Vec::new(),
         workers: [].into(),
         container: None,
-        is_files: false,
+        is_files_only: false,
         writable: Vec::new(),
         has_workers_beside_files: false,
         has_runtime: false,
-        once: Vec::new(),
+        once_workers: Vec::new(),
         site: Default::default(),
         jobs: Vec::new(),
     };
@@ -89,7 +89,7 @@ fn sample() -> Manifest {
         params: ChunkParams::SMALL,
         service: Some(service),
         entries,
-        needs_case: false,
+        has_case_clash: false,
     }
     .verify()
     .unwrap()
@@ -101,14 +101,14 @@ fn header_for(manifest: &Manifest) -> Header {
         version: "1.2.3".parse().unwrap(),
         sequence: Sequence(7),
         expires: Some(UnixTime(1_900_000_000)),
-        manifest: manifest.to_frame().unwrap().1,
+        manifest_pieces: manifest.to_frame().unwrap().1,
         size_bytes: manifest.size_bytes(),
-        files: manifest.file_count(),
+        file_count: manifest.file_count(),
         ready_path: None,
         is_grpc: false,
-        has_once: false,
-        closed: Vec::new(),
-        intended: Default::default(),
+        has_once_worker: false,
+        blocked_paths: Vec::new(),
+        intended_responses: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,
@@ -158,8 +158,8 @@ fn manifest_that_does_not_match_its_header_is_rejected() {
 #[test]
 fn header_with_invalid_manifest_pieces_is_rejected() {
     let header = header_for(&sample());
-    let with = |manifest| Header { manifest, ..header.clone() }.check().is_err();
-    let piece = header.manifest[0];
+    let with = |manifest| Header { manifest_pieces: manifest, ..header.clone() }.check().is_err();
+    let piece = header.manifest_pieces[0];
     assert!(with(vec![]));
     assert!(with(vec![piece; MANIFEST_PIECES_MAX + 1]));
     assert!(with(vec![ChunkRef { len: 0, ..piece }]));
@@ -272,7 +272,7 @@ fn a_chunk_is_listed_once_where_it_first_occurs() {
 #[test]
 fn pieces_and_chunk_locations_cover_all_bytes() {
     let manifest = verify(vec![file("a", b"1"), file("b", b"2"), file("c", b"1")]).unwrap();
-    let place = |entry| ChunkLocation { entry, offset: 0 };
+    let place = |entry| ChunkLocation { entry_index: entry, offset: 0 };
     assert_eq!(manifest.chunk_locations(), [vec![place(0), place(2)], vec![place(1)]]);
     let frame = manifest.encode();
     assert_eq!(Manifest::decode(&frame).as_ref(), Ok(&manifest));

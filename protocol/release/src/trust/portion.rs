@@ -16,7 +16,7 @@ use baton_mesh::trust::key::{self, SignaturePurpose};
 pub fn verify(
     signed: &SignedPortion,
     mesh: MeshId,
-    known: &KnownCredentials,
+    known_credentials: &KnownCredentials,
     now: UnixTime,
 ) -> Option<Portion> {
     let SignedPortion { bytes, signature } = signed;
@@ -25,8 +25,9 @@ pub fn verify(
         key::verify(&credential.key.0, SignaturePurpose::Portion, bytes, &signature.by_publisher)
             .ok()?;
     }
-    let (publisher, portion) = (known.newest(&credential), codec::decode::<Portion>(bytes).ok()?);
-    release::check(publisher, &portion.service).ok()?;
+    let (publisher, portion) =
+        (known_credentials.newest(&credential), codec::decode::<Portion>(bytes).ok()?);
+    release::check_publisher(publisher, &portion.service).ok()?;
     let is_within_limits = (1..=CHUNKS_MAX).contains(&portion.chunks.len())
         && portion.chunks.iter().all(|chunk| (1..=CHUNK_BYTES_MAX).contains(&(chunk.len as usize)))
         && portion.offset.checked_add(portion.cost()).is_some();

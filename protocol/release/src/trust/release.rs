@@ -89,15 +89,15 @@ impl TrustedRelease {
     }
 }
 
-/// Checks that a publisher whose credential covers the service has signed the header. `known` may
-/// hold a newer credential that revokes the publisher. One valid signature is enough, and invalid
-/// ones are ignored.
+/// Checks that a publisher whose credential covers the service has signed the header.
+/// `known_credentials` may hold a newer credential that revokes the publisher. One valid signature
+/// is enough, and invalid ones are ignored.
 ///
 /// Sequence and expiry are checked when a rollout is created in the log.
 pub fn verify(
     signed: &SignedHeader,
     mesh: MeshId,
-    known: &KnownCredentials,
+    known_credentials: &KnownCredentials,
 ) -> Result<TrustedRelease, ReleaseError> {
     if signed.signatures.len() > SIGNATURES_MAX {
         return Err(ReleaseError::TooManySignatures(signed.signatures.len()));
@@ -111,10 +111,10 @@ pub fn verify(
         let Some(credential) = verified_credential(&signed.bytes, signature, mesh) else {
             continue;
         };
-        let publisher = known.newest(&credential);
-        match check(publisher, &header.service) {
+        let publisher = known_credentials.newest(&credential);
+        match check_publisher(publisher, &header.service) {
             Ok(()) => return Ok(TrustedRelease { header, publisher: publisher.clone() }),
-            Err(refused) => error = refused,
+            Err(rejection) => error = rejection,
         }
     }
     Err(error)
@@ -124,7 +124,7 @@ pub fn verify(
 ///
 /// # Errors
 /// The key was revoked, or is for other services.
-pub fn check(credential: &Credential, service: &ServiceName) -> Result<(), ReleaseError> {
+pub fn check_publisher(credential: &Credential, service: &ServiceName) -> Result<(), ReleaseError> {
     if credential.rights.services.contains(service) {
         return Ok(());
     }
@@ -169,14 +169,14 @@ mod tests {
             version: "1.4.0".parse().unwrap(),
             sequence: Sequence(14),
             expires: None,
-            manifest: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 65_536 }],
+            manifest_pieces: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 65_536 }],
             size_bytes: 1_000_000,
-            files: 12,
+            file_count: 12,
             ready_path: None,
             is_grpc: false,
-            has_once: false,
-            closed: Vec::new(),
-            intended: Default::default(),
+            has_once_worker: false,
+            blocked_paths: Vec::new(),
+            intended_responses: Default::default(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,

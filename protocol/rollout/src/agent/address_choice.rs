@@ -2,7 +2,7 @@
 
 use core::net::IpAddr;
 
-/// Result of trying one address at which the server has proved its key.
+/// Result of probing one address at which the server has authenticated with its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressProbe {
     /// Address that was reached.
@@ -39,15 +39,19 @@ pub fn choose(
     current: Option<usize>,
     preference: AddressPreference,
 ) -> usize {
-    let open = |probe: Option<AddressProbe>| {
+    // The tuples compare in order, so the service's port counts more than the agent's.
+    let open_ports = |probe: Option<AddressProbe>| {
         probe.map_or((false, false), |it| (it.has_service, it.has_agent))
     };
-    let ranked =
+    // `max_by_key` returns the last maximum, so reversing makes the first address win a tie.
+    let reachable_addresses =
         probes.iter().enumerate().rev().filter_map(|(index, probe)| Some((index, (*probe)?)));
-    let best = ranked.max_by_key(|(_, probe)| (open(Some(*probe)), is_private(probe.ip)));
+    let best = reachable_addresses
+        .max_by_key(|(_, probe)| (open_ports(Some(*probe)), is_private(probe.ip)));
     match (best, current) {
         (Some((index, probe)), Some(current)) => {
-            let is_better = open(Some(probe)) > open(probes.get(current).copied().flatten());
+            let is_better =
+                open_ports(Some(probe)) > open_ports(probes.get(current).copied().flatten());
             if is_better || (preference == AddressPreference::Converge && probe.has_service) {
                 index
             } else {

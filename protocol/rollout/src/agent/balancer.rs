@@ -40,7 +40,8 @@ pub struct BalancerReading {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendServer {
     /// Whether the balancer sends new requests.
-    pub sends: bool,
+    #[serde(rename = "sends")]
+    pub gets_requests: bool,
     /// Whether the balancer still sends requests from clients that a cookie pins to the server. A
     /// weight of 0 does not stop those.
     pub sticky: bool,
@@ -54,7 +55,8 @@ pub struct BackendServer {
     /// State as the balancer names it, such as `UP` or `MAINT`.
     pub state: String,
     /// Connection from the balancer to the node's agent-check.
-    pub agent: AgentCheckState,
+    #[serde(rename = "agent")]
+    pub agent_check: AgentCheckState,
     /// Requests since the balancer loaded its configuration; `None` if it only forwards TCP and
     /// sees no responses.
     #[serde(with = "Field::<4>")]
@@ -63,8 +65,8 @@ pub struct BackendServer {
     #[serde(with = "Field::<4>")]
     pub has_http_check: bool,
     /// Requests that the balancer is still receiving, and that it can pass on to no other server.
-    #[serde(with = "Field::<4>")]
-    pub waiting: u32,
+    #[serde(rename = "waiting", with = "Field::<4>")]
+    pub waiting_requests: u32,
     /// Address to which the balancer sends, if the balancer reports it.
     #[serde(with = "Field::<5>")]
     pub address: Option<SocketAddr>,
@@ -75,8 +77,8 @@ pub struct BackendServer {
     #[serde(with = "Field::<6>")]
     pub routes: Option<Vec<RouteCount>>,
     /// Requests that have waited for seconds without a response; `None` if unknown.
-    #[serde(with = "Field::<6>")]
-    pub stalled: Option<u32>,
+    #[serde(rename = "stalled", with = "Field::<6>")]
+    pub stalled_requests: Option<u32>,
 }
 
 impl BackendServer {
@@ -89,20 +91,20 @@ impl BackendServer {
     /// Returns an idle server that is in use with its full weight.
     pub fn up() -> Self {
         Self {
-            sends: true,
+            gets_requests: true,
             sticky: false,
             fails_check: false,
             weighting: Weighting::Exact(Weight::FULL),
             sessions: 0,
             state: "UP".to_owned(),
-            agent: AgentCheckState::Works,
+            agent_check: AgentCheckState::Works,
             requests: None,
             has_http_check: false,
-            waiting: 0,
+            waiting_requests: 0,
             address: None,
             failing_paths: Vec::new(),
             routes: None,
-            stalled: None,
+            stalled_requests: None,
         }
     }
 }
@@ -160,7 +162,8 @@ pub enum InstanceTraffic {
     Unread(#[serde(with = "Variant::<5>")] ()),
 }
 
-/// Traffic update from the leader to a node with a permit or with two instances.
+/// Traffic update from the leader to a node that has two instances, or a permit (the permission to
+/// take its service out of use).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrafficUpdate {
     /// Traffic from the balancers to each slot.
@@ -169,7 +172,8 @@ pub struct TrafficUpdate {
     /// later than the last one it had seen when it instructed its balancers.
     pub round: Round,
     /// Worst agent-check connection of the balancers that send.
-    pub agent: AgentCheckState,
+    #[serde(rename = "agent")]
+    pub agent_check: AgentCheckState,
 }
 
 impl TrafficUpdate {
@@ -179,14 +183,15 @@ impl TrafficUpdate {
 
     /// Returns whether no balancer sends to either slot.
     pub fn is_cut_off(self) -> bool {
-        self.traffic.iter().all(|it| matches!(it, InstanceTraffic::Nowhere { .. }))
+        self.traffic.iter().all(|traffic| matches!(traffic, InstanceTraffic::Nowhere { .. }))
     }
 }
 
-/// Counters for one instance over several balancers.
+/// Combines what several balancers report about one instance. `sending`, `not_sending` and
+/// `unknown` are numbers of balancers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServerCounters {
-    agent: AgentCheckState,
+    agent_check: AgentCheckState,
     sending: usize,
     not_sending: usize,
     sticky: bool,
@@ -203,23 +208,24 @@ impl ServerCounters {
             return;
         };
         match servers.get(name) {
-            Some(server) if server.sends => {
+            Some(server) if server.gets_requests => {
                 self.sending += 1;
-                self.agent = self.agent.max(server.agent);
+                self.agent_check = self.agent_check.max(server.agent_check);
             }
             server => {
                 self.not_sending += 1;
                 self.sticky |= server.is_some_and(|server| server.sticky);
                 let sessions = server.map_or(0, |server| server.sessions);
                 self.sessions = self.sessions.saturating_add(sessions);
-                self.waiting = self.waiting.saturating_add(server.map_or(0, |it| it.waiting));
+                self.waiting =
+                    self.waiting.saturating_add(server.map_or(0, |it| it.waiting_requests));
             }
         }
     }
 
     /// Returns the worst agent-check connection of the balancers that send.
-    pub fn agent(self) -> AgentCheckState {
-        self.agent
+    pub fn agent_check(self) -> AgentCheckState {
+        self.agent_check
     }
 
     pub fn traffic(self) -> InstanceTraffic {
@@ -248,7 +254,7 @@ mod tests {
     }
 
     fn status(sends: bool, sessions: u32) -> Option<BalancerStatus> {
-        let server = BackendServer { sends, sessions, ..BackendServer::up() };
+        let server = BackendServer { gets_requests: sends, sessions, ..BackendServer::up() };
         Some(BalancerStatus::Seen([("web1".parse().unwrap(), server)].into()))
     }
 

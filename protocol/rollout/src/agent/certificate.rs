@@ -33,11 +33,12 @@ impl Validity {
     /// the lifetime or 30 days are left. So if only a quarter is left, certbot has been failing for
     /// a while.
     pub fn urgency(self, now: UnixTime) -> Option<Urgency> {
-        let overdue = (self.until.0.saturating_sub(self.from.0) / 4).min(OVERDUE_DAYS_MAX * DAY);
+        let overdue_window_secs =
+            (self.until.0.saturating_sub(self.from.0) / 4).min(OVERDUE_DAYS_MAX * DAY);
         match self.until.0.saturating_sub(now.0) {
             0 => Some(Urgency::Expired),
-            left if left <= overdue / 3 => Some(Urgency::Ending),
-            left => (left <= overdue).then_some(Urgency::Overdue),
+            secs_left if secs_left <= overdue_window_secs / 3 => Some(Urgency::Ending),
+            secs_left => (secs_left <= overdue_window_secs).then_some(Urgency::Overdue),
         }
     }
 }
@@ -57,14 +58,16 @@ pub enum DomainTarget {
     Elsewhere,
 }
 
-/// Attempts to get a certificate. Each is stored before it begins, so that no restart escapes the
-/// authority's limits.
+/// Attempts to get a certificate. Each is stored before it begins, so that the authority's rate
+/// limits are respected across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateAttempts {
     /// Times of the latest attempts, oldest first.
-    recent: Vec<UnixTime>,
+    #[serde(rename = "recent")]
+    recent_times: Vec<UnixTime>,
     /// Number of attempts since the backoff was last reset.
-    streak: u32,
+    #[serde(rename = "streak")]
+    consecutive_attempts: u32,
 }
 
 impl CertificateAttempts {
@@ -72,29 +75,29 @@ impl CertificateAttempts {
     pub fn is_due(&self, now: UnixTime, target: DomainTarget) -> bool {
         // A clock that was set back must not put off all attempts.
         let age = |at: &UnixTime| now.0.abs_diff(at.0);
-        let pause = self.streak.checked_sub(1).map_or(0, |failures| {
+        let backoff_secs = self.consecutive_attempts.checked_sub(1).map_or(0, |failures| {
             FIRST_RETRY_SECS.saturating_mul(4_u64.saturating_pow(failures)).min(RETRY_SECS_MAX)
         });
-        let allowed = match target {
+        let attempts_allowed = match target {
             DomainTarget::Here => ATTEMPTS_PER_HOUR_MAX,
             // The remaining attempts are saved for when an admin has fixed the cause.
             DomainTarget::Unreachable => ATTEMPTS_PER_HOUR_MAX / 2,
             DomainTarget::Nowhere | DomainTarget::Elsewhere => 0,
         };
-        self.recent.iter().filter(|it| age(it) < HOUR).count() < allowed
-            && self.recent.last().is_none_or(|it| age(it) >= pause)
+        self.recent_times.iter().filter(|it| age(it) < HOUR).count() < attempts_allowed
+            && self.recent_times.last().is_none_or(|it| age(it) >= backoff_secs)
     }
 
     pub fn record(&mut self, now: UnixTime) {
-        self.recent.push(now);
-        self.recent.drain(..self.recent.len().saturating_sub(ATTEMPTS_PER_HOUR_MAX));
-        self.streak = self.streak.saturating_add(1);
+        self.recent_times.push(now);
+        self.recent_times.drain(..self.recent_times.len().saturating_sub(ATTEMPTS_PER_HOUR_MAX));
+        self.consecutive_attempts = self.consecutive_attempts.saturating_add(1);
     }
 
     /// Call this when an attempt has succeeded, an admin has requested another one, or the domain
     /// has started to point here.
     pub fn reset_backoff(&mut self) {
-        self.streak = 0;
+        self.consecutive_attempts = 0;
     }
 }
 
@@ -136,7 +139,7 @@ mod tests {
 
     #[test]
     fn renewal_is_overdue_after_certbot_should_have_run_and_before_expiry() {
-        for (days, left, expected) in [
+        for (days, secs_left, expected) in [
             (90, 22, None),
             (90, 21, Some(Urgency::Overdue)),
             (90, 7, Some(Urgency::Ending)),
@@ -147,9 +150,9 @@ mod tests {
         ] {
             let validity = Validity { from: UnixTime(0), until: UnixTime(days * DAY) };
             assert_eq!(
-                validity.urgency(UnixTime((days - left) * DAY)),
+                validity.urgency(UnixTime((days - secs_left) * DAY)),
                 expected,
-                "{left} of {days}"
+                "{secs_left} of {days}"
             );
         }
     }

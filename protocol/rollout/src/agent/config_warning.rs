@@ -12,7 +12,8 @@ pub const CONFIG_WARNINGS_MAX: usize = 100;
 /// Warning about one line of a balancer's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BalancerConfigWarning {
-    pub effect: ConfigImpact,
+    #[serde(rename = "effect")]
+    pub impact: ConfigImpact,
     /// Sentence that names the line.
     pub problem: String,
     /// Suggested edit.
@@ -28,7 +29,8 @@ pub enum ConfigImpact {
     Unused,
     /// Some requests bypass baton's upstream, and fail during a restart.
     Around,
-    /// The error guard does not see some requests.
+    /// The error guard, which compares the failure rates of two releases, does not see some
+    /// requests.
     Uncounted,
     /// The users of a canary see both versions.
     NoCookie,
@@ -50,16 +52,16 @@ impl ConfigImpact {
 
 impl BalancerConfigWarning {
     pub fn concerns(&self, group: &Group) -> bool {
-        self.effect.matters(group.stable.map(|_| !group.switches_files), group.policy.strategy)
+        self.impact.matters(group.stable.map(|_| !group.can_switch_files), group.policy.strategy)
     }
 }
 
-/// Returns the warnings that go to the leader with each report: the first one of each effect,
+/// Returns the warnings that go to the leader with each report: the first one of each impact,
 /// except `Overridden`.
 pub(super) fn for_leader(warnings: &[BalancerConfigWarning]) -> Vec<BalancerConfigWarning> {
-    let mut chosen =
-        Vec::from_iter(warnings.iter().filter(|it| it.effect != ConfigImpact::Overridden));
-    chosen.sort_by_key(|it| it.effect);
-    chosen.dedup_by_key(|it| it.effect);
-    chosen.into_iter().cloned().collect()
+    let mut selected_warnings =
+        Vec::from_iter(warnings.iter().filter(|it| it.impact != ConfigImpact::Overridden));
+    selected_warnings.sort_by_key(|it| it.impact);
+    selected_warnings.dedup_by_key(|it| it.impact);
+    selected_warnings.into_iter().cloned().collect()
 }

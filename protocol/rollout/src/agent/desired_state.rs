@@ -1,7 +1,8 @@
-//! The part of the cluster state that concerns one node: its assignments, its permits and the
+//! The part of the cluster state that concerns one node: its assignments (one for each of its
+//! groups), its permits (permissions to take a service out of use or to run a task) and the
 //! releases that it needs.
 //!
-//! The agent sees the replicated log only through this view.
+//! The agent sees the replicated log only through [`DesiredState`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,10 +27,11 @@ use baton_mesh::signed_header::SignedHeader;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredState {
-    /// Last confirmed incarnation of the node; `None` while it is not a member.
+    /// Last incarnation (run of the daemon) that the log has confirmed for the node; `None` while
+    /// it is not a member.
     pub incarnation: Option<Incarnation>,
     /// Releases that belong only to removed groups.
-    pub abandoned: Vec<ReleaseId>,
+    pub abandoned_releases: Vec<ReleaseId>,
     /// Feature level of the mesh.
     pub level: Level,
     /// Assignment of the node in each of its groups.
@@ -39,23 +41,23 @@ pub struct DesiredState {
     /// Open permit for a task that the node runs.
     pub task: Option<HeldTask>,
     /// Runs of jobs that the leader has given to the node.
-    pub runs: BTreeMap<RunId, OpenRun>,
+    pub job_runs: BTreeMap<RunId, OpenRun>,
     /// Latest job runs on this node that the log records as interrupted.
-    pub interrupted: BTreeSet<RunId>,
+    pub interrupted_runs: BTreeSet<RunId>,
     /// Removed groups whose services the node must stop.
-    pub removed: BTreeSet<GroupName>,
+    pub removed_groups: BTreeSet<GroupName>,
     /// Release history of each group of the node. The newest releases of these services are fetched
     /// in advance.
     pub histories: BTreeMap<GroupName, ReleaseHistory>,
     /// Releases that the node's groups run, roll out or may roll back to.
-    pub required: BTreeMap<ReleaseId, SignedHeader>,
+    pub required_releases: BTreeMap<ReleaseId, SignedHeader>,
     /// Releases that predate this log. The node keeps those that it has, and gives them their new
     /// signatures.
-    pub inherited: BTreeMap<ReleaseId, SignedHeader>,
+    pub inherited_releases: BTreeMap<ReleaseId, SignedHeader>,
     /// Stages whose gates are to be measured, if the node can measure any.
-    pub gated: GatedStages,
+    pub gated_stages: GatedStages,
     /// Limits for the workers of each group.
-    pub workers: WorkerLimitsByGroup,
+    pub worker_limits: WorkerLimitsByGroup,
 }
 
 impl DesiredState {
@@ -64,7 +66,7 @@ impl DesiredState {
         let incarnation = cluster.members().get(&node).map(|it| it.incarnation);
         let maintenance = cluster.permit_of(node).and_then(|permit| {
             let is_upgrade = permit.maintenance()?.is_upgrade();
-            let Maintenance { state, ill_in, .. } = permit.maintenance()?.clone();
+            let Maintenance { state, unhealthy_in: ill_in, .. } = permit.maintenance()?.clone();
             Some(HeldMaintenance {
                 permit: permit.id,
                 phase: permit.phase,
@@ -78,28 +80,32 @@ impl DesiredState {
         });
         let mut desired =
             Self { incarnation, level: cluster.level(), maintenance, ..Self::default() };
-        desired.runs = cluster.open_runs().filter(|(_, run)| run.node == node).collect_map();
-        let of_runs = desired.runs.values().map(|run| run.release);
-        let in_use = of_runs.chain(task.as_ref().map(|task| task.run.release));
-        let signed = |id| Some((id, cluster.releases().get(&id)?.signed.clone()));
-        desired.required = in_use.filter_map(signed).collect_map();
-        let removed = cluster.pending_group_removals().filter(|(_, left)| left.contains(&node));
-        desired.removed = removed.map(|(name, _)| name.clone()).collect_set();
-        desired.abandoned = cluster.abandoned().to_vec();
+        desired.job_runs = cluster.open_runs().filter(|(_, run)| run.node == node).collect_map();
+        let job_releases = desired.job_runs.values().map(|run| run.release);
+        let releases_in_use = job_releases.chain(task.as_ref().map(|task| task.run.release));
+        let with_header = |id| Some((id, cluster.releases().get(&id)?.signed.clone()));
+        desired.required_releases = releases_in_use.filter_map(with_header).collect_map();
+        let pending_removals = cluster
+            .pending_group_removals()
+            .filter(|(_, uncleared_nodes)| uncleared_nodes.contains(&node));
+        desired.removed_groups = pending_removals.map(|(name, _)| name.clone()).collect_set();
+        desired.abandoned_releases = cluster.abandoned_releases().to_vec();
         desired.task = task;
-        desired.inherited =
-            cluster.inherited().map(|(id, it)| (id, it.signed.clone())).collect_map();
-        desired.workers = desired
-            .removed
+        desired.inherited_releases =
+            cluster.inherited_releases().map(|(id, it)| (id, it.signed.clone())).collect_map();
+        desired.worker_limits = desired
+            .removed_groups
             .iter()
             .map(|name| (name.clone(), WorkerLimits::default()))
             .collect_map();
         for (name, group) in cluster.groups() {
             desired
-                .workers
-                .extend(WorkerLimits::for_node(group, node).map(|order| (name.clone(), order)));
-            for job in group.timetable.jobs.values() {
-                desired.interrupted.extend(job.interrupted_on(node).map(|due| job.id(name, due)));
+                .worker_limits
+                .extend(WorkerLimits::for_node(group, node).map(|limits| (name.clone(), limits)));
+            for job in group.job_schedule.jobs.values() {
+                desired
+                    .interrupted_runs
+                    .extend(job.interrupted_on(node).map(|due| job.id(name, due)));
             }
             if let Some(member) = group.members.get(&node) {
                 desired.add_group(cluster, (name, group), (node, member));
@@ -111,16 +117,16 @@ impl DesiredState {
     /// Returns the releases that the node is about to start, each with its permit. A new member
     /// needs no permit, and a member that waits in a rollout has none yet.
     pub(super) fn pending_starts(&self) -> BTreeSet<(Option<PermitId>, ReleaseId)> {
-        let start = |assignment: &Assignment| match &assignment.held {
+        let pending_start = |assignment: &Assignment| match &assignment.held_permit {
             Some(held) => Some((Some(held.id), held.release)),
             None => assignment
-                .installable
+                .installable_release
                 .filter(|_| assignment.member_state == MemberState::New)
-                .or(assignment.upcoming)
+                .or(assignment.upcoming_release)
                 .map(|it| (None, it)),
         };
         let task = self.task.as_ref().map(|task| (Some(task.permit), task.run.release));
-        self.assignments.values().filter_map(start).chain(task).collect_set()
+        self.assignments.values().filter_map(pending_start).chain(task).collect_set()
     }
 
     fn add_group(
@@ -130,45 +136,50 @@ impl DesiredState {
         (node, member): (NodeId, &GroupMember),
     ) {
         let permit = cluster.permit_in(name, node);
-        let held = permit.and_then(|permit| Some((permit, permit.step()?)));
-        let held = held.filter(|(_, step)| step.group == *name);
+        let permit_and_step = permit.and_then(|permit| Some((permit, permit.step()?)));
+        let permit_and_step = permit_and_step.filter(|(_, step)| step.group == *name);
         let assignment = Assignment {
-            member_state: member.standing,
-            installable: group.installable(),
+            member_state: member.state,
+            installable_release: group.installable_release(),
             catch_up_release: cluster.desired_release(name, node),
-            target: group.active().and_then(Rollout::target),
-            upcoming: upcoming_release(cluster, (name, group), member)
-                .filter(|_| held.is_none() && permit.is_none_or(|own| own.task().is_none())),
+            target: group.active_rollout().and_then(Rollout::target),
+            upcoming_release: upcoming_release(cluster, (name, group), member).filter(|_| {
+                permit_and_step.is_none()
+                    && permit.is_none_or(|open_permit| open_permit.task().is_none())
+            }),
             last_rollout: group.last_rollout(),
             min_healthy: cluster.min_healthy(group),
             is_rollback: cluster.uses_rollback_rule(group),
             shares_failures: cluster.level() >= Level::FOURTH && group.members.len() > 1,
             is_last_server: is_last_server(cluster, group, node),
-            attempt: group.active().map(|active| (active.id, active.resumed)),
-            held: held.map(|(permit, step)| held_permit(group, permit, step)),
-            watched: group.is_watched(),
+            attempt: group.active_rollout().map(|active| (active.id, active.resume_count)),
+            held_permit: permit_and_step.map(|(permit, step)| held_permit(group, permit, step)),
+            is_watched: group.is_watched(),
             has_external_balancer: group.external_balancer().is_some(),
             is_retry: group.is_retrying(),
             may_be_down: group.policy.max_unavailable.allow_downtime
-                || (group.has_downtime_consent(cluster.level()) && group.counted().count() == 1),
+                || (group.has_downtime_consent(cluster.level())
+                    && group.counted_members().count() == 1),
             has_hooks: false,
             mixes_files: group.members.len() > 1
-                && (!group.has_balancer_site() || group.switches_files),
+                && (!group.has_balancer_site() || group.can_switch_files),
             has_port: false,
-            persist: Vec::new(),
+            persist_paths: Vec::new(),
             side_by_side: None,
-            moving_slots: [false; 2],
+            slots_changing_port: [false; 2],
             loses_second_port: group
                 .settings
                 .definition
                 .as_ref()
                 .is_some_and(|definition| definition.layout.second_port.is_none()),
             leaves_group: group.is_draining_to_leave(node),
-            running: member.running,
+            running_release: member.running,
             standby: group.standby(),
-            assets_of: group.active().and_then(|rollout| cluster.assets_to_share(rollout)),
+            assets_release: group
+                .active_rollout()
+                .and_then(|rollout| cluster.assets_to_share(rollout)),
             canary: group.canary_stage(),
-            outdated: member.outdated.clone(),
+            outdated_settings: member.outdated_settings.clone(),
             settings: cluster.desired_settings(name, node),
             access: match group.settings.is_readable_by(node) {
                 true => cluster
@@ -177,15 +188,17 @@ impl DesiredState {
                 false if cluster.may_read(name, node) => VariableAccess::Awaited,
                 false => VariableAccess::Denied,
             },
-            visit: visit_rule(cluster, group, held.map(|(permit, _)| permit)),
-            site: group.rollouts.iter().rev().find_map(|it| it.findings.site.clone()),
+            visit_rule: visit_rule(cluster, group, permit_and_step.map(|(permit, _)| permit)),
+            site: group.rollouts.iter().rev().find_map(|it| it.observations.site.clone()),
         };
-        let active = group.active();
-        let of_rollout = active.map(|it| [Some(it.release), it.previous]).into_iter().flatten();
-        let all = of_rollout.chain([group.stable, held.map(|(_, step)| step.release)]);
-        for id in all.flatten() {
+        let active = group.active_rollout();
+        let rollout_releases =
+            active.map(|it| [Some(it.release), it.previous]).into_iter().flatten();
+        let release_ids =
+            rollout_releases.chain([group.stable, permit_and_step.map(|(_, step)| step.release)]);
+        for id in release_ids.flatten() {
             if let Some(release) = cluster.releases().get(&id) {
-                self.required.insert(id, release.signed.clone());
+                self.required_releases.insert(id, release.signed.clone());
             }
         }
         self.assignments.insert(name.clone(), assignment);
@@ -202,48 +215,51 @@ impl DesiredState {
 fn is_last_server(cluster: &ClusterState, group: &Group, node: NodeId) -> bool {
     let may_serve = |(other, member): (&NodeId, &GroupMember)| {
         *other != node
-            && matches!(member.standing, MemberState::Counted | MemberState::Quarantined)
+            && matches!(member.state, MemberState::Counted | MemberState::Quarantined)
             && !cluster
                 .permits_of(*other)
                 .any(|permit| permit.maintenance().is_some() && permit.has_begun())
     };
     cluster.level() >= Level::FOURTH
-        && group.present().any(|present| present == node)
+        && group.present_members().any(|present| present == node)
         && !group.members.iter().any(may_serve)
         && !mutant::active(Mutant::LastServerLeaves)
 }
 
-/// Returns how the visit affects the rollout. A permit of an aborted rollout keeps its rule, so
-/// that an abort cannot put a failed instance into service.
-fn visit_rule(cluster: &ClusterState, group: &Group, held: Option<&Permit>) -> VisitRule {
+/// Returns how the visit (baton's own test requests to a new instance) affects the rollout. A
+/// permit of an aborted rollout keeps its rule, so that an abort cannot put a failed instance into
+/// service.
+fn visit_rule(cluster: &ClusterState, group: &Group, permit_held: Option<&Permit>) -> VisitRule {
     let rollout =
-        group.rollouts.iter().next_back().filter(|it| held.is_some() || !it.phase.is_over());
+        group.rollouts.iter().next_back().filter(|it| permit_held.is_some() || !it.phase.is_over());
     match rollout {
         _ if cluster.level() < Level::FIFTH || group.is_rolling_back() => VisitRule::Off,
         // A page request would reach the database that an admin is working on.
         _ if group.maintenance().is_some() => VisitRule::Off,
-        Some(it) if it.is_rolling_back() || held.is_some_and(|permit| it.is_control(permit)) => {
+        Some(it)
+            if it.is_rolling_back() || permit_held.is_some_and(|permit| it.is_control(permit)) =>
+        {
             VisitRule::Off
         }
-        Some(it) if it.skips_guard || group.policy.error_guard_off => VisitRule::Warns,
+        Some(it) if it.skips_error_guard || group.policy.error_guard_off => VisitRule::Warns,
         Some(_) => VisitRule::Decides,
         None => VisitRule::Off,
     }
 }
 
 fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit {
-    let active = group.active().filter(|active| active.id == step.rollout);
+    let active = group.active_rollout().filter(|active| active.id == step.rollout);
     let may_start = active.is_some_and(Rollout::may_start);
     HeldPermit {
         id: permit.id,
         rollout: step.rollout,
         release: step.release,
         phase: permit.phase,
-        failed: step.failure.is_some(),
+        has_failed: step.failure.is_some(),
         may_start,
-        prepares: step.prepares && !mutant::active(Mutant::ShiftBeforeSwitch),
-        restart: active.is_some_and(Rollout::restarts_all),
-        is_rollback: group.returns_to().is_some(),
+        only_prepares: step.only_prepares && !mutant::active(Mutant::ShiftBeforeSwitch),
+        forces_restart: active.is_some_and(Rollout::restarts_all),
+        is_rollback: group.active_rollback_target().is_some(),
     }
 }
 
@@ -255,13 +271,13 @@ fn upcoming_release(
     member: &GroupMember,
 ) -> Option<ReleaseId> {
     let target = group
-        .active()?
+        .active_rollout()?
         .target()
         .filter(|release| member.running.is_some_and(|running| running != *release))?;
     let mut steps = cluster.permits_in(name).filter_map(|permit| permit.step());
     let has_begun = steps.any(|step| step.group == *name && step.release == target)
         || cluster.task_permit(name).is_some()
-        || group.active()?.tasks.iter().any(|task| task.permit.is_some())
+        || group.active_rollout()?.tasks.iter().any(|task| task.permit.is_some())
         || group.members.values().any(|it| it.running == Some(target));
     has_begun.then_some(target)
 }

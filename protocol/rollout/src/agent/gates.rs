@@ -77,7 +77,8 @@ pub struct GateReading {
     pub stage: GatedStage,
     /// Last result, with the last report round that the node had seen before that measurement
     /// began.
-    pub last: Option<(Round, GateResult)>,
+    #[serde(rename = "last")]
+    pub last_result: Option<(Round, GateResult)>,
 }
 
 /// Readings of each gate that a node can measure, by the group whose rollout waits.
@@ -99,11 +100,11 @@ pub(super) struct GateMonitor {
 struct GateProgress {
     reading: GateReading,
     /// Time at which the stage was complete.
-    since: Instant,
+    stage_completed_at: Instant,
     /// Number of the measurement in progress, and the last round before it.
     measuring: Option<(u64, Round)>,
     /// Time of the next measurement.
-    due: Instant,
+    due_at: Instant,
 }
 
 impl GateMonitor {
@@ -111,16 +112,22 @@ impl GateMonitor {
         Self { gates, progress: BTreeMap::new(), last_number: 0 }
     }
 
-    /// Follows the log. The results for a stage that is over are forgotten.
-    pub(super) fn follow(&mut self, now: Instant, stages: &GatedStages) {
-        let mut before = core::mem::take(&mut self.progress);
+    /// Tracks the stages that the log lists. The results for a stage that is over are forgotten.
+    pub(super) fn update_stages(&mut self, now: Instant, stages: &GatedStages) {
+        let mut previous_progress = core::mem::take(&mut self.progress);
         for (group, (stage, gates)) in stages {
             for gate in gates.iter().filter(|gate| self.gates.contains(gate)) {
                 let key = (gate.clone(), group.clone());
-                let known = before.remove(&key).filter(|known| known.reading.stage == *stage);
-                let reading = GateReading { stage: *stage, last: None };
-                let new = || GateProgress { reading, since: now, measuring: None, due: now };
-                self.progress.insert(key, known.unwrap_or_else(new));
+                let existing_progress =
+                    previous_progress.remove(&key).filter(|known| known.reading.stage == *stage);
+                let reading = GateReading { stage: *stage, last_result: None };
+                let new_progress = || GateProgress {
+                    reading,
+                    stage_completed_at: now,
+                    measuring: None,
+                    due_at: now,
+                };
+                self.progress.insert(key, existing_progress.unwrap_or_else(new_progress));
             }
         }
     }
@@ -133,13 +140,19 @@ impl GateMonitor {
         round: Round,
     ) -> Option<GateMeasurement> {
         let mut progress = self.progress.iter_mut();
-        let is_due = |it: &GateProgress| it.measuring.is_none() && it.due <= now;
-        let ((gate, group), due) = progress.find(|(_, it)| is_due(it))?;
+        let is_due = |it: &GateProgress| it.measuring.is_none() && it.due_at <= now;
+        let ((gate, group), due_gate) = progress.find(|(_, it)| is_due(it))?;
         self.last_number += 1;
         let number = self.last_number;
-        due.measuring = Some((number, round));
-        let (gate, group, stage) = (gate.clone(), group.clone(), due.reading.stage);
-        Some(GateMeasurement { group, gate, stage, age: now.since(due.since), number })
+        due_gate.measuring = Some((number, round));
+        let (gate, group, stage) = (gate.clone(), group.clone(), due_gate.reading.stage);
+        Some(GateMeasurement {
+            group,
+            gate,
+            stage,
+            age: now.since(due_gate.stage_completed_at),
+            number,
+        })
     }
 
     /// Records a result, unless its stage has since finished or restarted with more servers.
@@ -157,8 +170,8 @@ impl GateMonitor {
             return;
         };
         progress.measuring = None;
-        progress.reading.last = Some((round, result.shortened()));
-        progress.due = now.after(MEASUREMENT_INTERVAL);
+        progress.reading.last_result = Some((round, result.shortened()));
+        progress.due_at = now.after(MEASUREMENT_INTERVAL);
     }
 
     /// Returns the readings of all gates that this node can measure.
@@ -166,16 +179,16 @@ impl GateMonitor {
         let gates = self.gates.iter().map(|gate| (gate.clone(), BTreeMap::new()));
         let mut readings: GateReadings = gates.collect_map();
         for ((gate, group), progress) in &self.progress {
-            let of_gate = readings.entry(gate.clone()).or_default();
-            of_gate.insert(group.clone(), progress.reading.clone());
+            let gate_readings = readings.entry(gate.clone()).or_default();
+            gate_readings.insert(group.clone(), progress.reading.clone());
         }
         readings
     }
 
     /// Returns when the next measurement is due.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let waiting = self.progress.values().filter(|it| it.measuring.is_none());
-        waiting.map(|it| it.due).min()
+        let idle_gates = self.progress.values().filter(|it| it.measuring.is_none());
+        idle_gates.map(|it| it.due_at).min()
     }
 }
 
@@ -186,7 +199,7 @@ mod tests {
 
     fn stages(stage: usize) -> GatedStages {
         let (group, gate) = ("web".parse().unwrap(), "errors".parse().unwrap());
-        let stage = GatedStage { rollout: RolloutId(LogIndex(7)), stage, resumed: 0 };
+        let stage = GatedStage { rollout: RolloutId(LogIndex(7)), stage, resume_count: 0 };
         [(group, (stage, vec![gate, "unknown".parse().unwrap()]))].into()
     }
 
@@ -199,7 +212,7 @@ mod tests {
     }
 
     fn last(monitor: &GateMonitor) -> Option<(Round, GateResult)> {
-        monitor.readings().values().flat_map(BTreeMap::values).next()?.last.clone()
+        monitor.readings().values().flat_map(BTreeMap::values).next()?.last_result.clone()
     }
 
     #[test]
@@ -207,7 +220,7 @@ mod tests {
         let mut monitor = GateMonitor::new(["errors".parse().unwrap()].into());
         let now = Instant::ZERO;
         assert_eq!(monitor.poll_measurement(now, round(1)), None);
-        monitor.follow(now, &stages(0));
+        monitor.update_stages(now, &stages(0));
         let first = monitor.poll_measurement(now, round(1)).unwrap();
         assert_eq!(monitor.poll_measurement(now, round(2)), None);
         monitor.on_result(now, first, passed());
@@ -222,10 +235,10 @@ mod tests {
     fn late_result_is_ignored_after_the_stage_restarts() {
         let mut monitor = GateMonitor::new(["errors".parse().unwrap()].into());
         let now = Instant::ZERO;
-        monitor.follow(now, &stages(0));
+        monitor.update_stages(now, &stages(0));
         let first = monitor.poll_measurement(now, round(1)).unwrap();
-        monitor.follow(now, &GatedStages::new());
-        monitor.follow(now, &stages(0));
+        monitor.update_stages(now, &GatedStages::new());
+        monitor.update_stages(now, &stages(0));
         let second = monitor.poll_measurement(now, round(1)).unwrap();
         monitor.on_result(now, first, passed());
         assert_eq!(last(&monitor), None, "another server has joined the stage meanwhile");

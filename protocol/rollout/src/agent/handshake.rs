@@ -1,12 +1,13 @@
-//! Handshake with the log before the first step under a permit for a whole server. Maintenance and
-//! tasks share it.
+//! Handshake with the replicated log before the first step under a permit (the leader's permission
+//! to act) for a whole server. Maintenance and tasks share it.
 //!
 //! ```text
 //! Idle → Requesting → Recording → Begun
 //! ```
-//! The holder of the permit proposes `Begin` with a nonce, and acts only if the log echoes that
-//! nonce in time (rule Two steps of `docs/safety.md`). This proves that the permit is still open.
-//! For maintenance, the permit must also be on disk first.
+//! The node that holds the permit proposes `Begin` with a nonce, and acts only if the log echoes
+//! that nonce in time (rule Two steps of `docs/safety.md`). This proves that the permit is still
+//! open. For maintenance, the permit must also be in the journal on disk first. An incarnation is
+//! one run of the daemon.
 
 use std::collections::VecDeque;
 
@@ -35,9 +36,9 @@ enum State {
     /// The holder waits for the log to confirm its `Begin`.
     Requesting {
         /// Time of the first request under this permit.
-        first: Instant,
+        first_requested_at: Instant,
         /// Time of the first request with the current nonce.
-        since: Instant,
+        nonce_requested_at: Instant,
         retry_at: Instant,
         rejections: Backoff,
     },
@@ -59,18 +60,20 @@ pub(super) struct PermitHandshake {
     journal: Option<PermitId>,
     /// Nonce of the last request.
     nonce: Nonce,
+    /// Permit that this node has proposed to close as never begun.
     handed_back: Option<PermitId>,
     /// Permit under which an earlier incarnation has begun. It is remembered here, because the next
     /// `Begin` overwrites that fact in the log, and a restored disk has no journal.
-    inherited: Option<PermitId>,
+    inherited_permit: Option<PermitId>,
+    /// When to propose that close again.
     repeat_at: Instant,
     /// Number of journals that are not on disk yet.
-    writes: u32,
+    pending_writes: u32,
     outputs: VecDeque<HolderOutput>,
 }
 
 impl PermitHandshake {
-    /// Continues from the journal on the disk. Requests have higher numbers than `nonce`.
+    /// Continues from the journal on the disk. Requests use nonces above `nonce`.
     pub(super) fn new(journal: Option<PermitId>, nonce: Nonce) -> Self {
         Self {
             state: State::Idle,
@@ -78,9 +81,9 @@ impl PermitHandshake {
             journal,
             nonce,
             handed_back: None,
-            inherited: None,
+            inherited_permit: None,
             repeat_at: Instant::ZERO,
-            writes: 0,
+            pending_writes: 0,
             outputs: VecDeque::new(),
         }
     }
@@ -98,7 +101,7 @@ impl PermitHandshake {
 
     /// Returns whether the log has shown that an earlier incarnation has begun under `permit`.
     pub(super) fn inherits(&self, permit: PermitId) -> bool {
-        self.inherited == Some(permit)
+        self.inherited_permit == Some(permit)
     }
 
     /// Returns whether the holder may act.
@@ -112,10 +115,10 @@ impl PermitHandshake {
     }
 
     /// Clears the journal of a permit that is closed.
-    pub(super) fn forget_closed(&mut self, open: Option<PermitId>) {
-        if self.journal.is_some() && self.journal != open {
+    pub(super) fn forget_closed(&mut self, open_permit: Option<PermitId>) {
+        if self.journal.is_some() && self.journal != open_permit {
             failpoint::reach(Failpoint::MaintenanceClosed);
-            self.record(None);
+            self.write_journal(None);
         }
     }
 
@@ -127,8 +130,9 @@ impl PermitHandshake {
         permit: PermitId,
         phase: PermitPhase,
     ) {
-        if matches!(phase, PermitPhase::Begun { incarnation: begun, .. } if begun != incarnation) {
-            self.inherited = Some(permit);
+        if matches!(phase, PermitPhase::Begun { incarnation: begun_incarnation, .. } if begun_incarnation != incarnation)
+        {
+            self.inherited_permit = Some(permit);
         }
         if matches!(self.state, State::Idle) {
             self.start_request(now, now, phase);
@@ -137,14 +141,18 @@ impl PermitHandshake {
     }
 
     /// Starts a request to begin, with a higher nonce than any before.
-    fn start_request(&mut self, now: Instant, first: Instant, phase: PermitPhase) {
-        let newest = match phase {
+    fn start_request(&mut self, now: Instant, first_requested_at: Instant, phase: PermitPhase) {
+        let logged_nonce = match phase {
             PermitPhase::Begun { nonce, .. } => nonce,
             PermitPhase::Granted => Nonce::default(),
         };
-        self.nonce = self.nonce.max(newest).next();
-        self.state =
-            State::Requesting { first, since: now, retry_at: now, rejections: REJECTION_BACKOFF };
+        self.nonce = self.nonce.max(logged_nonce).next();
+        self.state = State::Requesting {
+            first_requested_at,
+            nonce_requested_at: now,
+            retry_at: now,
+            rejections: REJECTION_BACKOFF,
+        };
     }
 
     fn advance_request(
@@ -154,7 +162,13 @@ impl PermitHandshake {
         permit: PermitId,
         phase: PermitPhase,
     ) {
-        let State::Requesting { first, since, retry_at: again_at, rejections } = self.state else {
+        let State::Requesting {
+            first_requested_at: first,
+            nonce_requested_at: since,
+            retry_at: retry_due_at,
+            rejections,
+        } = self.state
+        else {
             return;
         };
         let nonce = self.nonce;
@@ -180,15 +194,20 @@ impl PermitHandshake {
             // The disk must have this before the first step. Otherwise a restarted daemon could not
             // know about it.
             self.state = State::Recording { requested_at: since };
-            return self.record(Some(permit));
+            return self.write_journal(Some(permit));
         }
         if !in_time {
             self.start_request(now, first, phase);
             return self.advance_request(now, incarnation, permit, phase);
         }
-        if now >= again_at {
+        if now >= retry_due_at {
             let retry_at = now.after(REPEAT_INTERVAL);
-            self.state = State::Requesting { first, since, retry_at, rejections };
+            self.state = State::Requesting {
+                first_requested_at: first,
+                nonce_requested_at: since,
+                retry_at,
+                rejections,
+            };
             self.propose(ClusterCommand::Begin { permit, incarnation, nonce });
         }
     }
@@ -201,18 +220,19 @@ impl PermitHandshake {
 
     /// Repeats the request soon, as the leader rejected it.
     pub(super) fn on_rejected(&mut self, now: Instant) {
-        if let State::Requesting { retry_at: again_at, rejections, .. } = &mut self.state {
-            *again_at = now.after(rejections.fail()).min(*again_at);
+        if let State::Requesting { retry_at: next_retry_at, rejections, .. } = &mut self.state {
+            *next_retry_at = now.after(rejections.fail()).min(*next_retry_at);
         }
     }
 
     /// Continues once the oldest pending journal is on disk.
     pub(super) fn on_persisted(&mut self, now: Instant) {
-        self.writes = self.writes.saturating_sub(1);
-        if let State::Recording { requested_at: asked_at } = self.state
-            && self.writes == 0
+        self.pending_writes = self.pending_writes.saturating_sub(1);
+        if let State::Recording { requested_at: request_time } = self.state
+            && self.pending_writes == 0
         {
-            let is_late = now.since(asked_at) > ECHO_TIMEOUT && !mutant::active(Mutant::LateEcho);
+            let is_late =
+                now.since(request_time) > ECHO_TIMEOUT && !mutant::active(Mutant::LateEcho);
             self.state = if is_late { State::Idle } else { State::Begun };
             failpoint::reach(Failpoint::MaintenanceRecorded);
         }
@@ -231,14 +251,14 @@ impl PermitHandshake {
     pub(super) fn poll_timeout(&self, permit: PermitId) -> Option<Instant> {
         match self.state {
             State::Requesting { .. } if self.handed_back == Some(permit) => Some(self.repeat_at),
-            State::Requesting { retry_at: again_at, .. } => Some(again_at),
+            State::Requesting { retry_at: next_retry_at, .. } => Some(next_retry_at),
             State::Idle | State::Recording { .. } | State::Begun => None,
         }
     }
 
-    fn record(&mut self, journal: Option<PermitId>) {
+    fn write_journal(&mut self, journal: Option<PermitId>) {
         self.journal = journal;
-        self.writes += 1;
+        self.pending_writes += 1;
         self.outputs.push_back(HolderOutput::Persist(journal));
     }
 }

@@ -31,7 +31,7 @@ pub struct LeftoverProcesses {
     /// Release whose files they use.
     pub release: ReleaseId,
     /// Reason why they were killed; `None` while they may run.
-    pub killed: Option<String>,
+    pub kill_reason: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub(super) struct JobHolder {
 }
 
 impl JobHolder {
-    /// Creates a holder whose requests have higher numbers than `nonce`, which is random.
+    /// Creates a tracker whose requests use nonces above `nonce`, which is random.
     pub(super) fn new(nonce: Nonce) -> Self {
         Self {
             runs: BTreeMap::new(),
@@ -86,51 +86,58 @@ impl JobHolder {
         }
     }
 
-    pub(super) fn follow(&mut self, now: Instant, runs: &BTreeMap<RunId, OpenRun>) {
+    pub(super) fn update_runs(&mut self, now: Instant, runs: &BTreeMap<RunId, OpenRun>) {
         self.runs.retain(|id, _| runs.contains_key(id));
         for (id, run) in runs {
-            let new = AssignedRun { run: *run, state: State::Idle, repeat_at: now };
-            let held = self.runs.entry(id.clone()).or_insert(new);
-            if held.run != *run {
-                (held.run, held.repeat_at) = (*run, now);
+            let new_run = AssignedRun { run: *run, state: State::Idle, repeat_at: now };
+            let assigned_run = self.runs.entry(id.clone()).or_insert(new_run);
+            if assigned_run.run != *run {
+                (assigned_run.run, assigned_run.repeat_at) = (*run, now);
             }
         }
     }
 
     /// Takes every step that is due. A run waits until `can_start` allows its release.
     pub(super) fn advance(&mut self, now: Instant, can_start: impl Fn(ReleaseId) -> bool) {
-        for (id, held) in self.runs.iter_mut().filter(|(_, held)| now >= held.repeat_at) {
-            held.repeat_at = now.after(REPEAT_INTERVAL);
-            if matches!(held.state, State::Requesting(_, since) if now.since(since) > ECHO_TIMEOUT)
+        for (id, assigned_run) in
+            self.runs.iter_mut().filter(|(_, assigned_run)| now >= assigned_run.repeat_at)
+        {
+            assigned_run.repeat_at = now.after(REPEAT_INTERVAL);
+            if matches!(assigned_run.state, State::Requesting(_, since) if now.since(since) > ECHO_TIMEOUT)
             {
-                held.state = State::Idle;
+                assigned_run.state = State::Idle;
             }
-            let release = held.run.release;
+            let release = assigned_run.run.release;
             let report = |nonce, run_report| {
                 JobOutput::Propose(JobCommand::Report(id.clone(), nonce, run_report))
             };
-            let is_own = |nonce| self.first_nonce < nonce && nonce <= self.last_nonce;
-            let output = match (held.state.clone(), held.run.begun) {
+            let is_own_nonce = |nonce| self.first_nonce < nonce && nonce <= self.last_nonce;
+            let output = match (assigned_run.state.clone(), assigned_run.run.begin_nonce) {
                 (State::Dispatched(_), _) => continue,
                 (State::Ended(nonce, outcome), _) => report(nonce, RunReport::End(outcome)),
                 (State::Requesting(nonce, _), None) => report(nonce, RunReport::Begin),
                 (State::Idle, None) if !can_start(release) => continue,
                 (State::Idle, None) => {
                     self.last_nonce = self.last_nonce.next();
-                    held.state = State::Requesting(self.last_nonce, now);
+                    assigned_run.state = State::Requesting(self.last_nonce, now);
                     report(self.last_nonce, RunReport::Begin)
                 }
-                (State::Requesting(nonce, _), Some(begun)) if nonce == begun => {
-                    held.state = State::Dispatched(begun);
+                (State::Requesting(nonce, _), Some(begun_nonce)) if nonce == begun_nonce => {
+                    assigned_run.state = State::Dispatched(begun_nonce);
                     JobOutput::Act(JobAction::Start(id.clone(), release))
                 }
-                // The leader counts the job's timeout from this entry on. A late start could
-                // overlap with the next run.
-                (_, Some(begun)) if is_own(begun) => report(begun, RunReport::Return),
-                (_, Some(begun)) => {
-                    held.state = State::Dispatched(begun);
-                    let forgets = mutant::active(Mutant::JobForgotten);
-                    let action = if forgets { JobAction::Start } else { JobAction::Find };
+                // The echo came too late, so the run is handed back. The leader counts the job's
+                // timeout from the `Begin` entry on, and a late start could overlap with the next
+                // run.
+                (_, Some(begun_nonce)) if is_own_nonce(begun_nonce) => {
+                    report(begun_nonce, RunReport::Return)
+                }
+                // An earlier daemon has begun the run, and may have started the job.
+                (_, Some(begun_nonce)) => {
+                    assigned_run.state = State::Dispatched(begun_nonce);
+                    let forgets_earlier_start = mutant::active(Mutant::JobForgotten);
+                    let action =
+                        if forgets_earlier_start { JobAction::Start } else { JobAction::Find };
                     JobOutput::Act(action(id.clone(), release))
                 }
             };
@@ -145,14 +152,14 @@ impl JobHolder {
 
     /// Returns the releases whose files the leftovers need.
     pub(super) fn needed_releases(&self) -> impl Iterator<Item = ReleaseId> {
-        self.leftovers.iter().filter(|it| it.killed.is_none()).map(|it| it.release)
+        self.leftovers.iter().filter(|it| it.kill_reason.is_none()).map(|it| it.release)
     }
 
     /// Reports the killed leftovers, until the log has their runs among the `interrupted` ones.
     pub(super) fn report_killed(&mut self, now: Instant, interrupted: &BTreeSet<RunId>) {
         let unreported = self.leftovers.iter().filter(|it| !interrupted.contains(&it.run));
         let report = |leftover: &LeftoverProcesses| {
-            let report = RunReport::Killed((leftover.release, leftover.killed.clone()?));
+            let report = RunReport::Killed((leftover.release, leftover.kill_reason.clone()?));
             Some(JobOutput::Propose(JobCommand::Report(
                 leftover.run.clone(),
                 Nonce::default(),
@@ -169,10 +176,11 @@ impl JobHolder {
     }
 
     pub(super) fn on_ended(&mut self, now: Instant, id: &RunId, outcome: &TaskOutcome) {
-        if let Some(held) = self.runs.get_mut(id)
-            && let State::Dispatched(nonce) = held.state
+        if let Some(assigned_run) = self.runs.get_mut(id)
+            && let State::Dispatched(nonce) = assigned_run.state
         {
-            (held.state, held.repeat_at) = (State::Ended(nonce, outcome.shortened()), now);
+            (assigned_run.state, assigned_run.repeat_at) =
+                (State::Ended(nonce, outcome.shortened()), now);
         }
     }
 
@@ -182,8 +190,11 @@ impl JobHolder {
 
     /// Returns when [`JobHolder::advance`] has something to do without any input.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let waiting = self.runs.values().filter(|held| !matches!(held.state, State::Dispatched(_)));
-        waiting.map(|held| held.repeat_at).chain(self.report_at).min()
+        let undispatched_runs = self
+            .runs
+            .values()
+            .filter(|assigned_run| !matches!(assigned_run.state, State::Dispatched(_)));
+        undispatched_runs.map(|assigned_run| assigned_run.repeat_at).chain(self.report_at).min()
     }
 }
 
@@ -202,11 +213,13 @@ mod tests {
     }
 
     /// Applies a state of the log at `second`, and returns the holder's outputs.
-    fn step(holder: &mut JobHolder, second: u64, begun: Option<u64>) -> Vec<JobOutput> {
-        let (node, timeout, begun) = (NodeId([1; 32]), Duration::ZERO, begun.map(Nonce));
-        let run = OpenRun { due: id().due, node, release: RELEASE, timeout, begun };
+    fn step(holder: &mut JobHolder, second: u64, begun_nonce: Option<u64>) -> Vec<JobOutput> {
+        let (node, timeout, begun_nonce) =
+            (NodeId([1; 32]), Duration::ZERO, begun_nonce.map(Nonce));
+        let run =
+            OpenRun { due: id().due, node, release: RELEASE, timeout, begin_nonce: begun_nonce };
         let now = Instant::ZERO.after(Duration::from_secs(second));
-        holder.follow(now, &[(id(), run)].into());
+        holder.update_runs(now, &[(id(), run)].into());
         holder.advance(now, |_| true);
         core::iter::from_fn(|| holder.poll_output()).collect()
     }
@@ -238,7 +251,7 @@ mod tests {
             holder.set_leftovers(vec![LeftoverProcesses {
                 run: id(),
                 release: RELEASE,
-                killed: killed.map(str::to_owned),
+                kill_reason: killed.map(str::to_owned),
             }]);
             holder.report_killed(
                 Instant::ZERO.after(Duration::from_secs(second)),

@@ -1,5 +1,8 @@
 //! The agent's on-disk state for one group. After a crash, the agent uses it to repeat interrupted
 //! steps.
+//!
+//! A permit is the leader's permission to take the service out of use. A slot is one of the two
+//! places in which a server can run an instance of the service.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,10 +25,10 @@ pub struct Journal {
     /// Weight of the service in its balancers. It applies after a restart, until the node knows the
     /// log again.
     pub weight: Weight,
-    /// HTTP status of the front page before the step under the last permit, if the page was visited
-    /// and worked.
-    #[serde(with = "Field::<5>")]
-    pub old_front_page: Option<u16>,
+    /// HTTP status of the front page before the step under the last permit, if baton requested the
+    /// page and it worked.
+    #[serde(rename = "old_front_page", with = "Field::<5>")]
+    pub old_front_page_status: Option<u16>,
 }
 
 impl Journal {
@@ -38,7 +41,7 @@ impl Journal {
     }
 }
 
-/// Progress of a holder under a permit.
+/// Progress of this node under a permit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JournalStep {
     /// No permit is known.
@@ -46,6 +49,7 @@ pub enum JournalStep {
     Nothing,
     /// The service is, or may be, out of service.
     Begun(PermitId),
-    /// The holder has requested to begin in this incarnation, and has changed nothing before that.
+    /// The node has requested to begin in this incarnation (run of the daemon), and has changed
+    /// nothing before that.
     Asked(PermitId, Incarnation),
 }

@@ -1,9 +1,9 @@
 //! Maintenance of this server: its services leave their balancers before the work, and return after
 //! it.
 //!
-//! The holder of the maintenance permit withdraws the services once the log has confirmed the
-//! permit ([`PermitHandshake`]). A restarted daemon repeats that handshake. Until it has, the
-//! balancers keep their last instructions.
+//! The server needs a permit, the leader's permission to go out of service. It withdraws the
+//! services once the log has confirmed the permit ([`PermitHandshake`]). Each new incarnation (run
+//! of the daemon) repeats that handshake. Until it has, the balancers keep their last instructions.
 
 use std::collections::BTreeSet;
 
@@ -44,29 +44,35 @@ pub struct HeldMaintenance {
 #[derive(Debug)]
 pub(super) struct MaintenanceHolder {
     incarnation: Incarnation,
-    held: Option<HeldMaintenance>,
+    held_permit: Option<HeldMaintenance>,
     /// Progress until the services are withdrawn.
     handshake: PermitHandshake,
     /// When the work finished and the services began to return to their balancers.
     returning_since: Option<Instant>,
+    /// When to check again whether the permit can be closed.
     repeat_at: Instant,
 }
 
 impl MaintenanceHolder {
-    /// Creates a holder that continues from its journal. Its requests have higher numbers than
-    /// `nonce`.
+    /// Creates a holder that continues from its journal. Its requests use nonces above `nonce`.
     pub(super) fn new(incarnation: Incarnation, journal: Option<PermitId>, nonce: Nonce) -> Self {
         let handshake = PermitHandshake::new(journal, nonce);
-        Self { incarnation, held: None, handshake, returning_since: None, repeat_at: Instant::ZERO }
+        Self {
+            incarnation,
+            held_permit: None,
+            handshake,
+            returning_since: None,
+            repeat_at: Instant::ZERO,
+        }
     }
 
     pub(super) fn permit(&self) -> Option<PermitId> {
-        self.held.as_ref().map(|held| held.permit)
+        self.held_permit.as_ref().map(|held| held.permit)
     }
 
     /// Whether the open permit is for an upgrade of baton, which leaves the services in use.
     pub(super) fn is_upgrade(&self) -> bool {
-        self.held.as_ref().is_some_and(|held| held.is_upgrade)
+        self.held_permit.as_ref().is_some_and(|held| held.is_upgrade)
     }
 
     /// Returns the use of this node's services that the maintenance allows.
@@ -77,16 +83,16 @@ impl MaintenanceHolder {
         if self.handshake.has_begun() {
             return ServiceUsage::Withdrawn;
         }
-        let forgets =
+        let ignores_journal =
             self.returning_since.is_some() || mutant::active(Mutant::MaintenanceForgotten);
         let may_be_out = self.handshake.journal().is_some() || self.has_begun_earlier();
-        if may_be_out && !forgets { ServiceUsage::Undecided } else { ServiceUsage::InUse }
+        if may_be_out && !ignores_journal { ServiceUsage::Undecided } else { ServiceUsage::InUse }
     }
 
     /// Whether an earlier incarnation may have withdrawn the services. The journal does not know
     /// this on a disk that was restored from an image.
     fn has_begun_earlier(&self) -> bool {
-        self.held.as_ref().is_some_and(|held| match held.phase {
+        self.held_permit.as_ref().is_some_and(|held| match held.phase {
             PermitPhase::Granted => false,
             PermitPhase::Begun { incarnation, .. } => {
                 (incarnation != self.incarnation || self.handshake.inherits(held.permit))
@@ -97,12 +103,12 @@ impl MaintenanceHolder {
 
     /// Follows the log. A permit that is closed ends the maintenance, and a new one begins with a
     /// new request.
-    pub(super) fn follow(&mut self, held: Option<HeldMaintenance>) {
+    pub(super) fn update_permit(&mut self, held: Option<HeldMaintenance>) {
         if held.as_ref().map(|held| held.permit) != self.permit() {
             self.handshake.stop();
             self.returning_since = None;
         }
-        self.held = held;
+        self.held_permit = held;
     }
 
     /// Takes every step that is due.
@@ -118,7 +124,7 @@ impl MaintenanceHolder {
     ) {
         let Some(incarnation) = incarnation else { return };
         self.handshake.forget_closed(self.permit());
-        let Some(held) = self.held.clone() else { return };
+        let Some(held) = self.held_permit.clone() else { return };
         if held.state.is_over() {
             return self.return_services(now, incarnation, &held, unready);
         }
@@ -131,7 +137,7 @@ impl MaintenanceHolder {
         now: Instant,
         incarnation: Incarnation,
         held: &HeldMaintenance,
-        (unready, delay): (&BTreeSet<GroupName>, core::time::Duration),
+        (unready_groups, balancer_delay): (&BTreeSet<GroupName>, core::time::Duration),
     ) {
         let Some(since) = self.returning_since else {
             failpoint::reach(Failpoint::MaintenanceOver);
@@ -144,16 +150,17 @@ impl MaintenanceHolder {
         }
         self.repeat_at = now.after(REPEAT_INTERVAL);
         let waited = now.since(since);
-        let is_late = waited >= READY_TIMEOUT + delay;
+        let is_late = waited >= READY_TIMEOUT + balancer_delay;
         let has_settled =
             held.is_upgrade || held.state != WorkState::Succeeded || waited >= SETTLE_DELAY;
-        let is_accepted =
-            held.state == WorkState::Returned || unready.is_subset(&held.unhealthy_in);
-        let proof = if (unready.is_empty() && has_settled) || mutant::active(Mutant::CloseUnproven)
+        let may_stay_unready =
+            held.state == WorkState::Returned || unready_groups.is_subset(&held.unhealthy_in);
+        let proof = if (unready_groups.is_empty() && has_settled)
+            || mutant::active(Mutant::CloseUnproven)
         {
             failpoint::reach(Failpoint::MaintenanceRestored);
             CloseProof::Restored
-        } else if is_late && is_accepted {
+        } else if is_late && may_stay_unready {
             CloseProof::LeftUnready
         } else {
             return;

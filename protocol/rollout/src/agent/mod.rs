@@ -2,9 +2,10 @@
 //! reports their health to the leader.
 //!
 //! A permit is the leader's permission, recorded in the replicated log, to take a server out of
-//! service. In a rollout, the agent stages the release, waits for its permit, drains the service,
-//! switches the release, then starts and probes the new process. The agent does no I/O: the runtime
-//! feeds it [`Input`]s and carries out its [`Output`]s.
+//! service. In a rollout, the agent stages the release (fetches and verifies it), waits for its
+//! permit, drains the service, switches the release, then starts and probes the new process. The
+//! agent does no I/O: the runtime feeds it [`Input`]s and carries out its [`Output`]s. An
+//! incarnation is one run of the node's daemon, and a visit is baton's own test requests to a site.
 //!
 //! - Releases: [`releases`] fetches them, and [`retention`] chooses which stay on disk.
 //! - Services: [`controller`] moves one service from release to release, [`service`] models its
@@ -212,22 +213,25 @@ pub struct Agent {
     maintenance: MaintenanceHolder,
     task: TaskHolder,
     jobs: JobHolder,
-    removed: RemovedGroups,
-    workers: WorkerLimitTracker,
-    closures: BTreeMap<GroupName, ClosureReport>,
+    removed_groups: RemovedGroups,
+    worker_limits: WorkerLimitTracker,
+    site_closures: BTreeMap<GroupName, ClosureReport>,
     release_manager: ReleaseManager,
     /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
     last_seeded: Option<ReleaseId>,
     /// Releases that a user has requested, each with the time until which it is kept.
-    requested: BTreeMap<ReleaseId, Instant>,
+    requested_releases: BTreeMap<ReleaseId, Instant>,
     controllers: BTreeMap<GroupName, ServiceController>,
-    unassigned: BTreeMap<GroupName, [InstanceProcess; 2]>,
+    /// Process of each slot, for groups in which this node has no assignment.
+    unassigned_processes: BTreeMap<GroupName, [InstanceProcess; 2]>,
     /// Last revision and overrides that the runtime reported for each instance. They are replayed
     /// to a controller that is created later.
     reported_settings: BTreeMap<InstanceName, [Option<ServiceEvent>; 2]>,
+    /// For each release being fetched: its share on disk in thousandths, and since when that has
+    /// not changed.
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
     readings: BTreeMap<GroupName, LatestReading>,
-    remarks: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
+    config_warnings: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
     old_sites: BTreeSet<GroupName>,
     sites: BTreeMap<GroupName, BalancerSite>,
     site_visits: SiteVisits,
@@ -235,7 +239,7 @@ pub struct Agent {
     round: Round,
     last_report: Option<HealthReport>,
     /// Owners of journals that are not on disk yet.
-    writes: BTreeMap<WriteToken, JournalOwner>,
+    pending_writes: BTreeMap<WriteToken, JournalOwner>,
     next_token: WriteToken,
     rng: Rng,
     outputs: VecDeque<Output>,
@@ -276,25 +280,25 @@ impl Agent {
             maintenance: MaintenanceHolder::new(incarnation, maintenance, nonce),
             task: TaskHolder::new(nonce),
             jobs: JobHolder::new(nonce),
-            removed: RemovedGroups::default(),
-            workers: WorkerLimitTracker::default(),
-            closures: BTreeMap::new(),
+            removed_groups: RemovedGroups::default(),
+            worker_limits: WorkerLimitTracker::default(),
+            site_closures: BTreeMap::new(),
             release_manager: ReleaseManager::new(mesh),
             last_seeded: None,
-            requested: BTreeMap::new(),
+            requested_releases: BTreeMap::new(),
             controllers: BTreeMap::new(),
-            unassigned: BTreeMap::new(),
+            unassigned_processes: BTreeMap::new(),
             reported_settings: BTreeMap::new(),
             progress: BTreeMap::new(),
             readings: BTreeMap::new(),
-            remarks: BTreeMap::new(),
+            config_warnings: BTreeMap::new(),
             old_sites: BTreeSet::new(),
             sites: BTreeMap::new(),
             site_visits: SiteVisits::default(),
             gates: GateMonitor::new(gates),
             round: Round::default(),
             last_report: None,
-            writes: BTreeMap::new(),
+            pending_writes: BTreeMap::new(),
             next_token: WriteToken::default(),
             rng,
             outputs: VecDeque::new(),
@@ -309,8 +313,9 @@ impl Agent {
     /// release of it or `base` staged as its newest. A different release may have the chunks that
     /// `base` lacks.
     pub fn awaits_successor(&self, service: &ServiceName, base: Option<ReleaseId>) -> bool {
-        let own = self.release_manager.headers().filter(|(_, it)| it.service == *service);
-        let newest = own.map(|(signed, it)| (it.sequence, signed.id())).max();
+        let service_headers =
+            self.release_manager.headers().filter(|(_, it)| it.service == *service);
+        let newest = service_headers.map(|(signed, it)| (it.sequence, signed.id())).max();
         self.desired.histories.values().any(|it| it.service == *service)
             && newest.is_none_or(|(_, id)| Some(id) == base && self.release_manager.is_staged(id))
     }
@@ -344,47 +349,48 @@ impl Agent {
             incarnation: self.incarnation,
             staged: self.release_manager.staged().collect_set(),
             fetching: self.release_manager.fetching().map(thousandths).collect_map(),
-            troubles: self.release_manager.errors().collect_map(),
+            fetch_errors: self.release_manager.errors().collect_map(),
             awaits_disk: self
                 .release_manager
                 .releases()
                 .filter(|it| self.release_manager.waits_for_disk(*it))
                 .collect_set(),
             services: services.collect_map(),
-            out_under: self.withdrawn_under(),
+            withdrawn_under: self.withdrawn_under(),
             balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect_map(),
             gates: self.gates.readings(),
             sites: self.sites.clone(),
             old_sites: self.old_sites.clone(),
             site_visits: self.site_visits.report(now),
-            workers: self.workers.applied.clone(),
-            closures: self.closures.clone(),
-            remarks: self
-                .remarks
+            worker_limits: self.worker_limits.applied.clone(),
+            site_closures: self.site_closures.clone(),
+            config_warnings: self
+                .config_warnings
                 .iter()
-                .map(|(name, all)| (name.clone(), config_warning::for_leader(all)))
+                .map(|(name, warnings)| (name.clone(), config_warning::for_leader(warnings)))
                 .filter(|(_, it)| !it.is_empty())
                 .collect_map(),
         };
+        // Leave out the fields that the mesh's feature level does not support yet.
         if self.desired.level < Level::SIXTH {
-            report.lower_to_fifth();
+            report.downgrade_to_fifth_level();
         }
         if self.desired.level < Level::FIFTH {
-            report.lower_to_fourth();
+            report.downgrade_to_fourth_level();
         }
         if self.desired.level < Level::FOURTH {
-            report.lower_to_third();
+            report.downgrade_to_third_level();
         }
         report
     }
 
-    pub fn remarks(&self) -> &BTreeMap<GroupName, Vec<BalancerConfigWarning>> {
-        &self.remarks
+    pub fn config_warnings(&self) -> &BTreeMap<GroupName, Vec<BalancerConfigWarning>> {
+        &self.config_warnings
     }
 
     /// Returns how far this balancer has closed the sites of a group.
     pub fn closure(&self, group: &GroupName) -> Option<ClosureReport> {
-        self.closures.get(group).copied()
+        self.site_closures.get(group).copied()
     }
 
     pub fn site(&self, group: &GroupName) -> Option<&BalancerSite> {
@@ -396,18 +402,18 @@ impl Agent {
     pub fn awaits_first_permit(&self) -> bool {
         self.desired.assignments.values().any(|assignment| {
             assignment
-                .running
+                .running_release
                 .zip(assignment.target)
                 .is_some_and(|(running, target)| running != target)
-                && assignment.upcoming.is_none()
+                && assignment.upcoming_release.is_none()
         })
     }
 
     /// Returns the maintenance permit once all services of this node are out of use.
     fn withdrawn_under(&self) -> Option<PermitId> {
-        let is_out = self.maintenance.usage() == ServiceUsage::Withdrawn
+        let is_withdrawn = self.maintenance.usage() == ServiceUsage::Withdrawn
             && self.controllers.values().all(ServiceController::is_withdrawn);
-        self.maintenance.permit().filter(|_| is_out)
+        self.maintenance.permit().filter(|_| is_withdrawn)
     }
 
     fn advance_maintenance(&mut self, now: Instant) {
@@ -425,10 +431,10 @@ impl Agent {
             .controllers
             .iter()
             .filter(|(_, controller)| !controller.is_restored(context, was_withdrawn));
-        let delay =
+        let time_to_return =
             unready.clone().map(|(_, it)| it.time_to_return(context)).max().unwrap_or_default();
         let unready = unready.map(|(name, _)| name.clone()).collect_set();
-        self.maintenance.advance(now, incarnation, (&unready, delay));
+        self.maintenance.advance(now, incarnation, (&unready, time_to_return));
         while let Some(output) = self.maintenance.poll_output() {
             let output = match output {
                 HolderOutput::Persist(permit) => {
@@ -444,8 +450,8 @@ impl Agent {
             self.outputs.push_back(output);
         }
         let usage = self.maintenance.usage();
-        let differs = |(_, it): &(&GroupName, &ServiceController)| it.usage() != usage;
-        let names = self.controllers.iter().filter(differs).map(|(name, _)| name.clone());
+        let has_other_usage = |(_, it): &(&GroupName, &ServiceController)| it.usage() != usage;
+        let names = self.controllers.iter().filter(has_other_usage).map(|(name, _)| name.clone());
         for name in names.collect::<Vec<_>>() {
             self.with_controller(now, &name, |controller, context| {
                 controller.set_usage(context, usage)
@@ -466,7 +472,7 @@ impl Agent {
             self.jobs.advance(now, |release| self.release_manager.is_startable(release));
         }
         if self.desired.level >= Level::FIFTH {
-            self.jobs.report_killed(now, &self.desired.interrupted);
+            self.jobs.report_killed(now, &self.desired.interrupted_runs);
         }
         while let Some(output) = self.jobs.poll_output() {
             self.outputs.push_back(match output {
@@ -479,17 +485,17 @@ impl Agent {
     /// Returns the confirmed incarnation, unless the task must wait for the check or the repair of
     /// its release.
     fn incarnation_for_task(&self) -> Option<Incarnation> {
-        let unstarted =
+        let unstarted_task =
             self.desired.task.as_ref().filter(|task| task.phase == PermitPhase::Granted);
-        let waits =
-            unstarted.is_some_and(|task| !self.release_manager.is_startable(task.run.release));
-        self.confirmed_incarnation().filter(|_| !waits)
+        let awaits_release =
+            unstarted_task.is_some_and(|task| !self.release_manager.is_startable(task.run.release));
+        self.confirmed_incarnation().filter(|_| !awaits_release)
     }
 
     /// Returns the token of a journal's next write.
     fn register_write(&mut self, owner: JournalOwner) -> WriteToken {
         self.next_token = WriteToken(self.next_token.0 + 1);
-        self.writes.insert(self.next_token, owner);
+        self.pending_writes.insert(self.next_token, owner);
         self.next_token
     }
 
@@ -503,8 +509,9 @@ impl Agent {
             self.release_manager.check(*release, CheckScope::Unverified);
         }
         // A release that is seeded anew stays until the log has it again.
-        self.last_seeded
-            .take_if(|id| desired.abandoned.contains(id) && !self.desired.abandoned.contains(id));
+        self.last_seeded.take_if(|id| {
+            desired.abandoned_releases.contains(id) && !self.desired.abandoned_releases.contains(id)
+        });
         self.desired = desired;
         if self.has_current_log() {
             self.log_wait = LogWait::Done;
@@ -512,28 +519,31 @@ impl Agent {
             self.desired.assignments.values_mut().for_each(|it| it.catch_up_release = None);
         }
         if self.has_current_log() {
-            let changes = self.workers.follow(&self.desired.workers).into_iter();
-            self.outputs.extend(changes.map(|(name, order)| Output::LimitWorkers(name, order)));
+            let changes = self.worker_limits.update(&self.desired.worker_limits).into_iter();
+            self.outputs.extend(changes.map(|(name, limits)| Output::LimitWorkers(name, limits)));
         }
-        self.maintenance.follow(self.desired.maintenance.clone());
-        self.task.follow(self.desired.task.clone());
-        self.jobs.follow(now, &self.desired.runs);
-        self.outputs
-            .extend(self.removed.follow(&self.desired.removed).into_iter().map(Output::Clear));
-        self.gates.follow(now, &self.desired.gated);
-        for header in self.desired.required.values() {
+        self.maintenance.update_permit(self.desired.maintenance.clone());
+        self.task.update_permit(self.desired.task.clone());
+        self.jobs.update_runs(now, &self.desired.job_runs);
+        self.outputs.extend(
+            self.removed_groups.update(&self.desired.removed_groups).into_iter().map(Output::Clear),
+        );
+        self.gates.update_stages(now, &self.desired.gated_stages);
+        for header in self.desired.required_releases.values() {
             self.release_manager.fetch(header);
         }
-        for header in self.desired.inherited.values() {
+        for header in self.desired.inherited_releases.values() {
             self.release_manager.update_signature(header);
         }
-        let assigned = |name: &GroupName| self.desired.assignments.contains_key(name);
+        let is_assigned = |name: &GroupName| self.desired.assignments.contains_key(name);
         let controllers = core::mem::take(&mut self.controllers).into_iter();
-        let (stay, leave): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            controllers.partition(|(name, _)| assigned(name));
-        self.controllers = stay;
-        self.unassigned.extend(
-            leave.into_iter().map(|(name, controller)| (name, controller.into_processes())),
+        let (assigned_controllers, unassigned_controllers): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            controllers.partition(|(name, _)| is_assigned(name));
+        self.controllers = assigned_controllers;
+        self.unassigned_processes.extend(
+            unassigned_controllers
+                .into_iter()
+                .map(|(name, controller)| (name, controller.into_processes())),
         );
         let assignments = self.desired.assignments.clone();
         for (name, assignment) in assignments {
@@ -551,9 +561,9 @@ impl Agent {
     /// Forgets the service of a removed group, so that a new group with the same name does not
     /// start with the old release.
     fn forget_service(&mut self, now: Instant, name: GroupName, remains: ServiceRemains) {
-        self.unassigned.remove(&name);
+        self.unassigned_processes.remove(&name);
         if remains == ServiceRemains::AdoptedUnit {
-            return self.removed.mark_cleared(now, name);
+            return self.removed_groups.mark_cleared(now, name);
         }
         self.journals.remove(&name);
         let writes = vec![(DiskKey::Journal(name.clone()), None)];
@@ -568,7 +578,7 @@ impl Agent {
         assignment: controller::Assignment,
     ) {
         let journal = self.journals.get(&name).copied().unwrap_or_default();
-        let processes = self.unassigned.remove(&name).unwrap_or_default();
+        let processes = self.unassigned_processes.remove(&name).unwrap_or_default();
         let (nonce, usage) = (first_nonce(&mut self.rng), self.maintenance.usage());
         let mut controller =
             ServiceController::new(name.clone(), assignment, journal, processes, nonce, usage);
@@ -606,7 +616,7 @@ impl Agent {
 
     /// Returns whether `permit` is the open permit that covers this node's service in `group`.
     /// `None` matches if there is no such permit.
-    fn holds(&self, permit: Option<PermitId>, group: &GroupName) -> bool {
+    fn is_current_permit(&self, permit: Option<PermitId>, group: &GroupName) -> bool {
         let held = self.controllers.get(group).and_then(ServiceController::permit);
         held.or(self.maintenance.permit()) == permit
     }
@@ -672,7 +682,7 @@ impl Agent {
     fn on_release_requested(&mut self, now: Instant, signed: &SignedHeader) {
         self.release_manager.fetch(signed);
         if self.release_manager.service_name(signed.id()).is_some() {
-            self.requested.insert(signed.id(), now.after(REQUEST_RETENTION));
+            self.requested_releases.insert(signed.id(), now.after(REQUEST_RETENTION));
         }
     }
 
@@ -688,8 +698,8 @@ impl Agent {
 
     /// Returns releases that this node's groups run, roll out or may roll back to.
     fn needed_releases(&self) -> BTreeSet<ReleaseId> {
-        let mut needed = self.desired.required.keys().copied().collect_set();
-        needed.extend(self.requested.keys().chain(self.desired.inherited.keys()));
+        let mut needed = self.desired.required_releases.keys().copied().collect_set();
+        needed.extend(self.requested_releases.keys().chain(self.desired.inherited_releases.keys()));
         needed.extend(self.jobs.needed_releases());
         needed.extend(self.controllers.values().flat_map(ServiceController::needed_releases));
         needed.extend(self.journals.values().flat_map(|it| [it.installed, it.spare]).flatten());
@@ -698,9 +708,11 @@ impl Agent {
 
     /// Returns releases that are kept while there is room. The last is deleted first.
     fn optional_releases(&self) -> Vec<ReleaseId> {
-        let here = self.release_manager.headers().map(|(signed, header)| (signed.id(), header));
-        let here = here.filter(|(id, _)| !self.desired.abandoned.contains(id));
-        let mut optional = retention::optional_releases(&self.desired.histories, here);
+        let local_releases =
+            self.release_manager.headers().map(|(signed, header)| (signed.id(), header));
+        let local_releases =
+            local_releases.filter(|(id, _)| !self.desired.abandoned_releases.contains(id));
+        let mut optional = retention::optional_releases(&self.desired.histories, local_releases);
         if let Some(seeded) = self.last_seeded {
             optional.retain(|release| *release != seeded);
             optional.insert(0, seeded);
@@ -708,9 +720,9 @@ impl Agent {
         optional
     }
 
-    /// Frees `missing` bytes for `release` (`None`: one that is being seeded) by deleting releases
-    /// that rank below it. If that is not enough, deletes nothing and returns `false`.
-    fn make_room(&mut self, release: Option<ReleaseId>, missing: u64) -> bool {
+    /// Frees `missing_bytes` bytes for `release` (`None`: one that is being seeded) by deleting
+    /// releases that rank below it. If that is not enough, deletes nothing and returns `false`.
+    fn make_room(&mut self, release: Option<ReleaseId>, missing_bytes: u64) -> bool {
         let needed = self.needed_releases();
         let sizes =
             self.release_manager.headers().map(|(signed, it)| (signed.id(), it.size_bytes.max(1)));
@@ -719,7 +731,7 @@ impl Agent {
         for lowest_ranked in
             self.optional_releases().into_iter().rev().take_while(|it| Some(*it) != release)
         {
-            if freed >= missing {
+            if freed >= missing_bytes {
                 break;
             }
             if let Some(size) = sizes.get(&lowest_ranked) {
@@ -727,7 +739,7 @@ impl Agent {
                 freed = freed.saturating_add(*size);
             }
         }
-        if evicted.is_empty() || freed < missing {
+        if evicted.is_empty() || freed < missing_bytes {
             return false;
         }
         let keep = self.release_manager.releases().filter(|it| !evicted.contains(it)).collect_set();
@@ -749,8 +761,11 @@ impl Agent {
     fn on_progress(&mut self, now: Instant, release: ReleaseId, thousandths: u16) {
         let fetching = self.release_manager.fetching().collect_set();
         self.progress.retain(|id, _| fetching.contains(id));
-        let before = self.progress.get(&release).filter(|(seen, _)| *seen == thousandths);
-        let since = before.map_or(now, |(_, since)| *since);
+        let unchanged_progress = self
+            .progress
+            .get(&release)
+            .filter(|(previous_share, _)| *previous_share == thousandths);
+        let since = unchanged_progress.map_or(now, |(_, since)| *since);
         let stalled = now.since(since) >= STALL_TIMEOUT;
         if stalled {
             self.release_manager.request_again(release);
@@ -769,8 +784,11 @@ impl Agent {
             self.with_controller(now, &name, |controller, context| {
                 controller.observe(context, slot, &event)
             });
-        } else if self.unassigned.len() < UNASSIGNED_MAX || self.unassigned.contains_key(&name) {
-            slot.pick(self.unassigned.entry(name).or_default().each_mut()).observe(now, &event);
+        } else if self.unassigned_processes.len() < UNASSIGNED_MAX
+            || self.unassigned_processes.contains_key(&name)
+        {
+            slot.pick(self.unassigned_processes.entry(name).or_default().each_mut())
+                .observe(now, &event);
         }
     }
 
@@ -790,8 +808,10 @@ impl Agent {
             self.outputs.push_back(Output::Publish(header.clone()));
         }
         let shortfall = match &event {
-            StoreEvent::NoRoom { release, missing, .. } => Some((Some(*release), *missing)),
-            StoreEvent::NoRoomToSeed { missing } => Some((None, *missing)),
+            StoreEvent::NoRoom { release, missing_bytes: missing, .. } => {
+                Some((Some(*release), *missing))
+            }
+            StoreEvent::NoRoomToSeed { missing_bytes: missing } => Some((None, *missing)),
             _ => None,
         };
         self.release_manager.on_store_event(now, event);
@@ -809,7 +829,7 @@ impl Machine for Agent {
     type Output = Output;
 
     fn handle(&mut self, now: Instant, input: Input) {
-        self.requested.retain(|_, until| now < *until);
+        self.requested_releases.retain(|_, until| now < *until);
         let is_requested = matches!(input, Input::ReportRequested(..));
         if self.log_wait.poll_expired(now) {
             self.with_all_controllers(now, ServiceController::advance);
@@ -846,35 +866,36 @@ impl Machine for Agent {
             }
             Input::Cleared(name, remains) => self.forget_service(now, name, remains),
             Input::BalancerStatus(name, status) => self.on_balancer_status(now, name, status),
-            Input::ConfigWarnings(name, mut remarks) => {
-                remarks.truncate(CONFIG_WARNINGS_MAX);
-                self.remarks.insert(name, remarks);
+            Input::ConfigWarnings(name, mut warnings) => {
+                warnings.truncate(CONFIG_WARNINGS_MAX);
+                self.config_warnings.insert(name, warnings);
             }
-            Input::WorkersLimited(name, order) => self.workers.confirm(name, order),
+            Input::WorkersLimited(name, limits) => self.worker_limits.confirm(name, limits),
             Input::Closure(name, closure) => {
-                self.closures.remove(&name);
-                self.closures.extend(closure.map(|closure| (name, closure)));
+                self.site_closures.remove(&name);
+                self.site_closures.extend(closure.map(|closure| (name, closure)));
             }
             Input::OldSites(groups) => self.old_sites = groups,
             Input::Site(name, site) => {
                 self.sites.remove(&name);
                 self.sites.extend(site.map(|it| (name, it)));
             }
-            Input::VisitMessage(name, VisitMessage::RealSite(order)) => {
-                if self.sites.contains_key(&name) && self.site_visits.try_begin(now, &name, &order)
+            Input::VisitMessage(name, VisitMessage::RealSite(request)) => {
+                if self.sites.contains_key(&name)
+                    && self.site_visits.try_begin(now, &name, &request)
                 {
-                    self.outputs.push_back(Output::VisitSite(name, order));
+                    self.outputs.push_back(Output::VisitSite(name, request));
                 }
             }
             Input::SiteVisited(name, visit) => self.site_visits.on_ended(now, name, visit),
             Input::VisitMessage(name, message) => {
-                self.with_controller(now, &name, |it, context| {
-                    it.on_visit_message(context, message)
+                self.with_controller(now, &name, |controller, context| {
+                    controller.on_visit_message(context, message)
                 });
             }
             Input::Measured(measurement, result) => self.gates.on_result(now, measurement, result),
             Input::TrafficUpdate(permit, name, update) => {
-                if self.holds(permit, &name) {
+                if self.is_current_permit(permit, &name) {
                     self.with_controller(now, &name, |controller, context| {
                         controller.on_traffic_update(context, update)
                     });
@@ -890,12 +911,14 @@ impl Machine for Agent {
                 self.task.on_rejected(now);
                 self.with_all_controllers(now, ServiceController::on_rejected);
             }
-            Input::Persisted(token) => match self.writes.remove(&token) {
+            Input::Persisted(token) => match self.pending_writes.remove(&token) {
                 Some(JournalOwner::Service(name)) => {
                     self.with_controller(now, &name, ServiceController::on_persisted);
                 }
                 Some(JournalOwner::Maintenance) => self.maintenance.on_persisted(now),
-                Some(JournalOwner::RemovedGroup(name)) => self.removed.mark_cleared(now, name),
+                Some(JournalOwner::RemovedGroup(name)) => {
+                    self.removed_groups.mark_cleared(now, name)
+                }
                 None => {}
             },
         }
@@ -905,7 +928,7 @@ impl Machine for Agent {
         self.advance_maintenance(now);
         self.advance_task(now);
         self.advance_jobs(now);
-        let cleared = self.removed.take_due(now).into_iter().map(GroupRemoval::Cleared);
+        let cleared = self.removed_groups.take_due(now).into_iter().map(GroupRemoval::Cleared);
         self.outputs.extend(cleared.map(ClusterCommand::RemoveGroup).map(Output::Propose));
         while let Some(measurement) = self.gates.poll_measurement(now, self.round) {
             self.outputs.push_back(Output::Measure(measurement));
@@ -919,17 +942,17 @@ impl Machine for Agent {
 
     fn poll_timeout(&self) -> Option<Instant> {
         let controllers = self.controllers.values().map(ServiceController::poll_timeout);
-        let confirmed = self.confirmed_incarnation();
-        let maintenance = confirmed.and_then(|_| self.maintenance.poll_timeout());
+        let confirmed_incarnation = self.confirmed_incarnation();
+        let maintenance = confirmed_incarnation.and_then(|_| self.maintenance.poll_timeout());
         let task = self.incarnation_for_task().and_then(|_| self.task.poll_timeout());
         let gates = self.gates.poll_timeout();
-        let jobs = confirmed.and_then(|_| self.jobs.poll_timeout());
+        let jobs = confirmed_incarnation.and_then(|_| self.jobs.poll_timeout());
         controllers
             .chain([
                 maintenance,
                 task,
                 jobs,
-                self.removed.poll_timeout(),
+                self.removed_groups.poll_timeout(),
                 gates,
                 self.log_wait.deadline(),
             ])
@@ -938,7 +961,7 @@ impl Machine for Agent {
 
     fn check(&self) {
         for (name, controller) in &self.controllers {
-            assertion::invariant(!self.unassigned.contains_key(name), || {
+            assertion::invariant(!self.unassigned_processes.contains_key(name), || {
                 format!("the process of {name} has two states")
             });
             controller.check();

@@ -14,7 +14,7 @@ use baton_base::mutant::{self, Mutant};
 pub struct Listener {
     pub address: SocketAddr,
     /// Process that holds the socket; `None` if the socket belongs to the service.
-    pub other: Option<ForeignProcess>,
+    pub foreign_process: Option<ForeignProcess>,
 }
 
 /// Process that does not belong to the service.
@@ -24,7 +24,7 @@ pub enum ForeignProcess {
     Found {
         /// Name of its executable.
         name: String,
-        process: u32,
+        pid: u32,
         /// The systemd unit that it belongs to.
         unit: Option<String>,
     },
@@ -41,21 +41,26 @@ impl ForeignProcess {
         }
     }
 
-    fn matches_name(&self, declared: &str) -> bool {
+    /// Whether this is the process that `port_owner` names. A hidden process cannot be checked, and
+    /// always matches.
+    fn matches_name(&self, declared_owner: &str) -> bool {
         let Self::Found { name, unit, .. } = self else { return true };
-        let stem =
+        let without_suffix =
             |full_name: &str| full_name.strip_suffix(".service").unwrap_or(full_name).to_owned();
-        *name == stem(declared) || unit.as_deref().map(stem) == Some(stem(declared))
+        *name == without_suffix(declared_owner)
+            || unit.as_deref().map(without_suffix) == Some(without_suffix(declared_owner))
     }
 }
 
 impl fmt::Display for ForeignProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Found { name, process, unit: Some(unit) } => {
+            Self::Found { name, pid: process, unit: Some(unit) } => {
                 write!(f, "{name} (process {process}, {unit})")
             }
-            Self::Found { name, process, unit: None } => write!(f, "{name} (process {process})"),
+            Self::Found { name, pid: process, unit: None } => {
+                write!(f, "{name} (process {process})")
+            }
             Self::Hidden => f.write_str("a process of another user"),
         }
     }
@@ -98,9 +103,13 @@ impl PortCheck {
         matches!(self, Self::Required | Self::Taken)
     }
 
-    /// Evaluates the listeners on the port. `declared` is the group's `port_owner`.
-    pub fn evaluate(&mut self, listeners: &[Listener], declared: Option<&str>) -> PortCheckResult {
-        let foreign = foreign_listener(listeners, declared)
+    /// Evaluates the listeners on the port. `declared_owner` is the group's `port_owner`.
+    pub fn evaluate(
+        &mut self,
+        listeners: &[Listener],
+        declared_owner: Option<&str>,
+    ) -> PortCheckResult {
+        let foreign = foreign_listener(listeners, declared_owner)
             .filter(|_| self.is_due() && !mutant::active(Mutant::ForeignPortBelieved));
         let Some((address, process)) = foreign else {
             // The check runs after the probe, and the admin was asked to stop the other process. So
@@ -117,7 +126,7 @@ impl PortCheck {
             }
             return PortCheckResult::Passed;
         };
-        let text = format!(
+        let message = format!(
             "port {} belongs to {process}, and not to the release. Stop that process. If it passes the requests on to the \
              release, write port_owner = \"{}\" into the group's table in node.toml, and run there: baton config reload",
             address.port(),
@@ -125,31 +134,36 @@ impl PortCheck {
         );
         if self.is_required() {
             *self = Self::Taken;
-            return PortCheckResult::Failed(text);
+            return PortCheckResult::Failed(message);
         }
         *self = Self::Done;
-        PortCheckResult::Warned(text)
+        PortCheckResult::Warned(message)
     }
 }
 
 /// Returns another process that gets requests meant for the service, with its address.
 pub fn foreign_listener<'a>(
     listeners: &'a [Listener],
-    declared: Option<&str>,
+    declared_owner: Option<&str>,
 ) -> Option<(SocketAddr, &'a ForeignProcess)> {
-    let is_rightful = |listener: &&Listener| {
+    let is_allowed = |listener: &&Listener| {
         listener
-            .other
+            .foreign_process
             .as_ref()
-            .is_none_or(|process| declared.is_some_and(|name| process.matches_name(name)))
+            .is_none_or(|process| declared_owner.is_some_and(|name| process.matches_name(name)))
     };
-    let (rightful, others): (Vec<_>, Vec<_>) = listeners.iter().partition(is_rightful);
+    let (allowed_listeners, foreign_listeners): (Vec<_>, Vec<_>) =
+        listeners.iter().partition(is_allowed);
     // Two services may use one port at two addresses. At the same address, the kernel divides the
     // connections between them.
     let competes = |other: &&Listener| {
-        rightful.is_empty() || rightful.iter().any(|it| it.address == other.address)
+        allowed_listeners.is_empty()
+            || allowed_listeners.iter().any(|it| it.address == other.address)
     };
-    others.into_iter().find(competes).and_then(|it| Some((it.address, it.other.as_ref()?)))
+    foreign_listeners
+        .into_iter()
+        .find(competes)
+        .and_then(|it| Some((it.address, it.foreign_process.as_ref()?)))
 }
 
 #[cfg(test)]
@@ -157,12 +171,15 @@ mod tests {
     use super::*;
 
     fn own(address: &str) -> Listener {
-        Listener { address: address.parse().unwrap(), other: None }
+        Listener { address: address.parse().unwrap(), foreign_process: None }
     }
 
     fn apache(address: &str) -> Listener {
         let (name, unit) = ("httpd".to_owned(), Some("apache2.service".to_owned()));
-        Listener { other: Some(ForeignProcess::Found { name, process: 7, unit }), ..own(address) }
+        Listener {
+            foreign_process: Some(ForeignProcess::Found { name, pid: 7, unit }),
+            ..own(address)
+        }
     }
 
     #[test]

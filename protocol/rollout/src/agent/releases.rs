@@ -1,5 +1,6 @@
-//! Fetches releases to this node's disk: first the manifest, then the chunks. A release is staged
-//! once it is complete, verified and synced.
+//! Fetches releases to this node's disk: first the manifest, then the chunks. The swarm (the
+//! peer-to-peer transfer) fetches chunks, and the store keeps them on disk. Sealing syncs a
+//! complete release and moves it to its final place, after which it is staged.
 //!
 //! ```text
 //! Fetching manifest → Preparing → Fetching content → Sealing → Staged
@@ -120,14 +121,14 @@ pub enum StoreEvent {
     /// The disk has no room for a release that is seeded here.
     NoRoomToSeed {
         /// Missing bytes, as far as known.
-        missing: u64,
+        missing_bytes: u64,
     },
     /// The disk has no room for the release.
     NoRoom {
         /// Release that does not fit.
         release: ReleaseId,
         /// Missing bytes, as far as known.
-        missing: u64,
+        missing_bytes: u64,
         /// Message that states the required and the free space.
         reason: String,
     },
@@ -137,7 +138,7 @@ pub enum StoreEvent {
     Portion(PortionEvent),
 }
 
-fn count(chunks: &[ChunkRef]) -> u32 {
+fn chunk_count(chunks: &[ChunkRef]) -> u32 {
     u32::try_from(chunks.len()).unwrap_or(u32::MAX)
 }
 
@@ -206,7 +207,7 @@ pub struct ReleaseManager {
     mesh: MeshId,
     releases: BTreeMap<ReleaseId, LocalRelease>,
     /// Releases on the disk without a signature of this mesh, as after an import.
-    unsigned: BTreeSet<ReleaseId>,
+    unsigned_releases: BTreeSet<ReleaseId>,
     outputs: VecDeque<ReleaseOutput>,
 }
 
@@ -217,7 +218,7 @@ impl ReleaseManager {
         Self {
             mesh,
             releases: BTreeMap::new(),
-            unsigned: BTreeSet::new(),
+            unsigned_releases: BTreeSet::new(),
             outputs: VecDeque::new(),
         }
     }
@@ -225,8 +226,8 @@ impl ReleaseManager {
     fn verify(&self, signed: &SignedHeader) -> Option<Header> {
         // Revocations are ignored here. The log refuses new releases from revoked keys, and a
         // release that already runs must be able to start again.
-        let known = KnownCredentials::default();
-        baton_release::trust::release::verify(signed, self.mesh, &known)
+        let no_credentials = KnownCredentials::default();
+        baton_release::trust::release::verify(signed, self.mesh, &no_credentials)
             .ok()
             .map(|trusted| trusted.header)
     }
@@ -256,22 +257,24 @@ impl ReleaseManager {
     /// Gives an unsigned release on disk its signature. Fetching does that: the store updates the
     /// signatures of a release that it already has.
     pub fn update_signature(&mut self, signed: &SignedHeader) {
-        if self.unsigned.contains(&signed.id()) {
+        if self.unsigned_releases.contains(&signed.id()) {
             self.fetch(signed);
         }
     }
 
     /// Fetches a release from the start.
     pub(super) fn start_fetch(&mut self, id: ReleaseId) {
-        let Some(local) = self.releases.get_mut(&id) else { return };
-        local.step = StagingStep::FetchingManifest;
-        let chunks: Arc<[ChunkRef]> = local.header.manifest.clone().into();
-        let have = Bitmap::empty(count(&chunks));
-        let header = local.signed.clone();
+        let Some(local_release) = self.releases.get_mut(&id) else { return };
+        local_release.step = StagingStep::FetchingManifest;
+        let chunks: Arc<[ChunkRef]> = local_release.header.manifest_pieces.clone().into();
+        let have = Bitmap::empty(chunk_count(&chunks));
+        let header = local_release.signed.clone();
         self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Begin { header }));
         self.want(id, ReleasePart::Manifest, chunks, have, false);
     }
 
+    /// Asks the swarm to fetch the chunks that `have` lacks, and to serve the others. `origin` says
+    /// whether the release was seeded on this node.
     fn want(
         &mut self,
         release: ReleaseId,
@@ -285,21 +288,21 @@ impl ReleaseManager {
             ReleasePart::Content => 0,
         };
         let object = ObjectId { release, part };
-        let want = WantedObject { object, chunks, have, origin, priority };
+        let want = WantedObject { object, chunks, have, is_origin: origin, priority };
         self.outputs.push_back(ReleaseOutput::Want(want));
     }
 
     /// Continues once the swarm has written every chunk of `object`.
     pub fn on_fetched(&mut self, object: ObjectId) {
-        let Some(local) = self.releases.get_mut(&object.release) else { return };
+        let Some(local_release) = self.releases.get_mut(&object.release) else { return };
         let release = object.release;
-        let command = match (&local.step, object.part) {
+        let command = match (&local_release.step, object.part) {
             (StagingStep::FetchingManifest, ReleasePart::Manifest) => {
-                local.step = StagingStep::Preparing;
+                local_release.step = StagingStep::Preparing;
                 StoreCommand::Prepare { release }
             }
             (StagingStep::FetchingContent, ReleasePart::Content) => {
-                local.step = StagingStep::Sealing;
+                local_release.step = StagingStep::Sealing;
                 StoreCommand::Seal { release }
             }
             _ => return,
@@ -324,24 +327,25 @@ impl ReleaseManager {
                 }
             }
             StoreEvent::Prepared { release, contents, have } => {
-                let Some(local) = self.releases.get_mut(&release) else { return };
+                let Some(local_release) = self.releases.get_mut(&release) else { return };
                 let chunks = Arc::clone(&contents.chunks);
-                local.contents = Some(contents);
-                (local.step, local.failure) = (StagingStep::FetchingContent, None);
+                local_release.contents = Some(contents);
+                (local_release.step, local_release.failure) = (StagingStep::FetchingContent, None);
                 self.want(release, ReleasePart::Content, chunks, have, false);
             }
             StoreEvent::Sealed { release } => {
-                let Some(local) = self.releases.get_mut(&release) else { return };
-                (local.step, local.failure) = (StagingStep::Staged, None);
+                let Some(local_release) = self.releases.get_mut(&release) else { return };
+                (local_release.step, local_release.failure) = (StagingStep::Staged, None);
                 self.outputs.push_back(ReleaseOutput::Changed(release));
             }
             StoreEvent::Checked { release, damage } => self.on_checked(release, damage),
             StoreEvent::Corrupt { release } => self.check(release, CheckScope::Unverified),
             StoreEvent::NoRoomToSeed { .. } | StoreEvent::Portion(_) => {}
             StoreEvent::NoRoom { release, reason, .. } | StoreEvent::Failed { release, reason } => {
-                let Some(local) = self.releases.get_mut(&release) else { return };
-                local.failure = Some(reason.clone());
-                local.step = StagingStep::Failed { reason, retry_at: now.after(RETRY_DELAY) };
+                let Some(local_release) = self.releases.get_mut(&release) else { return };
+                local_release.failure = Some(reason.clone());
+                local_release.step =
+                    StagingStep::Failed { reason, retry_at: now.after(RETRY_DELAY) };
                 self.outputs.push_back(ReleaseOutput::Unwant(release));
             }
         }
@@ -349,10 +353,11 @@ impl ReleaseManager {
 
     /// Starts to check a release, if it is staged. One that is being fetched is verified anyway.
     pub fn check(&mut self, release: ReleaseId, scope: CheckScope) {
-        let Some(local) = self.releases.get_mut(&release) else { return };
-        match &mut local.step {
+        let Some(local_release) = self.releases.get_mut(&release) else { return };
+        match &mut local_release.step {
             StagingStep::Staged => {
-                (local.step, local.damage) = (StagingStep::Checking { next: None }, None);
+                (local_release.step, local_release.damage) =
+                    (StagingStep::Checking { next: None }, None);
                 self.outputs
                     .push_back(ReleaseOutput::Store(StoreCommand::Check { release, scope }));
             }
@@ -362,17 +367,17 @@ impl ReleaseManager {
     }
 
     fn on_checked(&mut self, release: ReleaseId, damage: Option<String>) {
-        let local = self.releases.get_mut(&release);
-        let Some(local) = local.filter(|it| it.step.is_staged()) else { return };
-        let ended = core::mem::replace(&mut local.step, StagingStep::Staged);
-        if let (StagingStep::Checking { next: Some(scope) }, None) = (ended, &damage) {
+        let local_release = self.releases.get_mut(&release);
+        let Some(local_release) = local_release.filter(|it| it.step.is_staged()) else { return };
+        let previous_step = core::mem::replace(&mut local_release.step, StagingStep::Staged);
+        if let (StagingStep::Checking { next: Some(scope) }, None) = (previous_step, &damage) {
             return self.check(release, scope);
         }
         if damage.is_some() {
             // The manifest is not fetched first: nodes with different damage must go on serving it,
             // to repair each other.
-            (local.step, local.damage) = (StagingStep::Preparing, damage);
-            let header = local.signed.clone();
+            (local_release.step, local_release.damage) = (StagingStep::Preparing, damage);
+            let header = local_release.signed.clone();
             let commands = [StoreCommand::Begin { header }, StoreCommand::Prepare { release }];
             self.outputs.extend(commands.map(ReleaseOutput::Store));
         }
@@ -391,10 +396,10 @@ impl ReleaseManager {
         let id = signed.id();
         let Some(header) = self.verify(signed) else { return false };
         let parts = [
-            (ReleasePart::Manifest, header.manifest.clone().into()),
+            (ReleasePart::Manifest, header.manifest_pieces.clone().into()),
             (ReleasePart::Content, Arc::clone(&contents.chunks)),
         ];
-        let local = LocalRelease {
+        let local_release = LocalRelease {
             signed: signed.clone(),
             header,
             contents: Some(contents),
@@ -402,12 +407,12 @@ impl ReleaseManager {
             damage: None,
             failure: None,
         };
-        let earlier = self.releases.insert(id, local);
+        let previous_entry = self.releases.insert(id, local_release);
         // A second `Want` would restart the swarm's first pass over the chunks.
-        if !earlier.is_some_and(|it| matches!(it.step, StagingStep::Offered)) {
+        if !previous_entry.is_some_and(|it| matches!(it.step, StagingStep::Offered)) {
             for (part, chunks) in parts {
-                let all = Bitmap::full(count(&chunks));
-                self.want(id, part, chunks, all, origin);
+                let all_chunks = Bitmap::full(chunk_count(&chunks));
+                self.want(id, part, chunks, all_chunks, origin);
             }
         }
         true
@@ -416,10 +421,10 @@ impl ReleaseManager {
     fn add_staged(&mut self, signed: &SignedHeader, contents: ManifestContents, origin: bool) {
         let id = signed.id();
         if !self.serve(signed, contents, StagingStep::Staged, origin) {
-            self.unsigned.insert(id);
+            self.unsigned_releases.insert(id);
             return;
         }
-        self.unsigned.remove(&id);
+        self.unsigned_releases.remove(&id);
         self.outputs.push_back(ReleaseOutput::Changed(id));
         if origin {
             // The store keeps a seeded release until `Retain` first names it, and then only while
@@ -431,19 +436,22 @@ impl ReleaseManager {
     /// Requests a release's missing chunks as if for the first time. After a long stall, the
     /// neighbors may have wrong information about this node.
     pub fn request_again(&mut self, release: ReleaseId) {
-        let fetching = |local: &&LocalRelease| matches!(local.step, StagingStep::FetchingContent);
-        if self.releases.get(&release).filter(fetching).is_some() {
+        let is_fetching_content = |local_release: &&LocalRelease| {
+            matches!(local_release.step, StagingStep::FetchingContent)
+        };
+        if self.releases.get(&release).filter(is_fetching_content).is_some() {
             self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Prepare { release }));
         }
     }
 
     /// Drops every release that is not in `keep`.
     pub fn retain(&mut self, keep: &BTreeSet<ReleaseId>) {
-        let gone: Vec<_> = self.releases.keys().filter(|id| !keep.contains(id)).copied().collect();
-        if gone.is_empty() {
+        let dropped_ids: Vec<_> =
+            self.releases.keys().filter(|id| !keep.contains(id)).copied().collect();
+        if dropped_ids.is_empty() {
             return;
         }
-        for id in gone {
+        for id in dropped_ids {
             self.releases.remove(&id);
             self.outputs.push_back(ReleaseOutput::Unwant(id));
             self.outputs.push_back(ReleaseOutput::Changed(id));
@@ -458,21 +466,21 @@ impl ReleaseManager {
 
     /// Retries failed transfers whose pause is over.
     pub fn retry_failed(&mut self, now: Instant) {
-        let due = |local: &LocalRelease| matches!(local.step, StagingStep::Failed { retry_at: again_at, .. } if again_at <= now);
-        let due: Vec<_> =
-            self.releases.iter().filter(|(_, it)| due(it)).map(|(id, _)| *id).collect();
-        for id in due {
+        let is_due = |local_release: &LocalRelease| matches!(local_release.step, StagingStep::Failed { retry_at: again_at, .. } if again_at <= now);
+        let due_ids: Vec<_> =
+            self.releases.iter().filter(|(_, it)| is_due(it)).map(|(id, _)| *id).collect();
+        for id in due_ids {
             self.start_fetch(id);
         }
     }
 
     /// Returns when [`ReleaseManager::retry_failed`] has something to do.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let again_at = |local: &LocalRelease| match local.step {
+        let retry_time = |local_release: &LocalRelease| match local_release.step {
             StagingStep::Failed { retry_at: again_at, .. } => Some(again_at),
             _ => None,
         };
-        self.releases.values().map(again_at).fold(None, earliest)
+        self.releases.values().map(retry_time).fold(None, earliest)
     }
 
     pub fn poll_output(&mut self) -> Option<ReleaseOutput> {
@@ -481,17 +489,19 @@ impl ReleaseManager {
 
     /// Whether a release is whole, verified and synced.
     pub fn is_staged(&self, release: ReleaseId) -> bool {
-        self.releases.get(&release).is_some_and(|local| local.step.is_staged())
+        self.releases.get(&release).is_some_and(|local_release| local_release.step.is_staged())
     }
 
     /// Whether a release is staged, and no check of it is under way.
     pub fn is_startable(&self, release: ReleaseId) -> bool {
-        self.releases.get(&release).is_some_and(|local| matches!(local.step, StagingStep::Staged))
+        self.releases
+            .get(&release)
+            .is_some_and(|local_release| matches!(local_release.step, StagingStep::Staged))
     }
 
     /// Whether the store is working on a release, which needs nothing from other nodes meanwhile.
     pub fn waits_for_disk(&self, release: ReleaseId) -> bool {
-        let step = self.releases.get(&release).map(|local| &local.step);
+        let step = self.releases.get(&release).map(|local_release| &local_release.step);
         matches!(
             step,
             Some(
@@ -514,25 +524,31 @@ impl ReleaseManager {
     }
 
     pub fn staged(&self) -> impl Iterator<Item = ReleaseId> {
-        self.releases.iter().filter(|(_, local)| local.step.is_staged()).map(|(id, _)| *id)
+        self.releases
+            .iter()
+            .filter(|(_, local_release)| local_release.step.is_staged())
+            .map(|(id, _)| *id)
     }
 
     /// Returns releases that are not staged yet.
     pub fn fetching(&self) -> impl Iterator<Item = ReleaseId> {
-        self.releases.iter().filter(|(_, local)| !local.step.is_staged()).map(|(id, _)| *id)
+        self.releases
+            .iter()
+            .filter(|(_, local_release)| !local_release.step.is_staged())
+            .map(|(id, _)| *id)
     }
 
     /// Returns the errors of releases whose last attempt failed, or that wait for their repair.
     pub fn errors(&self) -> impl Iterator<Item = (ReleaseId, String)> {
-        self.releases.iter().filter_map(|(id, local)| match &local.step {
+        self.releases.iter().filter_map(|(id, local_release)| match &local_release.step {
             StagingStep::Failed { reason, .. } => {
                 Some((*id, text::shorten(reason, ERROR_BYTES_MAX)))
             }
             StagingStep::Staged | StagingStep::Checking { .. } => None,
-            _ => local
+            _ => local_release
                 .damage
                 .as_ref()
-                .or(local.failure.as_ref())
+                .or(local_release.failure.as_ref())
                 .map(|error| (*id, text::shorten(error, ERROR_BYTES_MAX))),
         })
     }
@@ -544,13 +560,13 @@ impl ReleaseManager {
 
     /// Returns the headers of all releases, staged or not.
     pub fn headers(&self) -> impl Iterator<Item = (&SignedHeader, &Header)> {
-        self.releases.values().map(|local| (&local.signed, &local.header))
+        self.releases.values().map(|local_release| (&local_release.signed, &local_release.header))
     }
 
     /// Returns the name of the service that a release is for, if this node has the release or
     /// fetches it.
     pub fn service_name(&self, release: ReleaseId) -> Option<&ServiceName> {
-        self.releases.get(&release).map(|local| &local.header.service)
+        self.releases.get(&release).map(|local_release| &local_release.header.service)
     }
 
     /// Returns a release's service definition, once its manifest is here.

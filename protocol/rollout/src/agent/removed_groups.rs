@@ -26,11 +26,12 @@ pub(super) struct RemovedGroups(BTreeMap<GroupName, Option<Instant>>);
 
 impl RemovedGroups {
     /// Follows the log, and returns the groups whose services the runtime must clear now.
-    pub(super) fn follow(&mut self, removed: &BTreeSet<GroupName>) -> Vec<GroupName> {
-        self.0.retain(|name, _| removed.contains(name));
-        let new: Vec<_> = removed.iter().filter(|it| !self.0.contains_key(it)).cloned().collect();
-        self.0.extend(new.iter().map(|name| (name.clone(), None)));
-        new
+    pub(super) fn update(&mut self, removed_groups: &BTreeSet<GroupName>) -> Vec<GroupName> {
+        self.0.retain(|name, _| removed_groups.contains(name));
+        let newly_removed: Vec<_> =
+            removed_groups.iter().filter(|it| !self.0.contains_key(it)).cloned().collect();
+        self.0.extend(newly_removed.iter().map(|name| (name.clone(), None)));
+        newly_removed
     }
 
     /// Records that nothing of a group is left to do on this server.
@@ -40,12 +41,13 @@ impl RemovedGroups {
 
     /// Returns the groups to report as cleared now, and schedules the next repetition.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<GroupName> {
-        let due = self.0.iter_mut().filter(|(_, report_at)| report_at.is_some_and(|at| at <= now));
+        let due_groups =
+            self.0.iter_mut().filter(|(_, report_at)| report_at.is_some_and(|at| at <= now));
         let reschedule = |(name, report_at): (&GroupName, &mut Option<Instant>)| {
             *report_at = Some(now.after(REPEAT_INTERVAL));
             name.clone()
         };
-        due.map(reschedule).collect()
+        due_groups.map(reschedule).collect()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {

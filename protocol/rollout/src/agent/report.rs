@@ -1,5 +1,5 @@
-//! The health report that a node sends to the leader. The leader grants permits on the basis of
-//! these reports.
+//! The health report that a node sends to the leader. On the basis of these reports, the leader
+//! grants permits (permissions to take a server out of service).
 //!
 //! The leader requests reports in numbered rounds. A report names the last round that the node has
 //! seen, which tells the leader how old the report is.
@@ -27,19 +27,21 @@ pub struct HealthReport {
     /// Last round in which a leader requested a report. The report's age counts from the start of
     /// that round.
     pub round: Round,
-    /// Current incarnation of the node.
+    /// Current incarnation of the node (run of its daemon).
     pub incarnation: Incarnation,
     /// Releases that are whole, verified and synced on the node's disk.
     pub staged: BTreeSet<ReleaseId>,
     /// Releases that are being fetched, with the share on disk, in thousandths.
     pub fetching: BTreeMap<ReleaseId, u16>,
     /// Errors of releases whose last transfer attempt failed.
-    pub troubles: BTreeMap<ReleaseId, String>,
+    #[serde(rename = "troubles")]
+    pub fetch_errors: BTreeMap<ReleaseId, String>,
     /// Status of the node's service in each of its groups.
     pub services: BTreeMap<GroupName, ServiceReport>,
     /// Open maintenance permit under which all services of the node are out of use, so that the
     /// work may begin.
-    pub out_under: Option<PermitId>,
+    #[serde(rename = "out_under")]
+    pub withdrawn_under: Option<PermitId>,
     /// Latest reading of the local balancer, for each group that the node watches.
     pub balancers: BTreeMap<GroupName, BalancerReading>,
     /// Readings of the gates that the node can measure.
@@ -49,49 +51,51 @@ pub struct HealthReport {
     #[serde(with = "Field::<4>")]
     pub awaits_disk: BTreeSet<ReleaseId>,
     /// Warnings about the configuration of the local balancer.
-    #[serde(with = "Field::<5>")]
-    pub remarks: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
+    #[serde(rename = "remarks", with = "Field::<5>")]
+    pub config_warnings: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
     /// The local balancer's site for each group that it reaches by HTTP.
     #[serde(with = "Field::<5>")]
     pub sites: BTreeMap<GroupName, BalancerSite>,
     /// Groups whose local nginx site is still the one that baton 0.5 set up.
     #[serde(with = "Field::<6>")]
     pub old_sites: BTreeSet<GroupName>,
-    /// Visits of real sites that the leader has recently requested.
+    /// Results of the visits (baton's own test requests) to real sites that the leader has recently
+    /// requested.
     #[serde(with = "Field::<6>")]
     pub site_visits: BTreeMap<GroupName, SiteVisitResult>,
     /// Worker limits that this node has fully applied: no worker that they forbid still runs.
-    #[serde(with = "Field::<6>")]
-    pub workers: WorkerLimitsByGroup,
+    #[serde(rename = "workers", with = "Field::<6>")]
+    pub worker_limits: WorkerLimitsByGroup,
     /// Sites that this balancer has closed, each with its maintenance.
-    #[serde(with = "Field::<6>")]
-    pub closures: BTreeMap<GroupName, ClosureReport>,
+    #[serde(rename = "closures", with = "Field::<6>")]
+    pub site_closures: BTreeMap<GroupName, ClosureReport>,
 }
 
 impl HealthReport {
-    /// Removes what a mesh below the sixth level cannot carry.
-    pub(super) fn lower_to_fifth(&mut self) {
-        (self.old_sites, self.site_visits, self.workers, self.closures) = Default::default();
+    /// Clears the fields that a mesh below the sixth feature level does not support.
+    pub(super) fn downgrade_to_fifth_level(&mut self) {
+        (self.old_sites, self.site_visits, self.worker_limits, self.site_closures) =
+            Default::default();
         self.sites.values_mut().for_each(|site| site.headers.clear());
         for ServiceReport { visit, .. } in self.services.values_mut() {
-            (visit.is_on, visit.lacks_page, visit.missing_files) = Default::default();
+            (visit.is_enabled, visit.lacks_page, visit.missing_files) = Default::default();
         }
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
                 servers
                     .values_mut()
-                    .for_each(|server| (server.routes, server.stalled) = (None, None));
+                    .for_each(|server| (server.routes, server.stalled_requests) = (None, None));
             }
         }
     }
 
-    /// Removes what a mesh below the fifth level cannot carry.
-    pub(super) fn lower_to_fourth(&mut self) {
+    /// Clears the fields that a mesh below the fifth feature level does not support.
+    pub(super) fn downgrade_to_fourth_level(&mut self) {
         self.services.values_mut().for_each(|service| {
             (service.visit, service.is_checked_as_whole) = (VisitReport::default(), false)
         });
         self.sites.clear();
-        self.remarks.clear();
+        self.config_warnings.clear();
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
                 for server in servers.values_mut() {
@@ -102,19 +106,20 @@ impl HealthReport {
         }
     }
 
-    /// Removes what a mesh below the fourth level cannot carry.
-    pub(super) fn lower_to_third(&mut self) {
+    /// Clears the fields that a mesh below the fourth feature level does not support.
+    pub(super) fn downgrade_to_third_level(&mut self) {
         self.awaits_disk.clear();
         for service in self.services.values_mut() {
-            (service.failing, service.crashes, service.foreign_port) = (None, None, None);
-            (service.notes, service.is_half_given_back) = (None, false);
+            (service.failure_extent, service.crashes, service.foreign_port) = (None, None, None);
+            (service.notes, service.is_unadopt_interrupted) = (None, false);
             (service.files, service.has_hooks) = (FilesReport::default(), false);
             service.settings = SettingsReport::default();
         }
         for reading in self.balancers.values_mut() {
             if let BalancerStatus::Seen(servers) = &mut reading.status {
                 servers.values_mut().for_each(|server| {
-                    (server.requests, server.has_http_check, server.waiting) = (None, false, 0)
+                    (server.requests, server.has_http_check, server.waiting_requests) =
+                        (None, false, 0)
                 });
             }
         }
@@ -127,11 +132,11 @@ impl HealthReport {
             && self.staged == other.staged
             && self.incarnation == other.incarnation
             && self.balancers == other.balancers
-            && self.out_under == other.out_under
+            && self.withdrawn_under == other.withdrawn_under
             && self.gates == other.gates
             && self.site_visits == other.site_visits
-            && self.workers == other.workers
-            && self.closures == other.closures
+            && self.worker_limits == other.worker_limits
+            && self.site_closures == other.site_closures
     }
 }
 
@@ -147,15 +152,16 @@ pub struct ServiceReport {
     /// Second instance, in the other slot.
     pub spare: Option<SpareReport>,
     /// Set if there is too little memory for a second instance.
-    pub shortage: Option<MemoryShortage>,
+    #[serde(rename = "shortage")]
+    pub memory_shortage: Option<MemoryShortage>,
     /// Reason why a worker of the service does not run.
     pub worker_failure: Option<String>,
     /// Release whose static files were also made available to the service, with the result of that
     /// step.
     pub assets: Option<(ReleaseId, Result<(), String>)>,
     /// Kind of the failure, if the service is meant to run and does not pass its probe.
-    #[serde(with = "Field::<4>")]
-    pub failing: Option<FailureExtent>,
+    #[serde(rename = "failing", with = "Field::<4>")]
+    pub failure_extent: Option<FailureExtent>,
     /// Crashes since the daemon has started.
     #[serde(with = "Field::<4>")]
     pub crashes: Option<CrashReport>,
@@ -166,8 +172,8 @@ pub struct ServiceReport {
     #[serde(with = "Field::<4>")]
     pub notes: Option<(RolloutId, Vec<String>)>,
     /// Whether a `baton unadopt` has been interrupted.
-    #[serde(with = "Field::<4>")]
-    pub is_half_given_back: bool,
+    #[serde(rename = "is_half_given_back", with = "Field::<4>")]
+    pub is_unadopt_interrupted: bool,
     #[serde(with = "Field::<4>")]
     pub files: FilesReport,
     /// Whether hooks take the server out of its balancers.
@@ -203,9 +209,11 @@ pub struct FilesReport {
     pub has_no_process: bool,
     /// Release being rolled out, if the server can move to it by switching files, which takes
     /// nothing out of service.
-    pub switches_to: Option<ReleaseId>,
+    #[serde(rename = "switches_to")]
+    pub file_switch_target: Option<ReleaseId>,
     /// The first few paths of `persist`, databases first.
-    pub persist: Vec<String>,
+    #[serde(rename = "persist")]
+    pub persist_paths: Vec<String>,
 }
 
 /// Maximum number of notes that a service reports for one rollout. The daemon's log has all of
@@ -240,14 +248,14 @@ impl ServiceReport {
             condition,
             slot: Slot::First,
             spare: None,
-            shortage: None,
+            memory_shortage: None,
             worker_failure: None,
             assets: None,
-            failing: None,
+            failure_extent: None,
             crashes: None,
             foreign_port: None,
             notes: None,
-            is_half_given_back: false,
+            is_unadopt_interrupted: false,
             is_checked_as_whole: false,
             has_hooks: false,
             files: FilesReport::default(),

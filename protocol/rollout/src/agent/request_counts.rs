@@ -55,13 +55,13 @@ impl Details {
         Self { slow, log_time: steps.saturating_mul(count), ..Self::default() }
     }
 
-    fn combine(self, other: Self, by: fn(u64, u64) -> Option<u64>) -> Option<Self> {
+    fn combine(self, other: Self, operation: fn(u64, u64) -> Option<u64>) -> Option<Self> {
         Some(Self {
-            unanswered: by(self.unanswered, other.unanswered)?,
-            lingering: by(self.lingering, other.lingering)?,
-            redirected: by(self.redirected, other.redirected)?,
-            slow: by(self.slow, other.slow)?,
-            log_time: by(self.log_time, other.log_time)?,
+            unanswered: operation(self.unanswered, other.unanswered)?,
+            lingering: operation(self.lingering, other.lingering)?,
+            redirected: operation(self.redirected, other.redirected)?,
+            slow: operation(self.slow, other.slow)?,
+            log_time: operation(self.log_time, other.log_time)?,
         })
     }
 }
@@ -82,8 +82,8 @@ impl RequestCount {
     /// Returns the geometric mean of the times to first byte. Unlike the average, it is hardly
     /// affected by a few long polls.
     pub fn typical_milliseconds(self) -> Option<u64> {
-        let steps = self.details.log_time as f64 / self.served.max(1) as f64;
-        let time = (steps / STEPS_PER_DOUBLING).exp2() - 1.0;
+        let mean_steps = self.details.log_time as f64 / self.served.max(1) as f64;
+        let time = (mean_steps / STEPS_PER_DOUBLING).exp2() - 1.0;
         (self.served > 0 && self.details.log_time > 0).then_some(time.round() as u64)
     }
 

@@ -49,7 +49,8 @@ impl ReleaseHistory {
 
     /// Whether this release can still be rolled out to the group for the first time.
     fn can_roll_out(&self, header: &Header) -> bool {
-        self.service == header.service && self.sequence.is_none_or(|last| header.sequence > last)
+        self.service == header.service
+            && self.sequence.is_none_or(|last_sequence| header.sequence > last_sequence)
     }
 }
 
@@ -58,27 +59,34 @@ pub fn should_prefetch(histories: &BTreeMap<GroupName, ReleaseHistory>, header: 
     histories.values().any(|history| history.can_roll_out(header))
 }
 
-/// Returns the releases among `here` that are kept while there is room. The last is deleted first.
+/// Returns the releases among `local_releases` that are kept while there is room. The last is
+/// deleted first.
 pub fn optional_releases<'a>(
     histories: &BTreeMap<GroupName, ReleaseHistory>,
-    here: impl Iterator<Item = (ReleaseId, &'a Header)>,
+    local_releases: impl Iterator<Item = (ReleaseId, &'a Header)>,
 ) -> Vec<ReleaseId> {
-    let failed = |release: &ReleaseId| histories.values().any(|it| it.failed.contains(release));
-    let mut ahead: BTreeMap<&ServiceName, BTreeSet<_>> = BTreeMap::new();
-    let mut known = BTreeSet::new();
-    for (release, header) in here {
-        known.insert(release);
+    let has_failed = |release: &ReleaseId| histories.values().any(|it| it.failed.contains(release));
+    let mut ranks_by_service: BTreeMap<&ServiceName, BTreeSet<_>> = BTreeMap::new();
+    let mut unlisted_releases = BTreeSet::new();
+    for (release, header) in local_releases {
+        unlisted_releases.insert(release);
         // A node that only seeds for others has no group of that service.
-        let for_others = histories.values().all(|history| history.service != header.service);
-        if for_others || should_prefetch(histories, header) {
-            let rank = (!failed(&release), header.sequence, release);
-            ahead.entry(&header.service).or_default().insert(rank);
+        let is_only_seeded = histories.values().all(|history| history.service != header.service);
+        if is_only_seeded || should_prefetch(histories, header) {
+            let rank = (!has_failed(&release), header.sequence, release);
+            ranks_by_service.entry(&header.service).or_default().insert(rank);
         }
     }
-    let ahead = ahead.values().flat_map(|ranks| ranks.iter().rev().take(PREFETCH_MAX));
-    let (good, bad): (Vec<_>, Vec<_>) = ahead.partition(|(good, ..)| *good);
+    let prefetched_ranks =
+        ranks_by_service.values().flat_map(|ranks| ranks.iter().rev().take(PREFETCH_MAX));
+    let (untried, rolled_back): (Vec<_>, Vec<_>) = prefetched_ranks.partition(|(good, ..)| *good);
     let release = |(_, _, release): &(bool, Sequence, ReleaseId)| *release;
-    let returnable = histories.values().flat_map(|history| &history.rollback_targets).copied();
-    let all = good.into_iter().map(release).chain(returnable).chain(bad.into_iter().map(release));
-    all.filter(|release| known.remove(release)).collect() // each once, at its highest rank
+    let rollback_targets =
+        histories.values().flat_map(|history| &history.rollback_targets).copied();
+    let ranked_releases = untried
+        .into_iter()
+        .map(release)
+        .chain(rollback_targets)
+        .chain(rolled_back.into_iter().map(release));
+    ranked_releases.filter(|release| unlisted_releases.remove(release)).collect() // each once, at its highest rank
 }

@@ -44,31 +44,31 @@ pub struct RouteCount {
 /// Returns the route of a request such as `GET /orders/17`, or an empty string if the text has
 /// another form.
 pub fn normalize(request: &str) -> String {
-    let known = request
+    let method_and_path = request
         .split_once(' ')
         .filter(|(method, path)| METHODS.contains(method) && path.starts_with('/'));
-    let mut route = known
+    let mut route = method_and_path
         .map(|(method, path)| format!("{method} {}", normalize_path(path)))
         .unwrap_or_default();
     route.truncate(ROUTE_BYTES_MAX);
     route
 }
 
-/// Bounded map of routes. Routes that fail or occur only once cannot evict routes that succeed
-/// repeatedly.
+/// Bounded map from each route to its number of successful uses and a value. Routes that fail or
+/// occur only once cannot evict routes that succeed repeatedly.
 #[derive(Debug, Default)]
 pub struct RouteTable<V>(BTreeMap<String, (u32, V)>);
 
 impl<V: Default> RouteTable<V> {
     /// Returns the value of a route that has just had requests.
-    pub fn touch(&mut self, route: &str, has_worked: bool) -> &mut V {
+    pub fn touch(&mut self, route: &str, has_succeeded: bool) -> &mut V {
         if self.0.len() >= ROUTES_MAX && !self.0.contains_key(route) {
-            let mut all = Vec::from_iter(core::mem::take(&mut self.0));
-            all.sort_by_cached_key(|(route, (uses, _))| rank(route, *uses));
-            self.0.extend(all.into_iter().take(ROUTES_MAX / 4 * 3));
+            let mut entries = Vec::from_iter(core::mem::take(&mut self.0));
+            entries.sort_by_cached_key(|(route, (uses, _))| rank(route, *uses));
+            self.0.extend(entries.into_iter().take(ROUTES_MAX / 4 * 3));
         }
         let (uses, value) = self.0.entry(route.to_owned()).or_default();
-        *uses = uses.saturating_add(has_worked.into());
+        *uses = uses.saturating_add(has_succeeded.into());
         value
     }
 
@@ -86,35 +86,38 @@ impl<V: Default> RouteTable<V> {
         self.0.iter().map(|(route, (_, value))| (route.as_str(), value))
     }
 
-    /// Changes all values, and forgets the routes for which `stays` returns false.
-    pub fn retain(&mut self, mut stays: impl FnMut(&mut V) -> bool) {
-        self.0.retain(|_, (_, value)| stays(value));
+    /// Changes all values, and forgets the routes for which `keep` returns false.
+    pub fn retain(&mut self, mut keep: impl FnMut(&mut V) -> bool) {
+        self.0.retain(|_, (_, value)| keep(value));
     }
 
     /// Turns one server's finished requests into route counts that fit into a reading with this
-    /// many `servers`.
+    /// many `server_count`.
     pub fn summarize(
         &mut self,
-        ended: BTreeMap<(String, RequestOutcome), u32>,
-        servers: usize,
+        finished_requests: BTreeMap<(String, RequestOutcome), u32>,
+        server_count: usize,
     ) -> Vec<RouteCount> {
-        let mut counts =
-            Vec::from_iter(ended.into_iter().map(|((route, outcome), count)| RouteCount {
+        let mut counts = Vec::from_iter(
+            finished_requests.into_iter().map(|((route, outcome), count)| RouteCount {
                 route,
                 outcome,
                 count,
-            }));
-        for served in counts.iter().filter(|ended| ended.outcome <= RequestOutcome::CookieRedirect)
+            }),
+        );
+        for served in counts
+            .iter()
+            .filter(|route_count| route_count.outcome <= RequestOutcome::CookieRedirect)
         {
             self.touch(&served.route, true);
         }
-        counts.sort_by_cached_key(|ended| self.rank(&ended.route));
-        let (room, mut others) =
-            ((COUNTS_MAX / servers.max(1)).max(COUNTS_PER_SERVER_MIN), BTreeMap::new());
-        for RouteCount { outcome, count, .. } in counts.drain(room.min(counts.len())..) {
-            *others.entry(outcome).or_default() += count;
+        counts.sort_by_cached_key(|route_count| self.rank(&route_count.route));
+        let (routes_max, mut overflow_counts) =
+            ((COUNTS_MAX / server_count.max(1)).max(COUNTS_PER_SERVER_MIN), BTreeMap::new());
+        for RouteCount { outcome, count, .. } in counts.drain(routes_max.min(counts.len())..) {
+            *overflow_counts.entry(outcome).or_default() += count;
         }
-        counts.extend(others.into_iter().map(|(outcome, count)| RouteCount {
+        counts.extend(overflow_counts.into_iter().map(|(outcome, count)| RouteCount {
             route: String::new(),
             outcome,
             count,
@@ -126,6 +129,7 @@ impl<V: Default> RouteTable<V> {
 /// Routes with write methods weigh more, because they are rare compared to the pages of a large
 /// site.
 fn rank(route: &str, uses: u32) -> Reverse<u32> {
+    // The first three `METHODS` only read.
     let is_write = uses > 1 && METHODS.iter().skip(3).any(|method| route.starts_with(method));
     Reverse(uses.saturating_mul(if is_write { 8 } else { 1 }))
 }

@@ -1,7 +1,8 @@
 //! Computes a group's server list for the balancer on this node (rule Listing of `docs/safety.md`).
 //!
 //! A member gets into the list only if it was admitted to the group, uses the group's ports, and
-//! has proved its key at its address. Changes are batched, because each one costs a reload.
+//! has proved its key, that is, authenticated at its address. Changes are batched, because each one
+//! costs a reload.
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -34,7 +35,7 @@ pub struct ListCandidate {
     pub node: NodeId,
     pub name: NodeName,
     /// Addresses that the member has announced.
-    pub announced: Vec<NodeAddress>,
+    pub announced_addresses: Vec<NodeAddress>,
     /// The announced address to put in the list. Initially the one that is listed already, or else
     /// the first.
     pub address: Option<NodeAddress>,
@@ -76,19 +77,23 @@ impl ListCandidate {
     /// Returns the members of a group; `None` if there is no such group. A server of `list` counts
     /// for as long as it is in the mesh: after `baton unadopt`, it has left the group and still
     /// serves.
-    pub fn all(cluster: &ClusterState, name: &GroupName, list: &ServerList) -> Option<Vec<Self>> {
+    pub fn all_in_group(
+        cluster: &ClusterState,
+        name: &GroupName,
+        list: &ServerList,
+    ) -> Option<Vec<Self>> {
         let group = cluster.groups().get(name)?;
-        let stays = |entry: &&ServerListEntry| {
+        let is_former_member = |entry: &&ServerListEntry| {
             !group.members.contains_key(&entry.node)
                 && !cluster.has_left(entry.node)
                 && !group.settings.edits.dismissed.contains(&entry.node)
         };
-        let former = list.values().filter(stays).filter_map(|entry| {
+        let former_members = list.values().filter(is_former_member).filter_map(|entry| {
             let member = cluster.members().get(&entry.node)?;
             Some(Self {
                 node: entry.node,
                 name: member.name.clone(),
-                announced: member.addresses.clone(),
+                announced_addresses: member.addresses.clone(),
                 address: None,
                 ports: entry.ports,
                 is_admitted: false,
@@ -100,7 +105,7 @@ impl ListCandidate {
             Some(Self {
                 node: *node,
                 name: member.name.clone(),
-                announced: member.addresses.clone(),
+                announced_addresses: member.addresses.clone(),
                 address: None,
                 // A shared socket is one server to the balancer.
                 ports: Ports {
@@ -111,23 +116,23 @@ impl ListCandidate {
                     ..membership.ports
                 },
                 is_admitted: member.is_admitted_to(name),
-                has_served: membership.standing != MemberState::New,
+                has_served: membership.state != MemberState::New,
             })
         });
-        let addressed = |candidate: Self| Self {
+        let with_address = |candidate: Self| Self {
             address: candidate
-                .announced
+                .announced_addresses
                 .get(candidate.listed_address_index(list).unwrap_or(0))
                 .cloned(),
             ..candidate
         };
-        Some(members.chain(former).map(addressed).collect())
+        Some(members.chain(former_members).map(with_address).collect())
     }
 
     /// Returns the index in `announced` of the address that `list` has for the member.
     pub fn listed_address_index(&self, list: &ServerList) -> Option<usize> {
-        let entry = self.listed(list)?;
-        self.announced.iter().position(|it| host_of(it.as_str()) == entry.host)
+        let entry = self.entry_in(list)?;
+        self.announced_addresses.iter().position(|it| host_of(it.as_str()) == entry.host)
     }
 
     pub fn host(&self) -> Option<&str> {
@@ -145,7 +150,7 @@ impl ListCandidate {
     }
 
     /// Returns the member's entry in a list. Another server may have had its name before.
-    pub fn listed<'a>(&self, list: &'a ServerList) -> Option<&'a ServerListEntry> {
+    pub fn entry_in<'a>(&self, list: &'a ServerList) -> Option<&'a ServerListEntry> {
         list.get(&self.name).filter(|entry| entry.node == self.node)
     }
 }
@@ -164,29 +169,31 @@ pub fn allowed_ports(
     group: &GroupName,
     (list, ports): (&ServerList, &[Ports]),
 ) -> Vec<Ports> {
-    if let Some(own) = cluster
+    if let Some(local_member) = cluster
         .groups()
         .get(group)
         .filter(|it| it.external_balancer().is_some())
         .and_then(|it| it.members.get(&balancer))
     {
-        return vec![own.ports];
+        return vec![local_member.ports];
     }
     let definition = cluster.groups().get(group).and_then(|it| it.settings.definition.as_ref());
     let layout = definition.filter(|it| it.balancers.contains(&balancer)).map(|it| &it.layout);
     // The slots of a server change one after the other.
-    let known = Vec::from_iter(ports.iter().copied().chain(list.values().map(|entry| entry.ports)));
-    let firsts = known
+    let known_ports =
+        Vec::from_iter(ports.iter().copied().chain(list.values().map(|entry| entry.ports)));
+    let first_slot_ports = known_ports
         .iter()
         .map(|it| it.service)
         .chain(layout.and_then(|it| it.port).map(Some))
         .collect_set();
-    let seconds = known.iter().map(|it| Slot::Second.pick(slot_ports(*it)));
-    let seconds = seconds.chain([None, layout.and_then(|it| it.second_port)]).collect_set();
+    let second_slot_ports = known_ports.iter().map(|it| Slot::Second.pick(slot_ports(*it)));
+    let second_slot_ports =
+        second_slot_ports.chain([None, layout.and_then(|it| it.second_port)]).collect_set();
     let mut allowed = Vec::new();
     for agent_check in ports.iter().map(|it| it.agent_check).collect_set() {
-        for service in &firsts {
-            allowed.extend(seconds.iter().map(|second| Ports {
+        for service in &first_slot_ports {
+            allowed.extend(second_slot_ports.iter().map(|second| Ports {
                 service: *service,
                 agent_check,
                 side_by_side: second.map(SideBySide::Port),
@@ -197,41 +204,46 @@ pub fn allowed_ports(
 }
 
 /// Returns the next list, and the members that are kept out of it or at their old address. `ports`
-/// are the group's allowed ports. `proven` has the address at which each member has just proved its
-/// key.
+/// are the group's allowed ports. `proven_ips` has the address at which each member has just proved
+/// its key.
 pub fn next_list(
     (list, ports): (&ServerList, &[Ports]),
     members: &[ListCandidate],
-    proven: &BTreeMap<NodeId, IpAddr>,
+    proven_ips: &BTreeMap<NodeId, IpAddr>,
 ) -> (ServerList, BTreeMap<NodeName, ServerListBlocker>) {
-    let (mut next, mut blockers) = (ServerList::new(), BTreeMap::new());
-    for member in
-        members.iter().filter(|candidate| candidate.has_served || candidate.listed(list).is_some())
+    let (mut new_list, mut blockers) = (ServerList::new(), BTreeMap::new());
+    for member in members
+        .iter()
+        .filter(|candidate| candidate.has_served || candidate.entry_in(list).is_some())
     {
-        let (old, ip) = (member.listed(list), proven.get(&member.node).copied());
+        let (old_entry, ip) = (member.entry_in(list), proven_ips.get(&member.node).copied());
         let is_same =
             |old: &ServerListEntry| Some(&*old.host) == member.host() && old.ports == member.ports;
-        let blocker = match old {
+        let blocker = match old_entry {
             Some(old) if is_same(old) && ip.is_none() => None,
             None if !member.is_admitted => Some(ServerListBlocker::NotAdmitted),
             _ if !ports.contains(&member.ports) => Some(ServerListBlocker::OtherPort),
             _ => ip.is_none().then_some(ServerListBlocker::Unproven),
         };
         blockers.extend(blocker.map(|it| (member.name.clone(), it)));
-        let new = member.entry(ip).filter(|_| ip.is_some() && blocker.is_none());
-        next.extend(new.or_else(|| old.cloned()).map(|entry| (member.name.clone(), entry)));
+        let new_entry = member.entry(ip).filter(|_| ip.is_some() && blocker.is_none());
+        new_list.extend(
+            new_entry.or_else(|| old_entry.cloned()).map(|entry| (member.name.clone(), entry)),
+        );
     }
     // A new machine may reuse the address of a dead one. The dead server's entry would then send
     // users there under the wrong name.
     let endpoint = |entry: &ServerListEntry| Some((entry.ip?, entry.ports.service));
     let is_proven = |entry: &ServerListEntry| {
-        entry.ip.is_some() && proven.get(&entry.node) == entry.ip.as_ref()
+        entry.ip.is_some() && proven_ips.get(&entry.node) == entry.ip.as_ref()
     };
-    let taken = next.values().filter(|it| is_proven(it)).filter_map(endpoint).collect_set();
-    next.retain(|_, entry| {
-        is_proven(entry) || endpoint(entry).is_none_or(|it| !taken.contains(&it))
+    let proven_endpoints =
+        new_list.values().filter(|it| is_proven(it)).filter_map(endpoint).collect_set();
+    new_list.retain(|_, entry| {
+        is_proven(entry) || endpoint(entry).is_none_or(|it| !proven_endpoints.contains(&it))
     });
-    (if next.is_empty() { list.clone() } else { next }, blockers)
+    // The current list stays if the new one would be empty.
+    (if new_list.is_empty() { list.clone() } else { new_list }, blockers)
 }
 
 /// Decides when to apply changes to one server list: it batches them, and backs off after a
@@ -243,30 +255,35 @@ pub struct ListDebouncer(Option<PendingChange>);
 struct PendingChange {
     list: ServerList,
     first_seen: Instant,
-    due: Instant,
+    due_at: Instant,
     retries: Backoff,
 }
 
 impl ListDebouncer {
     /// Returns whether to change the list from `current` to `next` now.
     pub fn is_due(&mut self, now: Instant, current: &ServerList, next: &ServerList) -> bool {
-        let earlier = self.0.take().filter(|_| current != next);
-        self.0 = match earlier {
+        let previous_change = self.0.take().filter(|_| current != next);
+        self.0 = match previous_change {
             Some(pending) if pending.list == *next => Some(pending),
             _ if current == next => None,
-            earlier => {
-                let first_seen = earlier.map_or(now, |it| it.first_seen);
+            previous_change => {
+                let first_seen = previous_change.map_or(now, |it| it.first_seen);
                 let due = now.after(DEBOUNCE_DELAY).min(first_seen.after(DEBOUNCE_DELAY_MAX));
-                Some(PendingChange { list: next.clone(), first_seen, due, retries: RETRY_BACKOFF })
+                Some(PendingChange {
+                    list: next.clone(),
+                    first_seen,
+                    due_at: due,
+                    retries: RETRY_BACKOFF,
+                })
             }
         };
-        self.0.as_ref().is_some_and(|pending| now >= pending.due)
+        self.0.as_ref().is_some_and(|pending| now >= pending.due_at)
     }
 
     /// Records that the change has failed, or was undone.
     pub fn record_failure(&mut self, now: Instant) {
         if let Some(pending) = &mut self.0 {
-            pending.due = now.after(pending.retries.fail());
+            pending.due_at = now.after(pending.retries.fail());
         }
     }
 }
@@ -281,7 +298,7 @@ mod tests {
         ListCandidate {
             node: NodeId([number; 32]),
             name: format!("web{number}").parse().unwrap(),
-            announced: Vec::new(),
+            announced_addresses: Vec::new(),
             address: Some(format!("10.0.0.{at}:7400").parse().unwrap()),
             ports: PORTS,
             is_admitted: true,

@@ -122,7 +122,7 @@ pub enum ServiceEvent {
     StartedWith(RevisionId),
     /// Names of the group's settings that this server overrides.
     Overrides(Vec<String>),
-    /// Result of the visit with this number.
+    /// Result of the visit (baton's own test requests to the instance) with this number.
     Visited(u64, VisitResult),
     /// The process listens only on this address, which no other machine can reach. This comes
     /// before its first successful probe.
@@ -137,9 +137,11 @@ pub enum ServiceEvent {
 pub struct Connections {
     pub open: u32,
     /// Age of the newest of them, if that one was opened during the drain.
-    pub newest: Option<Duration>,
+    #[serde(rename = "newest")]
+    pub newest_age: Option<Duration>,
     /// Age of the last request of a user that has arrived during the drain, on any connection.
-    pub last_request: Option<Duration>,
+    #[serde(rename = "last_request")]
+    pub last_request_age: Option<Duration>,
 }
 
 /// State of all workers of a service.
@@ -225,8 +227,10 @@ impl InstanceProcess {
     }
 
     fn on_probe(&mut self, now: Instant, result: &Result<(), ProbeFailure>) {
-        let Self::Running { ready_since, unready, probed_at: looked_at, .. } = self else { return };
-        *looked_at = now;
+        let Self::Running { ready_since, unready, probed_at: last_probe_at, .. } = self else {
+            return;
+        };
+        *last_probe_at = now;
         match result {
             Ok(()) => {
                 ready_since.get_or_insert(now);
@@ -242,8 +246,8 @@ impl InstanceProcess {
     /// Clears the readiness if the last probe is older than `max_age`. The machine may have been
     /// suspended, and the service with it.
     pub fn expire_readiness(&mut self, now: Instant, max_age: Duration) {
-        if let Self::Running { ready_since, probed_at: looked_at, .. } = self
-            && now.since(*looked_at) > max_age
+        if let Self::Running { ready_since, probed_at: last_probe_at, .. } = self
+            && now.since(*last_probe_at) > max_age
         {
             *ready_since = None;
         }
@@ -295,46 +299,46 @@ impl InstanceProcess {
 /// Policy for restarting a service that ended by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
-    exits: Backoff,
-    due: Option<Instant>,
+    backoff: Backoff,
+    restart_at: Option<Instant>,
 }
 
 impl Default for RestartPolicy {
     fn default() -> Self {
-        Self { exits: RESTART_BACKOFF, due: None }
+        Self { backoff: RESTART_BACKOFF, restart_at: None }
     }
 }
 
 impl RestartPolicy {
     /// Records an unexpected exit, and schedules the restart.
     pub fn record_exit(&mut self, now: Instant) {
-        let pause = self.exits.fail();
-        self.due = (!self.is_given_up()).then(|| now.after(pause));
+        let pause = self.backoff.fail();
+        self.restart_at = (!self.is_given_up()).then(|| now.after(pause));
     }
 
     /// Whether the service has exited unexpectedly since it was last ready.
     pub fn has_exited(&self) -> bool {
-        self.exits.failures() > 0
+        self.backoff.failures() > 0
     }
 
     pub fn is_given_up(&self) -> bool {
-        self.exits.failures() > RESTARTS_MAX
+        self.backoff.failures() > RESTARTS_MAX
     }
 
     /// Gives the service up, because its supervisor has done so.
     pub fn give_up(&mut self) {
         while !self.is_given_up() {
-            self.exits.fail();
+            self.backoff.fail();
         }
-        self.due = None;
+        self.restart_at = None;
     }
 
     pub fn restart_at(&self) -> Option<Instant> {
-        self.due
+        self.restart_at
     }
 
     pub fn record_start(&mut self) {
-        self.due = None;
+        self.restart_at = None;
     }
 
     /// Forgets earlier exits, because the service got ready, or an admin or a permit changed what

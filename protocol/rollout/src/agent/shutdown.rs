@@ -81,8 +81,8 @@ enum State {
     Withdrawing,
     RunningHook,
     AwaitingBalancers,
-    Counting { until: Instant, left: Duration },
-    Pausing { until: Instant, left: Duration },
+    Counting { until: Instant, time_left: Duration },
+    Pausing { until: Instant, time_left: Duration },
     Stopping,
 }
 
@@ -91,8 +91,8 @@ enum State {
 pub struct ShutdownDrain {
     state: State,
     /// Time after which no balancer sends any more.
-    delay: Duration,
-    timeout: Duration,
+    balancer_delay: Duration,
+    drain_timeout: Duration,
 }
 
 impl ShutdownDrain {
@@ -102,7 +102,7 @@ impl ShutdownDrain {
             true => drain.balancer_delay.max(BALANCER_DELAY_MIN),
             false => drain.balancer_delay,
         };
-        Self { state: State::Withdrawing, delay, timeout: drain.timeout }
+        Self { state: State::Withdrawing, balancer_delay: delay, drain_timeout: drain.timeout }
     }
 
     /// Returns the current step. Its durations count from the last call of [`Self::handle`].
@@ -110,9 +110,9 @@ impl ShutdownDrain {
         match self.state {
             State::Withdrawing => ShutdownStep::Withdraw,
             State::RunningHook => ShutdownStep::RunHook { timeout: HOOK_TIMEOUT },
-            State::AwaitingBalancers => ShutdownStep::Wait(self.delay),
-            State::Counting { left, .. } => ShutdownStep::Count { timeout: left },
-            State::Pausing { left, .. } => ShutdownStep::Wait(left.min(COUNT_INTERVAL)),
+            State::AwaitingBalancers => ShutdownStep::Wait(self.balancer_delay),
+            State::Counting { time_left: left, .. } => ShutdownStep::Count { timeout: left },
+            State::Pausing { time_left: left, .. } => ShutdownStep::Wait(left.min(COUNT_INTERVAL)),
             State::Stopping => ShutdownStep::Stop,
         }
     }
@@ -120,34 +120,35 @@ impl ShutdownDrain {
     /// Finishes the current step, and returns the wait that timed out, if any. An input that
     /// belongs to another step is ignored.
     pub fn handle(&mut self, now: Instant, input: Input) -> Option<ShutdownTimeout> {
-        let mut overdue = None;
+        let mut timed_out_wait = None;
         self.state = match (self.state, input) {
             (State::Withdrawing, Input::Withdrawn) => State::RunningHook,
             // The delay begins only now, because the hook may be what tells the balancer.
             (State::RunningHook, Input::HookEnded) => State::AwaitingBalancers,
             (State::RunningHook, Input::Timeout) => {
-                overdue = Some(ShutdownTimeout::Hook(HOOK_TIMEOUT));
+                timed_out_wait = Some(ShutdownTimeout::Hook(HOOK_TIMEOUT));
                 State::AwaitingBalancers
             }
-            (State::AwaitingBalancers, Input::Timeout) => {
-                State::Counting { until: now.after(self.timeout), left: self.timeout }
-            }
+            (State::AwaitingBalancers, Input::Timeout) => State::Counting {
+                until: now.after(self.drain_timeout),
+                time_left: self.drain_timeout,
+            },
             (State::Counting { until, .. }, Input::Counted(Some(1..)))
                 if !mutant::active(Mutant::ShutdownCutsRequests) =>
             {
-                State::Pausing { until, left: until.since(now) }
+                State::Pausing { until, time_left: until.since(now) }
             }
             (State::Counting { .. }, Input::Counted(_)) => State::Stopping,
             (State::Pausing { until, .. }, Input::Timeout) if now < until => {
-                State::Counting { until, left: until.since(now) }
+                State::Counting { until, time_left: until.since(now) }
             }
             (State::Counting { .. } | State::Pausing { .. }, Input::Timeout) => {
-                overdue = Some(ShutdownTimeout::Requests(self.timeout));
+                timed_out_wait = Some(ShutdownTimeout::Requests(self.drain_timeout));
                 State::Stopping
             }
             (state, _) => state,
         };
-        overdue
+        timed_out_wait
     }
 }
 

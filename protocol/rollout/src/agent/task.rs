@@ -1,5 +1,6 @@
 //! Runs a release's task, such as a database migration, on this server. A task starts at most once
-//! under its permit, even if the daemon crashes.
+//! under its permit (the leader's permission to run it), even if the daemon crashes. An incarnation
+//! is one run of the daemon.
 
 use crate::agent::controller::timing::REPEAT_INTERVAL;
 use crate::agent::handshake::{HolderOutput, PermitHandshake};
@@ -29,25 +30,26 @@ pub enum TaskAction {
 /// Holder of permits for tasks on this node.
 #[derive(Debug)]
 pub(super) struct TaskHolder {
-    held: Option<HeldTask>,
+    held_task: Option<HeldTask>,
     /// Progress until the task may start.
     handshake: PermitHandshake,
     /// Permit under which the runtime was told to start or to find the task.
-    dispatched: Option<PermitId>,
+    dispatched_permit: Option<PermitId>,
     /// Result, until the permit is closed.
     result: Option<(PermitId, TaskOutcome)>,
+    /// When to propose the result again.
     repeat_at: Instant,
     action: Option<TaskAction>,
 }
 
 impl TaskHolder {
-    /// Creates a holder whose requests have higher numbers than `nonce`. It needs no journal: a
-    /// permit that an earlier incarnation has begun is never begun again.
+    /// Creates a holder whose requests use nonces above `nonce`. It needs no journal: a permit that
+    /// an earlier incarnation has begun is never begun again.
     pub(super) fn new(nonce: Nonce) -> Self {
         Self {
-            held: None,
+            held_task: None,
             handshake: PermitHandshake::without_journal(nonce),
-            dispatched: None,
+            dispatched_permit: None,
             result: None,
             repeat_at: Instant::ZERO,
             action: None,
@@ -55,21 +57,23 @@ impl TaskHolder {
     }
 
     pub(super) fn permit(&self) -> Option<PermitId> {
-        self.held.as_ref().map(|held| held.permit)
+        self.held_task.as_ref().map(|held| held.permit)
     }
 
-    pub(super) fn follow(&mut self, held: Option<HeldTask>) {
+    pub(super) fn update_permit(&mut self, held: Option<HeldTask>) {
         if held.as_ref().map(|held| held.permit) != self.permit() {
             self.handshake.stop();
         }
-        self.held = held;
+        self.held_task = held;
     }
 
     /// Takes every step that is due. `incarnation` is `None` until the log has confirmed it.
     pub(super) fn advance(&mut self, now: Instant, incarnation: Option<Incarnation>) {
         let Some(incarnation) = incarnation else { return };
-        let Some(HeldTask { permit, phase, run }) = self.held.clone() else { return };
-        if let Some((_, outcome)) = self.result.as_ref().filter(|(ended, _)| *ended == permit) {
+        let Some(HeldTask { permit, phase, run }) = self.held_task.clone() else { return };
+        if let Some((_, outcome)) =
+            self.result.as_ref().filter(|(ended_permit, _)| *ended_permit == permit)
+        {
             if now >= self.repeat_at {
                 self.repeat_at = now.after(REPEAT_INTERVAL);
                 let proof = CloseProof::TaskEnded(outcome.clone());
@@ -77,14 +81,16 @@ impl TaskHolder {
             }
             return;
         }
-        if self.dispatched == Some(permit) {
+        if self.dispatched_permit == Some(permit) {
             return;
         }
-        let is_earlier = match phase {
+        let began_in_earlier_incarnation = match phase {
             PermitPhase::Granted => false,
-            PermitPhase::Begun { incarnation: begun, .. } => begun != incarnation,
+            PermitPhase::Begun { incarnation: begun_incarnation, .. } => {
+                begun_incarnation != incarnation
+            }
         };
-        if is_earlier && !mutant::active(Mutant::TaskForgotten) {
+        if began_in_earlier_incarnation && !mutant::active(Mutant::TaskForgotten) {
             return self.dispatch(permit, TaskAction::Find(permit, run));
         }
         self.handshake.advance(now, incarnation, permit, phase);
@@ -94,7 +100,7 @@ impl TaskHolder {
     }
 
     fn dispatch(&mut self, permit: PermitId, action: TaskAction) {
-        self.dispatched = Some(permit);
+        self.dispatched_permit = Some(permit);
         self.action = Some(action);
     }
 
@@ -128,8 +134,8 @@ impl TaskHolder {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let permit = self.permit()?;
         match &self.result {
-            Some((ended, _)) if *ended == permit => Some(self.repeat_at),
-            _ if self.dispatched == Some(permit) => None,
+            Some((ended_permit, _)) if *ended_permit == permit => Some(self.repeat_at),
+            _ if self.dispatched_permit == Some(permit) => None,
             _ => self.handshake.poll_timeout(permit),
         }
     }
@@ -171,7 +177,7 @@ mod tests {
             self.now = self.now.after(Duration::from_secs(1));
             for _ in 0..4 {
                 let held = HeldTask { permit: PERMIT, phase: self.phase, run: run() };
-                self.holder.follow(Some(held));
+                self.holder.update_permit(Some(held));
                 self.holder.advance(self.now, Some(self.incarnation));
                 while let Some(command) = self.holder.poll_command() {
                     match command {

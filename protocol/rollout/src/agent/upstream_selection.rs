@@ -43,7 +43,7 @@ pub enum AgentCheckResponse {
 pub struct UpstreamState {
     /// Weight that the agent reported last; `None` if it reported the service as down.
     agent_weight: Option<Weight>,
-    link: AgentCheckState,
+    agent_check: AgentCheckState,
     /// Checks in a row that have failed.
     failures: u32,
     /// Release that the agent reported last.
@@ -62,10 +62,10 @@ impl UpstreamState {
     /// Returns the state of a server that is new to the balancer. It gets users once a check
     /// passes, unless its agent objects. A second slot gets none until its agent reports it as up.
     pub fn new(slot: Slot) -> Self {
-        let advised = slot.pick([Some(Weight::FULL), None]);
+        let initial_weight = slot.pick([Some(Weight::FULL), None]);
         Self {
-            agent_weight: advised,
-            link: AgentCheckState::Works,
+            agent_weight: initial_weight,
+            agent_check: AgentCheckState::Works,
             failures: FAILURES_MAX,
             release: None,
             served_at: None,
@@ -76,7 +76,7 @@ impl UpstreamState {
     pub fn resumed(weight: Option<Weight>) -> Self {
         Self {
             agent_weight: weight,
-            link: AgentCheckState::Works,
+            agent_check: AgentCheckState::Works,
             failures: 0,
             release: None,
             served_at: None,
@@ -84,8 +84,8 @@ impl UpstreamState {
     }
 
     /// Records the agent's response, and whether the service's port accepted a connection.
-    pub fn observe(&mut self, response: &AgentCheckResponse, accepts: bool) {
-        self.failures = match (accepts, self.desired_weight()) {
+    pub fn observe(&mut self, response: &AgentCheckResponse, accepts_connection: bool) {
+        self.failures = match (accepts_connection, self.desired_weight()) {
             (true, _) => 0,
             (false, Some(_)) => self.failures.saturating_add(1),
             // A server that is out returns only with a check that passes. After a quick restart, it
@@ -93,26 +93,28 @@ impl UpstreamState {
             // permit.
             (false, None) => FAILURES_MAX,
         };
-        (self.agent_weight, self.link) = match *response {
+        (self.agent_weight, self.agent_check) = match *response {
             AgentCheckResponse::Up(weight) => (Some(weight), AgentCheckState::Works),
             AgentCheckResponse::Down => (None, AgentCheckState::Works),
-            AgentCheckResponse::Unknown(link) => (self.agent_weight, link),
+            AgentCheckResponse::Unknown(agent_check) => (self.agent_weight, agent_check),
         };
     }
 
     /// Records the release in the agent's last response. With `None`, the earlier release stays in
     /// force.
     pub fn observe_release(&mut self, now: Instant, release: Option<ReleaseId>) {
-        // An instance that has restarted during its drain has not passed its visit yet.
-        let is_replaced = release.is_some_and(|new| self.release.replace(new) != Some(new));
+        // An instance that has restarted during its drain has not passed its visit (baton's own
+        // test requests) yet.
+        let is_replaced = release
+            .is_some_and(|new_release| self.release.replace(new_release) != Some(new_release));
         self.served_at = match self.served_at.filter(|_| !is_replaced) {
             _ if self.desired_weight().is_some() => Some((now, Activity::Serving)),
             Some((_, Activity::Serving)) if self.is_draining() => Some((now, Activity::Draining)),
-            draining => draining.filter(|_| self.is_draining()),
+            served_at => served_at.filter(|_| self.is_draining()),
         };
     }
 
-    fn lingers(&self, now: Instant) -> bool {
+    fn still_serves_files(&self, now: Instant) -> bool {
         matches!(self.served_at, Some((at, Activity::Draining)) if now.since(at) < FILES_LINGER_DURATION)
             && !self.fails_check()
     }
@@ -131,22 +133,26 @@ impl UpstreamState {
         self.failures >= FAILURES_MAX
     }
 
-    /// Returns the server's entry for a balancer reading. `loaded` is the weight that the balancer
-    /// actually uses.
-    pub fn to_backend_server(&self, address: SocketAddr, loaded: Option<Weight>) -> BackendServer {
-        let state = match (loaded, self.agent_weight) {
+    /// Returns the server's entry for a balancer reading. `loaded_weight` is the weight that the
+    /// balancer actually uses.
+    pub fn to_backend_server(
+        &self,
+        address: SocketAddr,
+        loaded_weight: Option<Weight>,
+    ) -> BackendServer {
+        let state = match (loaded_weight, self.agent_weight) {
             (Some(_), _) => "UP".to_owned(),
             (None, None) => "DOWN (agent)".to_owned(),
             (None, Some(Weight(0))) => "UP, weight 0".to_owned(),
             (None, Some(_)) => format!("DOWN, because {address} accepts no connection from there"),
         };
         BackendServer {
-            sends: loaded.is_some(),
+            gets_requests: loaded_weight.is_some(),
             fails_check: self.fails_check(),
-            weighting: Weighting::Exact(loaded.unwrap_or(Weight(0))),
+            weighting: Weighting::Exact(loaded_weight.unwrap_or(Weight(0))),
             state,
             address: Some(address),
-            agent: self.link,
+            agent_check: self.agent_check,
             ..BackendServer::up()
         }
     }
@@ -181,14 +187,14 @@ pub fn file_sources<'a, K: Ord>(
             Some(release) if upstream.desired_weight().is_some() && !upstream.fails_check() => {
                 sources.insert(key, release);
             }
-            Some(release) if upstream.lingers(now) => lingering.push((key, release)),
+            Some(release) if upstream.still_serves_files(now) => lingering.push((key, release)),
             _ => {}
         }
     }
     let in_service = sources.values().copied().collect_set();
     sources.extend(lingering.into_iter().filter(|(_, release)| !in_service.contains(release)));
-    let releases = sources.values().collect_set().len();
-    if in_service.is_empty() || releases < 2 { BTreeMap::new() } else { sources }
+    let release_count = sources.values().collect_set().len();
+    if in_service.is_empty() || release_count < 2 { BTreeMap::new() } else { sources }
 }
 
 /// Returns the servers to list on disk while no server should get users, so that a balancer that
@@ -200,14 +206,18 @@ pub fn fallback_servers(
     servers: &BTreeSet<ServerName>,
     last_used: &BTreeSet<ServerName>,
 ) -> BTreeSet<ServerName> {
-    let is_sole = |server: &&ServerName| {
+    let has_one_slot = |server: &&ServerName| {
         servers.iter().filter(|other| other.name == server.name).count() == 1
     };
-    let is_alone = servers.first().map(|it| &it.name) == servers.last().map(|it| &it.name);
+    let is_single_server = servers.first().map(|it| &it.name) == servers.last().map(|it| &it.name);
     match servers & last_used {
-        known if known.is_empty() && is_alone => servers.first().cloned().into_iter().collect_set(),
-        known if known.is_empty() => servers.iter().filter(is_sole).cloned().collect_set(),
-        known => known,
+        last_used_servers if last_used_servers.is_empty() && is_single_server => {
+            servers.first().cloned().into_iter().collect_set()
+        }
+        last_used_servers if last_used_servers.is_empty() => {
+            servers.iter().filter(has_one_slot).cloned().collect_set()
+        }
+        last_used_servers => last_used_servers,
     }
 }
 

@@ -29,27 +29,27 @@ enum State {
 
 impl WarmUp {
     /// Records that the instance was started on a socket of its own, which only probes reach.
-    pub fn started_trial(&mut self, now: Instant) {
+    pub fn on_trial_started(&mut self, now: Instant) {
         self.0 = State::Measuring(now);
     }
 
     /// Records that the instance was started where users reach it.
-    pub fn started_for_users(&mut self, now: Instant) {
+    pub fn on_started_for_users(&mut self, now: Instant) {
         self.0 = match self.0 {
-            State::Measured(time) => State::Until(now.after(time)),
+            State::Measured(startup_time) => State::Until(now.after(startup_time)),
             State::Unknown | State::Measuring(_) | State::Until(_) => State::Unknown,
         };
     }
 
     /// Records that the instance has passed a probe. The first one of a trial ends the measurement.
-    pub fn passed_probe(&mut self, now: Instant) {
+    pub fn on_probe_passed(&mut self, now: Instant) {
         if let State::Measuring(since) = self.0 {
             self.0 = State::Measured(now.since(since));
         }
     }
 
     /// Records that the slot is empty. The next instance may run another release.
-    pub fn retired(&mut self) {
+    pub fn on_retired(&mut self) {
         self.0 = State::Unknown;
     }
 
@@ -77,18 +77,18 @@ mod tests {
     /// Returns the warm-up of an instance that has needed 4 s in its trial.
     fn measured() -> WarmUp {
         let mut warm_up = WarmUp::default();
-        warm_up.started_trial(at(1));
+        warm_up.on_trial_started(at(1));
         assert!(warm_up.is_trial() && warm_up.trusts_probe(at(1)));
-        warm_up.passed_probe(at(5));
+        warm_up.on_probe_passed(at(5));
         warm_up
     }
 
     #[test]
     fn probes_are_ignored_for_as_long_as_the_trial_took_to_pass_its_first() {
         let mut warm_up = measured();
-        warm_up.passed_probe(at(15));
+        warm_up.on_probe_passed(at(15));
         assert!(warm_up.is_trial());
-        warm_up.started_for_users(at(20));
+        warm_up.on_started_for_users(at(20));
         assert!(!warm_up.is_trial());
         assert!(!warm_up.trusts_probe(at(23)));
         assert!(warm_up.trusts_probe(at(24)));
@@ -97,9 +97,9 @@ mod tests {
     #[test]
     fn a_start_without_a_passed_trial_has_no_warm_up() {
         let mut unfinished = WarmUp::default();
-        unfinished.started_trial(at(1));
+        unfinished.on_trial_started(at(1));
         for mut warm_up in [WarmUp::default(), unfinished] {
-            warm_up.started_for_users(at(20));
+            warm_up.on_started_for_users(at(20));
             assert!(warm_up.trusts_probe(at(20)) && !warm_up.is_trial());
         }
     }
@@ -107,26 +107,26 @@ mod tests {
     #[test]
     fn measurement_applies_to_one_start_only() {
         let mut warm_up = measured();
-        warm_up.started_for_users(at(20));
-        warm_up.started_for_users(at(21));
+        warm_up.on_started_for_users(at(20));
+        warm_up.on_started_for_users(at(21));
         assert!(warm_up.trusts_probe(at(21)));
     }
 
     #[test]
     fn a_new_trial_measures_anew() {
         let mut warm_up = measured();
-        warm_up.started_trial(at(10));
-        warm_up.passed_probe(at(11));
-        warm_up.started_for_users(at(20));
+        warm_up.on_trial_started(at(10));
+        warm_up.on_probe_passed(at(11));
+        warm_up.on_started_for_users(at(20));
         assert!(!warm_up.trusts_probe(at(20)) && warm_up.trusts_probe(at(21)));
     }
 
     #[test]
     fn a_retired_instance_leaves_no_measurement() {
         let mut warm_up = measured();
-        warm_up.retired();
+        warm_up.on_retired();
         assert!(!warm_up.is_trial());
-        warm_up.started_for_users(at(20));
+        warm_up.on_started_for_users(at(20));
         assert!(warm_up.trusts_probe(at(20)));
     }
 }

@@ -21,7 +21,8 @@ pub struct WorkerLimits {
     /// Whether this server's site for the group's files shows the maintenance page.
     pub closes_site: bool,
     /// The group's singleton lease, if this server holds it.
-    pub seat: Option<SingletonLease>,
+    #[serde(rename = "seat")]
+    pub singleton_lease: Option<SingletonLease>,
 }
 
 pub type WorkerLimitsByGroup = BTreeMap<GroupName, WorkerLimits>;
@@ -30,19 +31,19 @@ impl WorkerLimits {
     /// Returns the limits for `node`; `None` if it is no member of the group and does not hold its
     /// singleton lease.
     pub fn for_node(group: &Group, node: NodeId) -> Option<Self> {
-        let seat = group.settings.seat.filter(|seat| seat.node == node);
+        let lease = group.settings.singleton_lease.filter(|lease| lease.node == node);
         let maintenance = group.maintenance().map(|suspension| suspension.id);
         let closes_site = maintenance.is_some() && group.servers_show_maintenance_page();
-        (seat.is_some() || group.members.contains_key(&node)).then_some(Self {
+        (lease.is_some() || group.members.contains_key(&node)).then_some(Self {
             maintenance,
             closes_site,
-            seat,
+            singleton_lease: lease,
         })
     }
 
     /// Whether the workers with `once` may run here.
     pub fn allows_once(self) -> bool {
-        self.maintenance.is_none() && self.seat.is_some_and(|seat| !seat.is_recalled)
+        self.maintenance.is_none() && self.singleton_lease.is_some_and(|lease| !lease.is_recalled)
     }
 }
 
@@ -56,11 +57,13 @@ pub(super) struct WorkerLimitTracker {
 
 impl WorkerLimitTracker {
     /// Returns the limits that have changed, which the runtime must apply.
-    pub(super) fn follow(&mut self, desired: &WorkerLimitsByGroup) -> WorkerLimitsByGroup {
-        let before = core::mem::replace(&mut self.sent, desired.clone());
-        let ended = before.keys().map(|name| (name.clone(), WorkerLimits::default()));
-        let mut changed = WorkerLimitsByGroup::from_iter(ended.chain(desired.clone()));
-        changed.retain(|name, limits| before.get(name) != Some(limits));
+    pub(super) fn update(&mut self, desired: &WorkerLimitsByGroup) -> WorkerLimitsByGroup {
+        let previous_limits = core::mem::replace(&mut self.sent, desired.clone());
+        // A group that is no longer in `desired` returns to the default limits.
+        let reset_limits =
+            previous_limits.keys().map(|name| (name.clone(), WorkerLimits::default()));
+        let mut changed = WorkerLimitsByGroup::from_iter(reset_limits.chain(desired.clone()));
+        changed.retain(|name, limits| previous_limits.get(name) != Some(limits));
         changed
     }
 

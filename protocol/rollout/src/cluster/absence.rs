@@ -1,7 +1,8 @@
 //! Absent servers (rule Absence of `docs/safety.md`).
 //!
-//! A server that is unreachable and gets no traffic for a while is marked absent. It does not count
-//! toward the size of its group until it returns.
+//! A server that is unreachable and gets no traffic for a while is marked absent. Until it returns,
+//! it does not count toward the size of its group, from which the cap (how many servers may be out
+//! of service) is computed.
 
 use core::time::Duration;
 
@@ -53,21 +54,23 @@ pub struct PresenceChange {
 }
 
 impl Group {
-    pub fn absent(&self) -> impl Iterator<Item = NodeId> {
-        let absent = self.members.iter().filter(|(_, it)| it.standing == MemberState::Absent);
+    pub fn absent_members(&self) -> impl Iterator<Item = NodeId> {
+        let absent = self.members.iter().filter(|(_, it)| it.state == MemberState::Absent);
         absent.map(|(node, _)| *node)
     }
 
     pub fn is_absent(&self, node: NodeId) -> bool {
-        self.members.get(&node).is_some_and(|it| it.standing == MemberState::Absent)
+        self.members.get(&node).is_some_and(|it| it.state == MemberState::Absent)
     }
 
     /// Returns whether one more member may be marked absent. If many vanish at once, the network is
     /// the likely cause, and the few that remain must not restart as if they were the whole group.
     pub fn can_spare_one(&self) -> bool {
-        let (absent, counted) = (self.absent().count(), self.counted().count());
-        let is_within = absent < ((absent + counted) / 3).max(1);
-        counted > 1 && (is_within || mutant::active(Mutant::TooManyAbsent))
+        let (absent_count, counted_members) =
+            (self.absent_members().count(), self.counted_members().count());
+        // At most a third of the members may be absent, but always at least one.
+        let is_below_limit = absent_count < ((absent_count + counted_members) / 3).max(1);
+        counted_members > 1 && (is_below_limit || mutant::active(Mutant::TooManyAbsent))
     }
 }
 
@@ -93,19 +96,19 @@ impl ClusterState {
             return Err(CommandRejection::InvalidState(text));
         }
         // The permit of an absent holder still counts against the cap.
-        let held = self.permit_in(name, *node).map(|permit| permit.id);
-        if let Some(permit) = held.and_then(|id| self.permits.get_mut(&id)) {
-            permit.also_in.insert(name.clone());
+        let permit_id = self.permit_in(name, *node).map(|permit| permit.id);
+        if let Some(permit) = permit_id.and_then(|id| self.permits.get_mut(&id)) {
+            permit.also_counts_in.insert(name.clone());
         }
         let group = self.group_mut(name)?;
         if let Some(member) = group.members_mut().get_mut(node) {
-            member.standing = if *is_absent { MemberState::Absent } else { MemberState::Counted };
+            member.state = if *is_absent { MemberState::Absent } else { MemberState::Counted };
         }
         if !is_absent {
             reopen_tasks(group, *node);
             // Grants decided before this entry did not count the server as unavailable, so they
             // must be rejected.
-            self.closed_unproven = self.applied;
+            self.unproven_close_index = self.applied_index;
         }
         let group = self.group_mut(name)?;
         group.generation = group.generation.next();
@@ -115,8 +118,9 @@ impl ClusterState {
 
 /// Reopens the active rollout's per-server tasks that finished while `node` was absent.
 fn reopen_tasks(group: &mut Group, node: NodeId) {
-    let tasks = group.active_mut().into_iter().flat_map(|rollout| &mut rollout.tasks);
-    for task in tasks.filter(|task| task.title.each_server && !task.servers.done.contains(&node)) {
+    let tasks = group.active_rollout_mut().into_iter().flat_map(|rollout| &mut rollout.tasks);
+    for task in tasks.filter(|task| task.summary.each_server && !task.progress.done.contains(&node))
+    {
         task.outcome.take_if(|outcome| *outcome == TaskOutcome::Succeeded);
     }
 }
@@ -148,6 +152,6 @@ mod tests {
         mesh.raise_level();
         assert!(set(&mut mesh, 2, true) && !set(&mut mesh, 3, true) && !set(&mut mesh, 3, false));
         assert!(set(&mut mesh, 2, false) && set(&mut mesh, 3, true));
-        assert_eq!(Vec::from_iter(mesh.cluster.groups()[&mesh.group].absent()), [node(3)]);
+        assert_eq!(Vec::from_iter(mesh.cluster.groups()[&mesh.group].absent_members()), [node(3)]);
     }
 }

@@ -28,7 +28,8 @@ const MINOR_ENTRIES_MAX: usize = AUDIT_ENTRIES / 2;
 /// Last entries of the audit log, and the hash over all entries since the mesh was founded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditLog {
-    head: [u8; 32],
+    #[serde(rename = "head")]
+    head_hash: [u8; 32],
     tail: VecDeque<Arc<AuditEntry>>,
 }
 
@@ -46,9 +47,11 @@ pub struct AuditEntry {
     /// Operator key that signed the command.
     pub key: Option<KeyName>,
     /// Description of the command.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
     /// Reason for the rejection, if the command was rejected.
-    pub refused: Option<String>,
+    #[serde(rename = "refused")]
+    pub rejection: Option<String>,
     /// Hash over the previous entry's hash and the hash of the signed command.
     pub hash: [u8; 32],
 }
@@ -56,7 +59,7 @@ pub struct AuditEntry {
 impl AuditLog {
     /// Creates an audit log that continues the hash chain of these entries.
     pub(crate) fn from_entries(head: [u8; 32], tail: impl Iterator<Item = AuditEntry>) -> Self {
-        Self { head, tail: tail.map(Arc::new).collect() }
+        Self { head_hash: head, tail: tail.map(Arc::new).collect() }
     }
 
     /// Returns the last entries, oldest first; at most [`AUDIT_ENTRIES`].
@@ -73,23 +76,23 @@ impl AuditLog {
     ) {
         // Peers control some of these texts, and every server stores each entry, so their length is
         // limited.
-        let short = |text: &str| text::shorten(text, REASON_BYTES_MAX);
+        let shorten = |text: &str| text::shorten(text, REASON_BYTES_MAX);
         // The rights of a key are checked only for operator commands, so no key is recorded for
         // other commands.
         let is_operator_command = verified.command.needs_operator(verified.by);
         let operator = verified.operator.as_ref().filter(|_| is_operator_command);
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.head).update(&verified.hash);
-        self.head = *hasher.finalize().as_bytes();
+        hasher.update(&self.head_hash).update(&verified.hash);
+        self.head_hash = *hasher.finalize().as_bytes();
         self.tail.push_back(Arc::new(AuditEntry {
             index,
             at: verified.at,
             by: verified.by,
-            person: person.as_deref().map(short),
+            person: person.as_deref().map(shorten),
             key: operator.map(|operator| operator.name.clone()),
-            what: short(&what),
-            refused: outcome.as_ref().err().map(|refusal| short(&refusal.to_string())),
-            hash: self.head,
+            description: shorten(&what),
+            rejection: outcome.as_ref().err().map(|rejection| shorten(&rejection.to_string())),
+            hash: self.head_hash,
         }));
         self.evict_if_full();
     }
@@ -100,10 +103,11 @@ impl AuditLog {
         if self.tail.len() <= AUDIT_ENTRIES {
             return;
         }
-        let is_minor = |entry: &AuditEntry| entry.key.is_none() || entry.refused.is_some();
-        let minor = || self.tail.iter().enumerate().filter(|(_, entry)| is_minor(entry));
-        let oldest = minor().next().filter(|_| minor().count() > MINOR_ENTRIES_MAX);
-        self.tail.remove(oldest.map_or(0, |(at, _)| at));
+        let is_minor = |entry: &AuditEntry| entry.key.is_none() || entry.rejection.is_some();
+        let minor_entries = || self.tail.iter().enumerate().filter(|(_, entry)| is_minor(entry));
+        let oldest_minor_entry =
+            minor_entries().next().filter(|_| minor_entries().count() > MINOR_ENTRIES_MAX);
+        self.tail.remove(oldest_minor_entry.map_or(0, |(at, _)| at));
     }
 }
 
@@ -112,8 +116,8 @@ pub(super) fn describe_before(
     cluster: &ClusterState,
     command: &ClusterCommand,
 ) -> Option<(Option<String>, String)> {
-    let ClusterCommand::Settings(SettingsCommand::Replace(order)) = command else { return None };
-    Some((Some(order.person.clone()), cluster.describe_replacement(order)))
+    let ClusterCommand::Settings(SettingsCommand::Replace(request)) = command else { return None };
+    Some((Some(request.person.clone()), cluster.describe_replacement(request)))
 }
 
 /// Returns the admin's name and a description of the command. Returns `None` for routine commands,
@@ -124,12 +128,12 @@ pub(super) fn describe(
     command: &ClusterCommand,
     is_applied: bool,
 ) -> Option<(Option<String>, String)> {
-    let node = |node: &NodeId| cluster.node_name(*node);
-    let release = |id: &ReleaseId| match cluster.releases.get(id) {
-        Some(known) => format!("{} {}", known.header.service, known.header.version),
+    let node_name = |node: &NodeId| cluster.node_name(*node);
+    let release_name = |id: &ReleaseId| match cluster.releases.get(id) {
+        Some(registered) => format!("{} {}", registered.header.service, registered.header.version),
         None => format!("release {}", id.short()),
     };
-    let (person, what) = match command {
+    let (person, description) = match command {
         ClusterCommand::Found { name, .. } if is_applied && !cluster.audit.tail.is_empty() => {
             (None, format!("found mesh {name} anew, with the state of the entries before"))
         }
@@ -139,7 +143,7 @@ pub(super) fn describe(
         }
         ClusterCommand::Admit(candidate) => (None, format!("let {} into the mesh", candidate.name)),
         ClusterCommand::AllotVoter { node: voter } => {
-            (None, format!("make {} a voter", node(voter)))
+            (None, format!("make {} a voter", node_name(voter)))
         }
         ClusterCommand::SetGroup { group, person, .. } => {
             (Some(person), format!("change the policy of group {group}"))
@@ -147,95 +151,115 @@ pub(super) fn describe(
         ClusterCommand::RemoveGroup(GroupRemoval::Order { group, person }) => {
             (Some(person), format!("remove group {group}"))
         }
-        ClusterCommand::Settings(SettingsCommand::Define(order)) => {
+        ClusterCommand::Settings(SettingsCommand::Define(request)) => {
             let servers = Vec::from_iter(
-                order.added.servers.iter().chain(&order.added.balancers).take(20).map(node),
+                request
+                    .added
+                    .servers
+                    .iter()
+                    .chain(&request.added.balancers)
+                    .take(20)
+                    .map(node_name),
             );
-            let on = if servers.is_empty() {
+            let servers_text = if servers.is_empty() {
                 String::new()
             } else {
                 format!(" on {}", servers.join(", "))
             };
             let domains =
-                order.added.domains.as_ref().map(|it| format!(", with {}", it.describe()));
+                request.added.domains.as_ref().map(|it| format!(", with {}", it.describe()));
             (
-                Some(&order.person),
-                format!("define group {}{on}{}", order.group, domains.unwrap_or_default()),
+                Some(&request.person),
+                format!(
+                    "define group {}{servers_text}{}",
+                    request.group,
+                    domains.unwrap_or_default()
+                ),
             )
         }
         ClusterCommand::Settings(SettingsCommand::Replace(_) | SettingsCommand::Seat(_)) => {
             return None;
         }
-        ClusterCommand::Settings(SettingsCommand::Suspend(order)) => {
-            (Some(&order.person), order.describe())
+        ClusterCommand::Settings(SettingsCommand::Suspend(request)) => {
+            (Some(&request.person), request.describe())
         }
         ClusterCommand::Settings(SettingsCommand::Change(change)) => {
             (Some(&change.person), change.describe())
         }
-        ClusterCommand::Settings(SettingsCommand::Lines(order)) => {
-            (Some(&order.person), format!("replace the own lines of group {}", order.group))
+        ClusterCommand::Settings(SettingsCommand::Lines(request)) => {
+            (Some(&request.person), format!("replace the own lines of group {}", request.group))
         }
         ClusterCommand::Settings(SettingsCommand::Parity(report))
-            if report.parity == Consistency::Waived =>
+            if report.consistency == Consistency::Waived =>
         {
             (
                 Some(&report.person),
-                format!("let {} serve {} as it is", node(&report.node), report.group),
+                format!("let {} serve {} as it is", node_name(&report.node), report.group),
             )
         }
-        ClusterCommand::CatchUp(stale) => {
-            let servers = Vec::from_iter(stale.servers.iter().map(node)).join(", ");
-            (None, format!("bring {servers} to the release of {}", stale.group))
+        ClusterCommand::CatchUp(catch_up) => {
+            let servers = Vec::from_iter(catch_up.servers.iter().map(node_name)).join(", ");
+            (None, format!("bring {servers} to the release of {}", catch_up.group))
         }
         ClusterCommand::SetPresence(PresenceChange { group, node: server, is_absent }) => {
             let verb = if *is_absent { "is absent from" } else { "is back in" };
-            (None, format!("{} {verb} {group}", node(server)))
+            (None, format!("{} {verb} {group}", node_name(server)))
         }
         ClusterCommand::Depart(Departure::Leave { person }) => {
             (Some(person), "leave the mesh".to_owned())
         }
-        ClusterCommand::Depart(Departure::Dismiss { node: gone, person }) => {
-            (Some(person), format!("remove {} from the mesh, and keep its token", node(gone)))
-        }
-        ClusterCommand::Balancers(BalancerCommand::Off { node: off, person }) => {
-            (Some(person), format!("state that the balancer on {} is off", node(off)))
-        }
+        ClusterCommand::Depart(Departure::Dismiss { node: removed_node, person }) => (
+            Some(person),
+            format!("remove {} from the mesh, and keep its token", node_name(removed_node)),
+        ),
+        ClusterCommand::Balancers(BalancerCommand::Off { node: balancer_node, person }) => (
+            Some(person),
+            format!("state that the balancer on {} is off", node_name(balancer_node)),
+        ),
         ClusterCommand::Balancers(BalancerCommand::Forget { group, person }) => {
             (Some(person), format!("let {group} do without its lost balancers"))
         }
-        ClusterCommand::LimitRollback(order) => {
-            let count = order
+        ClusterCommand::LimitRollback(request) => {
+            let count = request
                 .limits
                 .max_unavailable
                 .map(|it| format!(", {it} at once"))
                 .unwrap_or_default();
             let downtime =
-                if order.limits.allow_downtime { ", also the last serving one" } else { "" };
+                if request.limits.allow_downtime { ", also the last serving one" } else { "" };
             (
-                Some(&order.person),
-                format!("let the servers of {} go back{count}{downtime}", order.group),
+                Some(&request.person),
+                format!("let the servers of {} go back{count}{downtime}", request.group),
             )
         }
         ClusterCommand::JoinGroup { group, .. } => (None, format!("join group {group}")),
-        ClusterCommand::Register { header } => (None, format!("publish {}", release(&header.id()))),
-        ClusterCommand::CreateRollout(new) => {
-            let verb = match new.direction {
+        ClusterCommand::Register { header } => {
+            (None, format!("publish {}", release_name(&header.id())))
+        }
+        ClusterCommand::CreateRollout(new_rollout) => {
+            let verb = match new_rollout.direction {
                 RolloutDirection::Forward | RolloutDirection::Once => "roll out",
                 RolloutDirection::Back => "go back to",
                 RolloutDirection::Urgent => "ignore freeze windows, and roll out",
             };
-            let guard = if new.skips_guard { ", without the error guard" } else { "" };
-            let downtime = if new.allow_downtime { ", with downtime if necessary" } else { "" };
+            let guard =
+                if new_rollout.skips_error_guard { ", without the error guard" } else { "" };
+            let downtime =
+                if new_rollout.allow_downtime { ", with downtime if necessary" } else { "" };
             (
-                Some(&new.person),
-                format!("{verb} {} on {}{guard}{downtime}", release(&new.release), new.group),
+                Some(&new_rollout.person),
+                format!(
+                    "{verb} {} on {}{guard}{downtime}",
+                    release_name(&new_rollout.release),
+                    new_rollout.group
+                ),
             )
         }
         ClusterCommand::Decide(decision) => {
             let verdict = decision.verdict.as_ref()?;
             let rollouts = cluster.groups.values().flat_map(|group| &group.rollouts);
             let rollout = rollouts.into_iter().find(|rollout| rollout.id == decision.rollout)?;
-            let (what, group) = (release(&rollout.release), &rollout.group);
+            let (release_text, group) = (release_name(&rollout.release), &rollout.group);
             let is_frozen = is_applied
                 && matches!(verdict, RolloutVerdict::Advance | RolloutVerdict::Switch { .. })
                 && !rollout.may_start();
@@ -244,30 +268,30 @@ pub(super) fn describe(
             } else {
                 verdict.to_string()
             };
-            (None, format!("rollout of {what} on {group}: {verdict}"))
+            (None, format!("rollout of {release_text} on {group}: {verdict}"))
         }
-        ClusterCommand::Restart { group, person, only: None, .. } => {
+        ClusterCommand::Restart { group, person, only_node: None, .. } => {
             (Some(person), format!("restart {group}"))
         }
-        ClusterCommand::Restart { group, person, only: Some(only), .. } => {
-            (Some(person), format!("restart {group} on {}", node(only)))
+        ClusterCommand::Restart { group, person, only_node: Some(only_node), .. } => {
+            (Some(person), format!("restart {group} on {}", node_name(only_node)))
         }
         ClusterCommand::LeaveGroup { group, person, .. } => {
             (Some(person), format!("leave group {group}"))
         }
-        ClusterCommand::Steer { group, order, person, .. } => {
+        ClusterCommand::Steer { group, operation: order, person, .. } => {
             (Some(person), format!("{order} the rollout on {group}"))
         }
         ClusterCommand::Override { permit, fenced, reason, person, .. } => {
             let fenced = if *fenced { ", stating that its node is fenced" } else { "" };
             (Some(person), format!("close permit {permit} by hand{fenced}: {reason}"))
         }
-        ClusterCommand::Remove { node: gone, person } => {
-            (Some(person), format!("remove {} from the mesh", node(gone)))
+        ClusterCommand::Remove { node: removed_node, person } => {
+            (Some(person), format!("remove {} from the mesh", node_name(removed_node)))
         }
-        ClusterCommand::Quarantine { group, node: ill, on, person } => {
+        ClusterCommand::Quarantine { group, node: server, on, person } => {
             let verb = if *on { "quarantine" } else { "end the quarantine of" };
-            (Some(person), format!("{verb} {} in {group}", node(ill)))
+            (Some(person), format!("{verb} {} in {group}", node_name(server)))
         }
         ClusterCommand::SettleTask { group, task, is_done, person, .. } => {
             let what = if *is_done { "is done" } else { "runs again" };
@@ -280,7 +304,7 @@ pub(super) fn describe(
                 .flat_map(|rollout| rollout.tasks.iter().map(|task| (&rollout.group, task)));
             let (group, task) = tasks.find(|(_, task)| task.permit == Some(*permit))?;
             let outcome = task.outcome.as_ref()?;
-            (None, format!("task {} of {group}: {outcome}", task.title.name))
+            (None, format!("task {} of {group}: {outcome}", task.summary.name))
         }
         ClusterCommand::SetCredential { credential, person } => {
             let (mesh, _) = cluster.mesh()?;
@@ -301,21 +325,21 @@ pub(super) fn describe(
             (Some(person), format!("withdraw join token {}", token.short()))
         }
         ClusterCommand::ExtendRights { node: server, rights, person } => {
-            (Some(person), format!("let {} also take part in {rights}", node(server)))
+            (Some(person), format!("let {} also take part in {rights}", node_name(server)))
         }
         ClusterCommand::TakeOver { takeover, person } => {
             let (mesh, _) = cluster.mesh()?;
             let takeover = takeover.verify(mesh).ok()?;
-            let lost: Vec<_> = takeover.lost.iter().map(node).collect();
+            let lost: Vec<_> = takeover.lost_servers.iter().map(node_name).collect();
             let what = format!(
                 "{} goes on as the only voter, without {}",
-                node(&takeover.voter),
+                node_name(&takeover.voter),
                 lost.join(", ")
             );
             (Some(person), what)
         }
         ClusterCommand::RequestMaintenance { node: server, work, person, .. } => {
-            (Some(person), format!("maintain {}: {work}", node(server)))
+            (Some(person), format!("maintain {}: {work}", node_name(server)))
         }
         ClusterCommand::ReportWork { node: server, state, person, .. } => {
             let what = match state {
@@ -324,7 +348,7 @@ pub(super) fn describe(
                 WorkState::Succeeded => "maintenance succeeded".to_owned(),
                 WorkState::Returned => "return the server".to_owned(),
             };
-            (Some(person), format!("{}: {what}", node(server)))
+            (Some(person), format!("{}: {what}", node_name(server)))
         }
         ClusterCommand::WatchBalancer { group, on, .. } => {
             let verb = if *on { "watch" } else { "stop watching" };
@@ -345,5 +369,5 @@ pub(super) fn describe(
         | ClusterCommand::RecordHealth(_)
         | ClusterCommand::GrantMaintenance(_) => return None,
     };
-    Some((person.cloned(), what))
+    Some((person.cloned(), description))
 }

@@ -1,7 +1,8 @@
 //! Who may submit which command.
 //!
 //! A server may submit commands about itself, and voters may submit the leader's decisions. All
-//! other commands are operator commands, which must be signed with an operator key.
+//! other commands are operator commands, which must be signed with an operator key. A rejection
+//! names the CLI option that would grant the missing right.
 
 use crate::cluster::ClusterState;
 use crate::cluster::balancers::BalancerCommand;
@@ -73,8 +74,8 @@ impl ClusterCommand {
             | Self::Settings(SettingsCommand::Share(..))
             | Self::Balancers(BalancerCommand::Certificates(..))
             | Self::TakeOver { .. } => RequiredRole::Member,
-            // A server may take itself out of service, within the cap.
-            Self::Restart { only: Some(node), .. }
+            // A server may take itself out of service, within the cap on unavailable servers.
+            Self::Restart { only_node: Some(node), .. }
             | Self::RequestMaintenance { node, .. }
             | Self::ReportWork { node, .. }
                 if *node == by =>
@@ -91,20 +92,21 @@ impl ClusterCommand {
             | Self::Settings(
                 SettingsCommand::Seat(_)
                 | SettingsCommand::Parity(ConsistencyReport {
-                    parity: Consistency::Needed(()), ..
+                    consistency: Consistency::Needed(()),
+                    ..
                 }),
             )
             | Self::Job(_) => RequiredRole::Voter,
-            Self::Settings(SettingsCommand::Suspend(order)) => {
-                RequiredRole::Operator(Some(&order.group))
+            Self::Settings(SettingsCommand::Suspend(request)) => {
+                RequiredRole::Operator(Some(&request.group))
             }
             Self::Settings(SettingsCommand::Change(change)) => {
                 RequiredRole::Releaser(&change.group)
             }
-            Self::Settings(SettingsCommand::Replace(order)) => RequiredRole::Editor(order),
+            Self::Settings(SettingsCommand::Replace(request)) => RequiredRole::Editor(request),
             Self::Settings(SettingsCommand::Lines(_)) => RequiredRole::AllRights,
             Self::Settings(SettingsCommand::Parity(report))
-                if report.node == by && report.parity != Consistency::Waived =>
+                if report.node == by && report.consistency != Consistency::Waived =>
             {
                 RequiredRole::Member
             }
@@ -112,17 +114,17 @@ impl ClusterCommand {
                 RequiredRole::Operator(Some(&report.group))
             }
             // Otherwise an operator of one group could run code on the servers of all others.
-            Self::Settings(SettingsCommand::Define(order)) => {
-                RequiredRole::Operator(Some(&order.group).filter(|_| !order.added.names_servers()))
-            }
-            Self::LimitRollback(order) => RequiredRole::Operator(Some(&order.group)),
+            Self::Settings(SettingsCommand::Define(request)) => RequiredRole::Operator(
+                Some(&request.group).filter(|_| !request.added.names_servers()),
+            ),
+            Self::LimitRollback(request) => RequiredRole::Operator(Some(&request.group)),
             Self::RaiseLevel(LevelRaise { person: None, .. }) => RequiredRole::Voter,
-            Self::Steer { group, rollout, stage, order, .. } => {
+            Self::Steer { group, rollout, stage, operation: order, .. } => {
                 RequiredRole::Owner(RolloutOperationRequest {
                     group,
                     rollout: *rollout,
                     stage: *stage,
-                    order: *order,
+                    operation: *order,
                 })
             }
             Self::SetGroup { group, .. }
@@ -131,12 +133,13 @@ impl ClusterCommand {
             | Self::Quarantine { group, .. }
             | Self::Balancers(BalancerCommand::Forget { group, .. })
             | Self::SettleTask { group, .. } => RequiredRole::Operator(Some(group)),
-            Self::CreateRollout(new)
-                if new.direction == RolloutDirection::Urgent || new.allow_downtime =>
+            Self::CreateRollout(new_rollout)
+                if new_rollout.direction == RolloutDirection::Urgent
+                    || new_rollout.allow_downtime =>
             {
-                RequiredRole::Operator(Some(&new.group))
+                RequiredRole::Operator(Some(&new_rollout.group))
             }
-            Self::CreateRollout(new) => RequiredRole::Deployer(new),
+            Self::CreateRollout(new_rollout) => RequiredRole::Deployer(new_rollout),
             Self::Override { .. }
             | Self::RaiseLevel(_)
             | Self::Remove { .. }
@@ -157,7 +160,7 @@ impl Member {
         cluster: &ClusterState,
         command: &ClusterCommand,
     ) -> Result<(), CommandRejection> {
-        let (group, scope, option) = match command {
+        let (group, scope, option_name) = match command {
             ClusterCommand::JoinGroup { group, .. } => (group, &self.rights.groups, "group"),
             // Behind an external balancer, each nginx serves only its own server, so the right to
             // join the group is enough.
@@ -177,8 +180,8 @@ impl Member {
         if scope.contains(group) {
             return Ok(());
         }
-        let (server, option) = (self.name.clone(), format!("--{option} {group}"));
-        Err(CommandRejection::GroupNotAllowed { server, option })
+        let (server, cli_option) = (self.name.clone(), format!("--{option_name} {group}"));
+        Err(CommandRejection::GroupNotAllowed { server, option: cli_option })
     }
 }
 
@@ -199,10 +202,10 @@ impl ClusterState {
             RequiredRole::Voter => Err(CommandRejection::NotVoter),
             _ if mutant::active(Mutant::OrderByAnybody) => Ok(()),
             RequiredRole::Operator(group) => self.check_operator(now, operator, group),
-            RequiredRole::Deployer(new) => self.check_deployer(now, operator, new),
-            RequiredRole::Owner(steering) => self.check_owner(now, operator, steering),
+            RequiredRole::Deployer(new_rollout) => self.check_deployer(now, operator, new_rollout),
+            RequiredRole::Owner(request) => self.check_owner(now, operator, request),
             RequiredRole::Releaser(group) => self.check_releaser(now, operator, group),
-            RequiredRole::Editor(order) => self.check_editor(now, operator, order),
+            RequiredRole::Editor(request) => self.check_editor(now, operator, request),
             RequiredRole::AllRights => self.check_all_rights(now, operator),
         }
     }
@@ -213,14 +216,14 @@ impl ClusterState {
         now: UnixTime,
         operator: Option<&Credential>,
     ) -> Result<(), CommandRejection> {
-        let option = "--all-groups --all-services".to_owned();
-        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(option.clone()))?;
+        let cli_option = "--all-groups --all-services".to_owned();
+        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(cli_option.clone()))?;
         let Credential { name: key, rights, .. } = self.credentials.newest(operator);
         if rights.groups != Scope::All || rights.services != Scope::All {
             return Err(CommandRejection::MissingRight {
                 key: key.clone(),
                 rights: rights.to_string(),
-                option,
+                option: cli_option,
             });
         }
         self.check_operator(now, Some(operator), None)
@@ -236,8 +239,8 @@ impl ClusterState {
         let service = self.groups.get(name).and_then(|it| it.service.as_ref());
         let service_option =
             service.map_or_else(|| "--all-services".to_owned(), |it| format!("--service {it}"));
-        let option = format!("--group {name} {service_option}");
-        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(option.clone()))?;
+        let cli_option = format!("--group {name} {service_option}");
+        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(cli_option.clone()))?;
         let Credential { name: key, rights, .. } = self.credentials.newest(operator);
         // The first release of a group may be of any service.
         let may_release =
@@ -248,10 +251,10 @@ impl ClusterState {
                 Err(CommandRejection::MissingRight {
                     key: key.clone(),
                     rights: rights.to_string(),
-                    option,
+                    option: cli_option,
                 })
             }
-            refused => refused,
+            rejection => rejection,
         }
     }
 
@@ -259,15 +262,15 @@ impl ClusterState {
         &self,
         now: UnixTime,
         operator: Option<&Credential>,
-        new: &NewRollout,
+        new_rollout: &NewRollout,
     ) -> Result<(), CommandRejection> {
-        let release = self.releases.get(&new.release);
+        let release = self.releases.get(&new_rollout.release);
         let rights = operator.map(|credential| &self.credentials.newest(credential).rights);
-        let only_deploys = release.zip(rights).is_some_and(|(release, rights)| {
-            rights.may_deploy(&release.header.service, &new.group)
+        let may_deploy = release.zip(rights).is_some_and(|(release, rights)| {
+            rights.may_deploy(&release.header.service, &new_rollout.group)
         });
-        match self.check_operator(now, operator, Some(&new.group)) {
-            Err(CommandRejection::MissingRight { .. }) if only_deploys => Ok(()),
+        match self.check_operator(now, operator, Some(&new_rollout.group)) {
+            Err(CommandRejection::MissingRight { .. }) if may_deploy => Ok(()),
             result => result,
         }
     }
@@ -279,10 +282,10 @@ impl ClusterState {
         operator: Option<&Credential>,
         group: Option<&GroupName>,
     ) -> Result<(), CommandRejection> {
-        let option =
+        let cli_option =
             group.map_or_else(|| "--all-groups".to_owned(), |name| format!("--group {name}"));
         let operator = operator.map(|credential| self.credentials.newest(credential));
-        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(option.clone()))?;
+        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(cli_option.clone()))?;
         if operator.is_revoked() {
             return Err(CommandRejection::RevokedOperator(operator.name.clone()));
         }
@@ -291,7 +294,7 @@ impl ClusterState {
         }
         if !operator.rights.groups.covers(group) {
             let (key, rights) = (operator.name.clone(), operator.rights.to_string());
-            return Err(CommandRejection::MissingRight { key, rights, option });
+            return Err(CommandRejection::MissingRight { key, rights, option: cli_option });
         }
         Ok(())
     }
@@ -368,7 +371,13 @@ mod tests {
         let mut mesh = TestCluster::new(8, "1");
         let (group, person) = (mesh.group.clone(), String::new());
         let (rollout, stage, order) = (mesh.rollout, 0, RolloutOperation::Abort);
-        let steer = ClusterCommand::Steer { group: group.clone(), rollout, stage, order, person };
+        let steer = ClusterCommand::Steer {
+            group: group.clone(),
+            rollout,
+            stage,
+            operation: order,
+            person,
+        };
         let orders = [mesh.set_cap("2"), steer, maintenance_of(3)];
         for order in orders {
             assert!(matches!(mesh.submit_as(2, None, order), Err(CommandRejection::NoOperator(_))));
@@ -391,9 +400,9 @@ mod tests {
         let expected = mesh.cluster.groups()[&group].generation;
         let restart = |only| ClusterCommand::Restart {
             group: group.clone(),
-            expected,
+            expected_generation: expected,
             person: person.clone(),
-            only: Some(node(only)),
+            only_node: Some(node(only)),
         };
         assert!(matches!(
             mesh.submit_as(2, None, restart(2)),
@@ -435,10 +444,10 @@ mod tests {
         let new = NewRollout {
             group,
             release,
-            expected,
+            expected_generation: expected,
             direction: RolloutDirection::Back,
             person: String::new(),
-            skips_guard: false,
+            skips_error_guard: false,
             allow_downtime: false,
         };
         let deploy = || ClusterCommand::CreateRollout(new.clone());
@@ -532,10 +541,10 @@ mod tests {
         let new = NewRollout {
             group,
             release,
-            expected,
+            expected_generation: expected,
             direction: RolloutDirection::Back,
             person: String::new(),
-            skips_guard: false,
+            skips_error_guard: false,
             allow_downtime: false,
         };
         let all = operator(Scope::All);

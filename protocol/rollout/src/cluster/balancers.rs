@@ -17,7 +17,7 @@ use baton_base::limits::WATCHERS_MAX;
 use baton_base::time::UnixTime;
 
 /// Maximum length of the message about one certificate problem.
-pub const TROUBLE_BYTES_MAX: usize = 800;
+pub const CERTIFICATE_PROBLEM_BYTES_MAX: usize = 800;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancers {
@@ -28,7 +28,8 @@ pub struct Balancers {
     pub lost: BTreeSet<NodeName>,
     /// Index of the last command that set domains or balancers. It makes each balancer check its
     /// certificates immediately.
-    pub asked_at: LogIndex,
+    #[serde(rename = "asked_at")]
+    pub check_requested_at: LogIndex,
     pub certificates: BTreeMap<NodeId, Certificates>,
 }
 
@@ -39,14 +40,17 @@ pub struct Certificates {
     pub report: CertificateReport,
     /// For each domain, the log entry and time at which its certificate problem last became more
     /// urgent.
-    pub raised: BTreeMap<Domain, (LogIndex, UnixTime)>,
+    #[serde(rename = "raised")]
+    pub escalated_at: BTreeMap<Domain, (LogIndex, UnixTime)>,
 }
 
 /// A balancer's report on the certificates for a group's domains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateReport {
-    /// Value of [`Balancers::asked_at`] that the balancer knew before it checked the certificates.
-    pub answers: LogIndex,
+    /// Value of [`Balancers::check_requested_at`] that the balancer knew before it checked the
+    /// certificates.
+    #[serde(rename = "answers")]
+    pub responds_to: LogIndex,
     pub domains: BTreeMap<Domain, CertificateState>,
 }
 
@@ -56,7 +60,8 @@ pub struct CertificateState {
     /// Expiry of the certificate, if there is one.
     pub valid_until: Option<UnixTime>,
     /// A problem that needs an admin, and how to fix it.
-    pub trouble: Option<(Urgency, String)>,
+    #[serde(rename = "trouble")]
+    pub problem: Option<(Urgency, String)>,
 }
 
 /// Urgency of trouble with a certificate. Each step above the first is an event.
@@ -96,7 +101,7 @@ pub enum BalancerCommand {
 
 impl CertificateState {
     fn urgency(&self) -> Option<Urgency> {
-        self.trouble.as_ref().map(|(urgency, _)| *urgency)
+        self.problem.as_ref().map(|(urgency, _)| *urgency)
     }
 }
 
@@ -107,21 +112,22 @@ impl Balancers {
         self.lost.remove(name);
     }
 
-    /// Forgets a node that leaves the mesh. `lost` is its name if it was a balancer of the group.
-    pub(super) fn remove_node(&mut self, node: NodeId, lost: Option<NodeName>) {
+    /// Forgets a node that leaves the mesh. `lost_name` is its name if it was a balancer of the
+    /// group.
+    pub(super) fn remove_node(&mut self, node: NodeId, lost_name: Option<NodeName>) {
         self.off.remove(&node);
         self.certificates.remove(&node);
-        if lost.is_some() && self.lost.len() >= WATCHERS_MAX {
+        if lost_name.is_some() && self.lost.len() >= WATCHERS_MAX {
             self.lost.pop_first();
         }
-        self.lost.extend(lost);
+        self.lost.extend(lost_name);
     }
 
     /// Handles a command that sets domains or balancers: requests new reports, and drops the state
     /// of other domains.
     pub(super) fn request_reports(&mut self, index: LogIndex, domains: &[Domain]) {
-        self.asked_at = index;
-        for Certificates { report, raised } in self.certificates.values_mut() {
+        self.check_requested_at = index;
+        for Certificates { report, escalated_at: raised } in self.certificates.values_mut() {
             report.domains.retain(|it, _| domains.contains(it));
             raised.retain(|it, _| domains.contains(it));
         }
@@ -130,8 +136,8 @@ impl Balancers {
 
 impl Group {
     pub fn domains(&self) -> &[Domain] {
-        let named = self.settings.definition.as_ref().and_then(|it| it.domains.as_ref());
-        named.map_or(&[], |it| &it.names)
+        let domains = self.settings.definition.as_ref().and_then(|it| it.domains.as_ref());
+        domains.map_or(&[], |it| &it.names)
     }
 
     /// Returns whether baton writes the whole site on the group's balancers.
@@ -141,7 +147,7 @@ impl Group {
 
     /// Returns the external balancer, if the group has one. Each server then runs its own nginx.
     pub fn external_balancer(&self) -> Option<&ExternalBalancer> {
-        self.settings.definition.as_ref()?.behind.as_ref()
+        self.settings.definition.as_ref()?.external_balancer.as_ref()
     }
 
     /// Returns the watchers whose balancers serve the whole group. An nginx that serves only its
@@ -185,12 +191,12 @@ impl ClusterState {
         }
     }
 
-    /// No command undoes this: a node that comes back sees that it is not a watcher, and registers
-    /// again.
+    /// Declares that the balancer beside `node` is off. No command undoes this: a node that comes
+    /// back sees that it is not a watcher, and registers again.
     fn turn_off(&mut self, node: NodeId) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let mut events = Vec::new();
         for (name, group) in &mut self.groups {
-            if group.settings.seat.take_if(|seat| seat.node == node).is_some() {
+            if group.settings.singleton_lease.take_if(|lease| lease.node == node).is_some() {
                 events.push(ClusterEvent::GroupChanged(name.clone()));
             }
             if group.external_balancer().is_none() && group.watchers.remove(&node) {
@@ -223,20 +229,21 @@ impl ClusterState {
                 "{name} has other balancers or domains"
             )));
         }
-        let mut troubles = report.domains.values().filter_map(|it| it.trouble.as_ref());
-        if troubles.any(|(_, message)| message.len() > TROUBLE_BYTES_MAX) {
+        let mut problems = report.domains.values().filter_map(|it| it.problem.as_ref());
+        if problems.any(|(_, message)| message.len() > CERTIFICATE_PROBLEM_BYTES_MAX) {
             return Err(CommandRejection::Limit(format!(
-                "a text has at most {TROUBLE_BYTES_MAX} bytes"
+                "a text has at most {CERTIFICATE_PROBLEM_BYTES_MAX} bytes"
             )));
         }
-        let known = group.balancers.certificates.entry(node).or_default();
+        let certificates = group.balancers.certificates.entry(node).or_default();
         for (domain, state) in &report.domains {
-            let before = known.report.domains.get(domain).and_then(CertificateState::urgency);
-            if state.urgency() > before.max(Some(Urgency::Awaited)) {
-                known.raised.insert(domain.clone(), entry);
+            let previous_urgency =
+                certificates.report.domains.get(domain).and_then(CertificateState::urgency);
+            if state.urgency() > previous_urgency.max(Some(Urgency::Awaited)) {
+                certificates.escalated_at.insert(domain.clone(), entry);
             }
         }
-        known.report = report.clone();
+        certificates.report = report.clone();
         Ok(())
     }
 }
@@ -299,9 +306,10 @@ mod tests {
     fn report(urgency: Option<Urgency>, message: &str) -> ClusterCommand {
         let state = CertificateState {
             valid_until: Some(UnixTime(9)),
-            trouble: urgency.map(|it| (it, message.to_owned())),
+            problem: urgency.map(|it| (it, message.to_owned())),
         };
-        let report = CertificateReport { answers: LogIndex(7), domains: [(shop(), state)].into() };
+        let report =
+            CertificateReport { responds_to: LogIndex(7), domains: [(shop(), state)].into() };
         ClusterCommand::Balancers(BalancerCommand::Certificates("web".parse().unwrap(), report))
     }
 
@@ -386,7 +394,10 @@ mod tests {
             Some(ExternalBalancer { networks: ["10.0.0.0/24".parse().unwrap()].into(), port: 80 });
         values.push((
             "behind",
-            baton_base::codec::encode(&GroupDefinition { behind, ..GroupDefinition::default() }),
+            baton_base::codec::encode(&GroupDefinition {
+                external_balancer: behind,
+                ..GroupDefinition::default()
+            }),
         ));
         let zones = Some(crate::cluster::zones::ZonePolicy::OneByOne);
         values.push((

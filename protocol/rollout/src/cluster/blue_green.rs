@@ -82,7 +82,7 @@ impl Group {
     }
 
     fn member_without_second_port(&self) -> Option<NodeId> {
-        self.counted()
+        self.counted_members()
             .find(|node| !self.members.get(node).is_some_and(|it| it.ports.has_second_port()))
     }
 
@@ -98,9 +98,9 @@ impl Group {
             // No second step follows in a rollout that is paused or aborted.
             SwitchStep::Overlapping if rollout.may_start() => Some(Standby::Overlapping),
             _ if rollout.is_rolling_back() => None,
-            SwitchStep::Preparing => self.active().map(|it| Standby::Green(it.release)),
+            SwitchStep::Preparing => self.active_rollout().map(|it| Standby::Green(it.release)),
             SwitchStep::Overlapping | SwitchStep::Switched => {
-                Some(Standby::Blue(rollout.previous?, self.policy.keep))
+                Some(Standby::Blue(rollout.previous?, self.policy.keep_blue))
             }
         }
     }
@@ -114,20 +114,22 @@ impl Group {
 
     /// Switches the servers back to `previous`, if the rollout under way has switched them.
     pub(super) fn switch_back(&mut self, previous: ReleaseId) {
-        let Some(rollout) = self.active_mut().filter(|it| it.has_switched()) else { return };
+        let Some(rollout) = self.active_rollout_mut().filter(|it| it.has_switched()) else {
+            return;
+        };
         rollout.switch = Some(SwitchStep::Overlapping);
-        let switched = self.members_mut().values_mut().filter(|it| it.prepared);
-        switched.for_each(|member| member.running = Some(previous));
+        let switched_members = self.members_mut().values_mut().filter(|it| it.prepared);
+        switched_members.for_each(|member| member.running = Some(previous));
     }
 }
 
 impl ClusterState {
     /// Returns why the group cannot do a blue-green rollout, and how to fix that.
     pub fn blue_green_blocker(&self, name: &GroupName, group: &Group) -> Option<String> {
-        let is_needed = group.active().map_or(group.is_blue_green(), Rollout::is_preparing);
+        let is_needed = group.active_rollout().map_or(group.is_blue_green(), Rollout::is_preparing);
         let node = self.node_name(is_needed.then(|| group.member_without_second_port())??);
         let remedy = match &group.settings.definition {
-            Some(it) if it.layout.second_port.is_none() => {
+            Some(definition) if definition.layout.second_port.is_none() => {
                 format!("Give the group a second one: baton group set {name} --second-port PORT")
             }
             _ => format!(
@@ -154,16 +156,17 @@ impl ClusterState {
         servers: &BTreeSet<NodeId>,
         now: UnixTime,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let (group, rollout) = (self.group(name)?, self.active(name)?);
+        let (group, rollout) = (self.group(name)?, self.active_rollout(name)?);
         let release = rollout.release;
-        let names_all = self.pending_members(group, release).all(|node| servers.contains(&node));
-        let is_proven =
-            group.completed.contains(&release) || (names_all && self.is_stage_complete(group));
-        let is_open = self.awaited_permits(group, rollout.id).next().is_some();
+        let includes_all_pending =
+            self.pending_members(group, release).all(|node| servers.contains(&node));
+        let is_proven = group.completed.contains(&release)
+            || (includes_all_pending && self.is_stage_complete(group));
+        let has_open_permits = self.awaited_permits(group, rollout.id).next().is_some();
         if !rollout.is_preparing()
             || !rollout.may_start()
             || rollout.awaits_first_task()
-            || is_open
+            || has_open_permits
             || !is_proven
         {
             return Err(CommandRejection::InvalidState(
@@ -173,11 +176,11 @@ impl ClusterState {
         if self.pause_in_freeze(name, now)? {
             return Ok(Vec::new());
         }
-        let has_watch = self.level >= Level::FOURTH;
-        let rollout = self.active_mut(name)?;
+        let has_watch_period = self.level >= Level::FOURTH;
+        let rollout = self.active_rollout_mut(name)?;
         rollout.switch = Some(SwitchStep::Overlapping);
         rollout.approved = false;
-        rollout.promoted &= !has_watch; // the approval of the switch must not end the watch after it
+        rollout.promoted &= !has_watch_period; // the approval of the switch must not end the watch after it
         for (node, member) in self.group_mut(name)?.members_mut() {
             member.prepared = servers.contains(node);
             if member.prepared {

@@ -26,7 +26,8 @@ pub struct SignedBuildRequest {
     /// Request, in the format of the daemon's API.
     #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
-    at: UnixTime,
+    #[serde(rename = "at")]
+    signed_at: UnixTime,
     credential: SignedCredential,
     signature: Signature,
 }
@@ -63,12 +64,24 @@ impl SignedBuildRequest {
         body: Vec<u8>,
     ) -> Self {
         let credential = signer.signed_credential().clone();
-        let call = Self { builder, group, body, at, credential, signature: Signature(Vec::new()) };
-        Self { signature: signer.sign_build_call(&call.signed_bytes()), ..call }
+        let request = Self {
+            builder,
+            group,
+            body,
+            signed_at: at,
+            credential,
+            signature: Signature(Vec::new()),
+        };
+        Self { signature: signer.sign_build_call(&request.signed_bytes()), ..request }
     }
 
     fn signed_bytes(&self) -> Vec<u8> {
-        codec::encode(&(self.builder, &self.group, self.at, blake3::hash(&self.body).as_bytes()))
+        codec::encode(&(
+            self.builder,
+            &self.group,
+            self.signed_at,
+            blake3::hash(&self.body).as_bytes(),
+        ))
     }
 }
 
@@ -84,12 +97,14 @@ impl ClusterState {
     ) -> Option<NodeId> {
         self.builder_of(group).or_else(|| {
             let members = self.groups.get(group)?.members.iter();
-            let reachable =
+            let reachable_members =
                 members.filter(|(node, _)| **node == local_node || is_connected(**node));
-            let best = reachable.min_by_key(|(node, member)| {
-                (**node != local_node, member.standing != MemberState::Counted)
+            // Prefer this node, and then a member that has proved ready and is neither quarantined
+            // nor absent.
+            let builder = reachable_members.min_by_key(|(node, member)| {
+                (**node != local_node, member.state != MemberState::Counted)
             });
-            best.map(|(node, _)| *node)
+            builder.map(|(node, _)| *node)
         })
     }
 
@@ -99,23 +114,23 @@ impl ClusterState {
         &self,
         now: UnixTime,
         local_node: NodeId,
-        call: &SignedBuildRequest,
+        request: &SignedBuildRequest,
     ) -> Result<Credential, BuildRejection> {
         let has_signed = |signer: &Credential| {
             key::verify(
                 &signer.key.0,
                 SignaturePurpose::BuildCall,
-                &call.signed_bytes(),
-                &call.signature,
+                &request.signed_bytes(),
+                &request.signature,
             )
             .is_ok()
         };
-        let signer = self.mesh().and_then(|mesh| call.credential.verify(mesh.0).ok());
+        let signer = self.mesh().and_then(|mesh| request.credential.verify(mesh.0).ok());
         let signer = signer
-            .filter(|signer| call.builder == local_node && has_signed(signer))
+            .filter(|signer| request.builder == local_node && has_signed(signer))
             .ok_or(BuildRejection::Unsigned)?;
-        let (key, group) = (self.credentials.newest(&signer), &call.group);
-        if now.0.abs_diff(call.at.0) > REQUEST_TTL_SECS {
+        let (key, group) = (self.credentials.newest(&signer), &request.group);
+        if now.0.abs_diff(request.signed_at.0) > REQUEST_TTL_SECS {
             return Err(BuildRejection::Stale);
         }
         if key.is_revoked() || key.is_expired_at(now) {
@@ -127,7 +142,7 @@ impl ClusterState {
             super::ownership::check_permission(key, Permission::Build, group)?;
         }
         if let Some(service) = self.groups.get(group).and_then(|group| group.service.as_ref()) {
-            release::check(key, service)?;
+            release::check_publisher(key, service)?;
         }
         if self.choose_builder(group, local_node, |_| false) != Some(local_node) {
             return Err(BuildRejection::OtherServer(group.clone()));
@@ -150,24 +165,27 @@ mod tests {
         let (mut mesh, root) = (TestCluster::new(3, "1"), test_signer().0);
         let group = mesh.group.clone();
         let appoint = |rights| Signer::issue(&root, key(90), "ci".parse().unwrap(), rights, None);
-        let call = |rights| {
+        let request = |rights| {
             SignedBuildRequest::sign(&appoint(rights), UnixTime(1), node(2), group.clone(), vec![1])
         };
-        let check = |mesh: &TestCluster, call: &SignedBuildRequest| {
-            mesh.cluster.check_build_request(UnixTime(1), node(2), call).map(drop)
+        let check = |mesh: &TestCluster, request: &SignedBuildRequest| {
+            mesh.cluster.check_build_request(UnixTime(1), node(2), request).map(drop)
         };
         let old = Rights::deployer(Scope::All, Scope::All);
         let new = Rights { permissions: [Permission::Build].into(), ..old.clone() };
-        let valid = call(new.clone());
-        assert_eq!([&valid, &call(Rights::all())].map(|call| check(&mesh, call)), [Ok(()), Ok(())]);
+        let valid = request(new.clone());
+        assert_eq!(
+            [&valid, &request(Rights::all())].map(|request| check(&mesh, request)),
+            [Ok(()), Ok(())]
+        );
         for wrong in [
-            call(old.clone()),
-            call(Rights::for_commands(Scope::All)),
-            call(Rights {
+            request(old.clone()),
+            request(Rights::for_commands(Scope::All)),
+            request(Rights {
                 deployments: Scope::Only(["other".parse().unwrap()].into()),
                 ..new.clone()
             }),
-            call(Rights { services: Scope::Only(["other".parse().unwrap()].into()), ..new }),
+            request(Rights { services: Scope::Only(["other".parse().unwrap()].into()), ..new }),
             SignedBuildRequest { body: vec![2], ..valid.clone() },
         ] {
             assert!(check(&mesh, &wrong).is_err(), "{wrong:?}");

@@ -26,6 +26,8 @@ impl Weight {
     /// its weight.
     fn for_share(share: u8, canaries: usize, others: usize) -> Self {
         let share = usize::from(share);
+        // Solves `share / 100 = canaries * weight / (canaries * weight + others * 100)` for the
+        // weight, and rounds it.
         let divisor = (100_usize.saturating_sub(share) * canaries).max(1);
         let rounded = (100 * share * others + divisor / 2) / divisor;
         Self(u8::try_from(rounded).unwrap_or(u8::MAX).clamp(1, Self::FULL.0 - 1))
@@ -35,8 +37,8 @@ impl Weight {
     /// that all `servers` get equal traffic.
     fn within_server(share: u8, canaries: usize, servers: usize) -> (Self, Option<Self>) {
         let rounded = (usize::from(share) * servers + canaries / 2) / canaries.max(1);
-        let new = u8::try_from(rounded).unwrap_or(u8::MAX).clamp(1, Self::FULL.0);
-        (Self(new), Some(Self(Self::FULL.0 - new)).filter(|it| it.0 > 0))
+        let new_weight = u8::try_from(rounded).unwrap_or(u8::MAX).clamp(1, Self::FULL.0);
+        (Self(new_weight), Some(Self(Self::FULL.0 - new_weight)).filter(|it| it.0 > 0))
     }
 }
 
@@ -58,7 +60,7 @@ pub struct CanaryStage {
     /// Release that serves all other users.
     pub stable: ReleaseId,
     /// Earlier release that the group is rolling back to.
-    returns_to: Option<ReleaseId>,
+    rollback_release: Option<ReleaseId>,
     /// Percentage of the users that all canaries get together.
     pub share: u8,
     /// Weight of each canary.
@@ -72,7 +74,7 @@ impl CanaryStage {
     /// Returns the weight of a server that runs `release`. A server that an aborted rollout has
     /// left behind is a canary, too.
     pub fn weight_of(self, release: ReleaseId) -> Weight {
-        if release == self.stable || Some(release) == self.returns_to {
+        if release == self.stable || Some(release) == self.rollback_release {
             Weight::FULL
         } else {
             self.weight
@@ -85,39 +87,42 @@ impl Group {
     /// rollback, because none of them may send more traffic to a release that is in doubt.
     pub fn canary_stage(&self) -> Option<CanaryStage> {
         let is_unproven = |release: &ReleaseId| !self.completed.contains(release);
-        let (stable, last) = (self.stable?, self.rollouts.last()?);
-        let counted = self.members.values().filter(|it| it.standing == MemberState::Counted);
-        let updated = counted.filter_map(|it| it.running).filter(is_unproven);
-        let is_present = |rollout: &Rollout| {
-            let may_spread =
-                rollout.id == last.id && !matches!(rollout.phase, RolloutPhase::RolledBack { .. });
-            may_spread || updated.clone().any(|release| release == rollout.release)
+        let (stable, last_rollout) = (self.stable?, self.rollouts.last()?);
+        let counted_members = self.members.values().filter(|it| it.state == MemberState::Counted);
+        let unproven_releases = counted_members.filter_map(|it| it.running).filter(is_unproven);
+        let has_canaries = |rollout: &Rollout| {
+            let may_spread = rollout.id == last_rollout.id
+                && !matches!(rollout.phase, RolloutPhase::RolledBack { .. });
+            may_spread || unproven_releases.clone().any(|release| release == rollout.release)
         };
         let rollout = self.rollouts.iter().rfind(|it| is_unproven(&it.release))?;
-        let share = self.share_of_users(rollout.stage).filter(|_| is_present(rollout))?;
-        let returns_to = Some(last.release).filter(|release| !is_unproven(release));
+        let share = self.share_of_users(rollout.stage).filter(|_| has_canaries(rollout))?;
+        let returns_to = Some(last_rollout.release).filter(|release| !is_unproven(release));
         // Count the servers that have yet to update, so that the share grows toward its target and
         // never exceeds it.
-        let canaries = updated.count().max(self.stage_quota(rollout.stage));
-        let (weight, rest) = match self.external_balancer() {
-            Some(_) => Weight::within_server(share, canaries, self.counted().count()),
-            None => (Weight::for_share(share, canaries, self.counted().count() - canaries), None),
+        let canaries = unproven_releases.count().max(self.stage_quota(rollout.stage));
+        let (weight, stable_weight) = match self.external_balancer() {
+            Some(_) => Weight::within_server(share, canaries, self.counted_members().count()),
+            None => (
+                Weight::for_share(share, canaries, self.counted_members().count() - canaries),
+                None,
+            ),
         };
-        Some(CanaryStage { stable, returns_to, share, weight, stable_weight: rest })
+        Some(CanaryStage { stable, rollback_release: returns_to, share, weight, stable_weight })
     }
 
     /// Returns the canary stage of the active rollout, unless the group is rolling back.
     pub fn active_canary_stage(&self) -> Option<CanaryStage> {
-        self.active().filter(|it| !it.is_rolling_back())?;
-        self.canary_stage().filter(|stage| stage.returns_to.is_none())
+        self.active_rollout().filter(|it| !it.is_rolling_back())?;
+        self.canary_stage().filter(|stage| stage.rollback_release.is_none())
     }
 
     /// Rejects a change of stages that would give the current canaries more traffic. Only the gates
     /// or a promotion may do that.
-    pub(super) fn check_share_kept(&self, changed: &Self) -> Result<(), CommandRejection> {
+    pub(super) fn check_share_kept(&self, changed_group: &Self) -> Result<(), CommandRejection> {
         let Some(CanaryStage { share, .. }) = self.canary_stage() else { return Ok(()) };
-        let is_kept = changed.canary_stage().is_some_and(|stage| stage.share <= share);
-        if is_kept || changed.policy.strategy != RolloutStrategy::Canary {
+        let is_kept = changed_group.canary_stage().is_some_and(|stage| stage.share <= share);
+        if is_kept || changed_group.policy.strategy != RolloutStrategy::Canary {
             return Ok(());
         }
         Err(CommandRejection::Policy(format!(
@@ -136,8 +141,11 @@ impl Group {
     /// Returns the first share in the policy that needs all servers, so that none is left for the
     /// other users.
     pub fn impossible_share(&self) -> Option<u8> {
-        let needs_all = |stage: &usize| self.stage_quota(*stage) == self.counted().count();
-        (0..self.policy.stages.len()).filter(needs_all).find_map(|stage| self.share_of_users(stage))
+        let needs_all_servers =
+            |stage: &usize| self.stage_quota(*stage) == self.counted_members().count();
+        (0..self.policy.stages.len())
+            .filter(needs_all_servers)
+            .find_map(|stage| self.share_of_users(stage))
     }
 }
 

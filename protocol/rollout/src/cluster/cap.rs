@@ -51,7 +51,7 @@ pub enum CapError {
     /// Percentage that rounds down to no member.
     #[error(
         "max_unavailable {percent}% of {members} rounds down to 0: nothing could ever be updated; \
-         use {enough}% or a count of 1"
+         use {min_percent}% or a count of 1"
     )]
     RoundsToZero {
         /// Configured percentage.
@@ -59,14 +59,14 @@ pub enum CapError {
         /// Number of members in the set.
         members: u32,
         /// Lowest percentage that gives 1.
-        enough: u32,
+        min_percent: u32,
     },
     /// Count or percentage of 0.
     #[error("max_unavailable 0 means that nothing could ever be updated; use 1 or more")]
     Zero,
     /// Half or more of the members.
     #[error(
-        "max_unavailable {limit} of {members} is half or more of the group: at most {most} without \
+        "max_unavailable {limit} of {members} is half or more of the group: at most {max_without_flag} without \
          --allow-half"
     )]
     Half {
@@ -75,7 +75,7 @@ pub enum CapError {
         /// Number of members in the set.
         members: u32,
         /// Highest number that needs no flag.
-        most: u32,
+        max_without_flag: u32,
     },
     /// Group with a single member, where any restart is downtime.
     #[error(
@@ -115,8 +115,8 @@ impl Cap {
         let limit = self.stricter_limit(members)?;
         let half_or_more = limit.saturating_mul(2) >= members;
         if half_or_more && limit != 1 && !self.allow_half {
-            let most = (members.saturating_sub(1) / 2).max(1);
-            return Err(CapError::Half { limit, members, most });
+            let max_without_flag = (members.saturating_sub(1) / 2).max(1);
+            return Err(CapError::Half { limit, members, max_without_flag });
         }
         Ok(limit.min(members))
     }
@@ -129,10 +129,10 @@ impl Cap {
             None => None,
             Some(percent) => match share(u32::from(percent)) {
                 0 => {
-                    let enough = 100_u32.div_ceil(members);
-                    return Err(CapError::RoundsToZero { percent, members, enough });
+                    let min_percent = 100_u32.div_ceil(members);
+                    return Err(CapError::RoundsToZero { percent, members, min_percent });
                 }
-                some => Some(some),
+                limit => Some(limit),
             },
         };
         match (self.count, by_percent) {
@@ -163,32 +163,32 @@ impl FromStr for Cap {
     type Err = ParseCapError;
 
     fn from_str(text: &str) -> Result<Self, ParseCapError> {
-        let bad = || ParseCapError(text.to_owned());
+        let parse_error = || ParseCapError(text.to_owned());
         let mut cap = Self::default();
         for part in text.split(',').map(str::trim) {
-            let fresh = match part.strip_suffix('%') {
+            let is_first_of_kind = match part.strip_suffix('%') {
                 Some(percent) => {
                     let percent = percent.trim().parse().ok().filter(|&percent| percent <= 100);
-                    cap.percent.replace(percent.ok_or_else(bad)?).is_none()
+                    cap.percent.replace(percent.ok_or_else(parse_error)?).is_none()
                 }
-                None => cap.count.replace(part.parse().map_err(|_| bad())?).is_none(),
+                None => cap.count.replace(part.parse().map_err(|_| parse_error())?).is_none(),
             };
-            if !fresh {
-                return Err(bad());
+            if !is_first_of_kind {
+                return Err(parse_error());
             }
         }
         Ok(cap)
     }
 }
 
-/// Returns whether the cap has room for `node` beside the members in `out`: |out ∪ {node}| <=
-/// limit.
+/// Returns whether the cap has room for `node` beside the members in `out_of_service`: |out ∪
+/// {node}| <= limit.
 ///
-/// `out` is U ∪ D for a restart. For a repair it is D, because a repair takes nobody out of
-/// service.
-pub fn has_room(limit: u32, out: &BTreeSet<NodeId>, node: NodeId) -> bool {
-    let with_node = out.len() + usize::from(!out.contains(&node));
-    with_node <= limit as usize || mutant::active(Mutant::CapIgnored)
+/// `out_of_service` is U ∪ D for a restart. For a repair it is D, because a repair takes nobody out
+/// of service.
+pub fn has_room(limit: u32, out_of_service: &BTreeSet<NodeId>, node: NodeId) -> bool {
+    let count_with_node = out_of_service.len() + usize::from(!out_of_service.contains(&node));
+    count_with_node <= limit as usize || mutant::active(Mutant::CapIgnored)
 }
 
 /// The rule that decides whether one more member of a group may go out of service.
@@ -215,13 +215,15 @@ impl CapRule<'_> {
     pub fn admits(
         self,
         kind: PermitKind,
-        (disrupted, out): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
+        (disrupted, out_of_service): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
         node: NodeId,
     ) -> bool {
         match (kind, self) {
             (PermitKind::Repair, _) => has_room(self.limit(), disrupted, node),
-            (PermitKind::Restart, Self::Cap(limit)) => has_room(limit, out, node),
-            (PermitKind::Restart, Self::Rollback(rules)) => rules.admits(disrupted, out, node),
+            (PermitKind::Restart, Self::Cap(limit)) => has_room(limit, out_of_service, node),
+            (PermitKind::Restart, Self::Rollback(rule)) => {
+                rule.admits(disrupted, out_of_service, node)
+            }
             (PermitKind::Restart, Self::FileSwitchOnly) => false,
         }
     }
@@ -234,12 +236,14 @@ impl Group {
         let cap = self.policy.max_unavailable;
         // Ignore servers that are not counted: no rollout reaches them, and a dead server cannot
         // report a second port.
-        let is_seamless = self.members.values().all(|member| {
-            let is_out = matches!(member.standing, MemberState::Quarantined | MemberState::Absent);
+        let can_run_side_by_side = self.members.values().all(|member| {
+            let is_out = matches!(member.state, MemberState::Quarantined | MemberState::Absent);
             member.ports.side_by_side.is_some() || (is_out && level >= Level::SIXTH)
         });
         Cap {
-            allow_downtime: cap.allow_downtime || is_seamless || self.has_downtime_consent(level),
+            allow_downtime: cap.allow_downtime
+                || can_run_side_by_side
+                || self.has_downtime_consent(level),
             ..cap
         }
     }
@@ -249,14 +253,14 @@ impl Group {
     /// # Errors
     /// The cap lets none of the current members go out of service.
     pub fn limit(&self, level: Level) -> Result<u32, CapError> {
-        self.limit_of(self.cap(level), self.counted().count())
+        self.limit_of(self.cap(level), self.counted_members().count())
     }
 
     /// Returns the limit for `members` members. If the cap is impossible only because some are
     /// absent (25 % of three, for example), the limit is 1.
     fn limit_of(&self, cap: Cap, members: usize) -> Result<u32, CapError> {
-        cap.limit(members).or_else(|error| match self.absent().count() {
-            absent if members > 1 && cap.limit(members + absent).is_ok() => Ok(1),
+        cap.limit(members).or_else(|error| match self.absent_members().count() {
+            absent_count if members > 1 && cap.limit(members + absent_count).is_ok() => Ok(1),
             _ => Err(error),
         })
     }
@@ -268,9 +272,9 @@ impl Group {
     /// because the first installation takes nothing down. The same holds for a switch of files.
     pub fn planned_limit(&self, level: Level) -> Result<u32, CapError> {
         let cap = self.cap(level);
-        let in_service = self.counted().count();
-        match self.limit_of(cap, self.present().count()) {
-            Err(CapError::SingleServer) if in_service == 0 || self.switches_files => Ok(1),
+        let in_service = self.counted_members().count();
+        match self.limit_of(cap, self.present_members().count()) {
+            Err(CapError::SingleServer) if in_service == 0 || self.can_switch_files => Ok(1),
             limit => limit,
         }
     }
@@ -280,7 +284,7 @@ impl Group {
     /// # Errors
     /// The cap lets none of the current members go out of service.
     pub fn maintenance_limit(&self) -> Result<u32, CapError> {
-        self.limit_of(self.policy.max_unavailable, self.counted().count())
+        self.limit_of(self.policy.max_unavailable, self.counted_members().count())
     }
 }
 
@@ -295,9 +299,9 @@ impl ClusterState {
         is_for_rollout: bool,
     ) -> Result<CapRule<'a>, CapError> {
         match self.rollback_rule(group).filter(|_| is_for_rollout) {
-            Some(rules) => Ok(CapRule::Rollback(rules)),
+            Some(rule) => Ok(CapRule::Rollback(rule)),
             None => match group.limit(self.level) {
-                Err(CapError::SingleServer) if is_for_rollout && group.switches_files => {
+                Err(CapError::SingleServer) if is_for_rollout && group.can_switch_files => {
                     Ok(CapRule::FileSwitchOnly)
                 }
                 limit => limit.map(CapRule::Cap),
@@ -305,23 +309,23 @@ impl ClusterState {
         }
     }
 
-    /// Returns whether a permit for the group `purpose` counts against the cap of the group `name`.
-    /// `None` means maintenance, which takes down every service of the server. A permit for another
-    /// group does not affect this one, and counts only below level 4.
-    pub fn counts_in(&self, purpose: Option<&GroupName>, name: &GroupName) -> bool {
-        purpose.is_none_or(|group| group == name)
+    /// Returns whether a permit for the group `permit_group` counts against the cap of the group
+    /// `name`. `None` means maintenance, which takes down every service of the server. A permit for
+    /// another group does not affect this one, and counts only below level 4.
+    pub fn counts_in(&self, permit_group: Option<&GroupName>, name: &GroupName) -> bool {
+        permit_group.is_none_or(|group| group == name)
             || self.level < Level::FOURTH
             || mutant::active(Mutant::GroupsCoupled)
     }
 
-    /// Returns the groups whose caps a permit of `node` for `purpose` must fit.
+    /// Returns the groups whose caps a permit of `node` for `permit_group` must fit.
     pub fn groups_of_permit<'a>(
         &'a self,
         node: NodeId,
-        purpose: Option<&'a GroupName>,
+        permit_group: Option<&'a GroupName>,
     ) -> impl Iterator<Item = (&'a GroupName, &'a Group)> {
         let groups = self.groups.iter();
-        groups.filter(move |(name, group)| group.counts(node) && self.counts_in(purpose, name))
+        groups.filter(move |(name, group)| group.counts(node) && self.counts_in(permit_group, name))
     }
 
     /// Returns the open permits that count in the group `name`, if their holders are members of it.
@@ -337,12 +341,14 @@ impl ClusterState {
     /// Returns D(S): the holders of open permits that are in `group`, or were in it when they were
     /// removed.
     pub fn disrupted(&self, name: &GroupName, group: &Group) -> BTreeSet<NodeId> {
-        let here = |permit: &&Permit| {
-            group.counts(permit.node) || permit.is_for_group(name) || permit.also_in.contains(name)
+        let affects_group = |permit: &&Permit| {
+            group.counts(permit.node)
+                || permit.is_for_group(name)
+                || permit.also_counts_in.contains(name)
         };
         let maintenance_counts = !mutant::active(Mutant::MaintenanceUncounted);
         let counts = |permit: &&Permit| permit.maintenance().is_none() || maintenance_counts;
-        let permits = self.permits_in(name).filter(here).filter(counts);
+        let permits = self.permits_in(name).filter(affects_group).filter(counts);
         permits.map(|permit| permit.node).collect_set()
     }
 
@@ -350,15 +356,15 @@ impl ClusterState {
     /// With one or two voters none can be spared, but one may go anyway. Until it returns, there is
     /// no quorum and no new permit.
     pub fn voter_limit(&self) -> u32 {
-        let spare = self.voters.voters.len().saturating_sub(1) / 2;
-        u32::try_from(spare).unwrap_or(u32::MAX).max(1)
+        let spare_voters = self.voters.voters.len().saturating_sub(1) / 2;
+        u32::try_from(spare_voters).unwrap_or(u32::MAX).max(1)
     }
 
     /// Returns whether `node` is a voter or was chosen to become one, so that its maintenance takes
     /// a voter away.
     pub fn is_or_will_be_voter(&self, node: NodeId) -> bool {
-        let chosen = self.members.get(&node).is_some_and(|member| member.voter.is_some());
-        chosen || self.is_voter(node)
+        let is_chosen = self.members.get(&node).is_some_and(|member| member.voter.is_some());
+        is_chosen || self.is_voter(node)
     }
 
     /// Returns D of the voters: those with an open permit for maintenance.
@@ -381,8 +387,8 @@ impl ClusterState {
     /// Returns the other nodes that watch balancers of the same groups as `node`. They are usually
     /// load balancers themselves, so only one of them may be in maintenance at a time.
     pub fn other_watchers(&self, node: NodeId) -> BTreeSet<NodeId> {
-        let watched = self.groups.values().filter(|group| group.watchers.contains(&node));
-        watched.flat_map(Group::shared_watchers).filter(|it| *it != node).collect_set()
+        let watched_groups = self.groups.values().filter(|group| group.watchers.contains(&node));
+        watched_groups.flat_map(Group::shared_watchers).filter(|it| *it != node).collect_set()
     }
 
     /// Fails if another watcher of the same groups is in maintenance.
@@ -403,35 +409,38 @@ impl ClusterState {
     ) -> Result<(), CommandRejection> {
         let mut away = self.voters_in_maintenance();
         away.extend(unreachable.iter().filter(|node| self.is_voter(**node)));
-        let spared = self.can_voters_spare(&away, node);
-        spared.then_some(()).ok_or(CommandRejection::VotersAway(self.voter_limit()))
+        let can_spare = self.can_voters_spare(&away, node);
+        can_spare.then_some(()).ok_or(CommandRejection::VotersAway(self.voter_limit()))
     }
 
-    /// Checks whether `node` may get a permit of `kind` for `purpose`, given the other unavailable
-    /// members.
+    /// Checks whether `node` may get a permit of `kind` for `permit_group`, given the other
+    /// unavailable members.
     pub(super) fn check_group_caps(
         &self,
         node: NodeId,
-        (purpose, kind): (Option<&GroupName>, PermitKind),
+        (permit_group, kind): (Option<&GroupName>, PermitKind),
         unavailable: &BTreeMap<GroupName, BTreeSet<NodeId>>,
     ) -> Result<(), CommandRejection> {
-        for (name, group) in self.groups_of_permit(node, purpose) {
-            let rule = self.cap_rule(group, purpose.is_some())?;
+        for (name, group) in self.groups_of_permit(node, permit_group) {
+            let rule = self.cap_rule(group, permit_group.is_some())?;
             let disrupted = self.disrupted(name, group);
-            let mut out = disrupted.clone();
+            let mut out_of_service = disrupted.clone();
             if kind == PermitKind::Restart {
                 let unavailable = unavailable.get(name).ok_or(CommandRejection::NoHealthReports)?;
-                out.extend(unavailable.iter().filter(|node| group.counts(**node)));
+                out_of_service.extend(unavailable.iter().filter(|node| group.counts(**node)));
             }
-            if !rule.admits(kind, (&disrupted, &out), node) {
+            if !rule.admits(kind, (&disrupted, &out_of_service), node) {
                 return Err(CommandRejection::CapUsedUp {
                     group: name.clone(),
                     limit: rule.limit(),
                 });
             }
             if let Some(unavailable) = unavailable.get(name).filter(|_| kind == PermitKind::Restart)
-                && let Some(zone) =
-                    self.emptied_zone((group, purpose.is_some()), (&disrupted, unavailable), node)
+                && let Some(zone) = self.emptied_zone(
+                    (group, permit_group.is_some()),
+                    (&disrupted, unavailable),
+                    node,
+                )
             {
                 return Err(CommandRejection::InvalidState(
                     self.last_in_zone_message(node, name, zone),
@@ -455,7 +464,7 @@ mod tests {
         assert_eq!(limit("10%", 20), Ok(2));
         assert_eq!(limit("10%", 29), Ok(2));
         let error = limit("4%", 20).unwrap_err();
-        assert_eq!(error, CapError::RoundsToZero { percent: 4, members: 20, enough: 5 });
+        assert_eq!(error, CapError::RoundsToZero { percent: 4, members: 20, min_percent: 5 });
         assert_eq!(limit("5%", 20), Ok(1));
         assert_eq!(limit("0", 20), Err(CapError::Zero));
     }
@@ -476,7 +485,10 @@ mod tests {
     #[test]
     fn half_of_the_group_needs_a_flag_except_one_of_two() {
         assert_eq!(limit("1", 2), Ok(1));
-        assert_eq!(limit("2", 4), Err(CapError::Half { limit: 2, members: 4, most: 1 }));
+        assert_eq!(
+            limit("2", 4),
+            Err(CapError::Half { limit: 2, members: 4, max_without_flag: 1 })
+        );
         let cap = Cap { allow_half: true, ..("2".parse().unwrap()) };
         assert_eq!(cap.limit(4), Ok(2));
         assert_eq!(limit("1", 1), Err(CapError::SingleServer));

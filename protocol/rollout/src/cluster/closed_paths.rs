@@ -19,18 +19,25 @@ impl ClusterState {
     /// Only completed rollouts count. A release that closes the front page by mistake must not
     /// break its own rollback.
     pub fn inherited_closed_paths(&self, name: &GroupName) -> InheritedClosedPaths {
-        let completed = self.groups.get(name).into_iter().flat_map(|group| &group.completed);
-        let headers = completed.filter_map(|id| Some((*id, &self.releases.get(id)?.header)));
-        let mut all = InheritedClosedPaths::new();
-        for (_, later) in headers.clone().filter(|(_, header)| !header.closed.is_empty()) {
-            let earlier = headers.clone().filter(|(_, header)| {
-                header.service == later.service && header.sequence < later.sequence
+        let completed_releases =
+            self.groups.get(name).into_iter().flat_map(|group| &group.completed);
+        let headers =
+            completed_releases.filter_map(|id| Some((*id, &self.releases.get(id)?.header)));
+        let mut paths_by_release = InheritedClosedPaths::new();
+        for (_, later_header) in
+            headers.clone().filter(|(_, header)| !header.blocked_paths.is_empty())
+        {
+            let earlier_headers = headers.clone().filter(|(_, header)| {
+                header.service == later_header.service && header.sequence < later_header.sequence
             });
-            earlier.for_each(|(id, _)| {
-                all.entry(id).or_default().extend(later.closed.iter().cloned())
+            earlier_headers.for_each(|(id, _)| {
+                paths_by_release
+                    .entry(id)
+                    .or_default()
+                    .extend(later_header.blocked_paths.iter().cloned())
             });
         }
-        all
+        paths_by_release
     }
 }
 
@@ -43,7 +50,8 @@ mod tests {
         let mut mesh = TestCluster::at_level_6(2);
         mesh.complete();
         let earlier = mesh.new_release;
-        let closing = mesh.register_changed(7, |header| header.closed = vec!["vendor".to_owned()]);
+        let closing =
+            mesh.register_changed(7, |header| header.blocked_paths = vec!["vendor".to_owned()]);
         mesh.roll_out(closing);
         assert!(mesh.cluster.inherited_closed_paths(&mesh.group).is_empty());
         mesh.complete();

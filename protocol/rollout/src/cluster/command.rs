@@ -1,8 +1,12 @@
 //! The commands of the consensus log. Every change to the cluster state is one of them.
 //!
-//! A `person` field holds the name of the admin who submitted the command, for the audit log. An
-//! incarnation numbers the starts of a daemon, so that a late command from an earlier start can be
-//! rejected.
+//! - A `person` field holds the name of the admin who submitted the command, for the audit log.
+//! - An incarnation numbers the starts of a daemon, so that a late command from an earlier start
+//!   can be rejected.
+//! - A permit allows one server, its holder, to go out of service. The cap limits how many may be
+//!   out at once.
+//! - The level is the version of the mesh's formats and rules. `Field::<N>` and `Variant::<N>` mark
+//!   what exists from level N on.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -133,7 +137,8 @@ pub enum ClusterCommand {
         /// Index of the stage in the policy. A repeated `Promote` does not promote the next stage
         /// as well.
         stage: usize,
-        order: RolloutOperation,
+        #[serde(rename = "order")]
+        operation: RolloutOperation,
         person: String,
     },
     /// Closes a permit at an admin's request, when its holder cannot close it.
@@ -176,17 +181,20 @@ pub enum ClusterCommand {
     Restart {
         group: GroupName,
         /// Group generation that the admin saw, for compare-and-set.
-        expected: Generation,
+        #[serde(rename = "expected")]
+        expected_generation: Generation,
         person: String,
         /// Only member to restart; `None` for all.
-        only: Option<NodeId>,
+        #[serde(rename = "only")]
+        only_node: Option<NodeId>,
     },
     /// Reports which settings a member has changed since its service was started. A restart applies
     /// them.
     Outdated {
         group: GroupName,
         /// Names of the changed settings; `None` if there are none.
-        changed: Option<String>,
+        #[serde(rename = "changed")]
+        changed_settings: Option<String>,
         /// Incarnation of the member. An earlier one may have had another configuration.
         incarnation: Incarnation,
     },
@@ -309,16 +317,16 @@ impl ClusterCommand {
             )
             | Self::Depart(Departure::Leave { person } | Departure::Dismiss { person, .. })
             | Self::Quarantine { person, .. } => (Some(person), None),
-            Self::CreateRollout(new) => (Some(&new.person), None),
-            Self::Settings(SettingsCommand::Define(order)) => (Some(&order.person), None),
+            Self::CreateRollout(new_rollout) => (Some(&new_rollout.person), None),
+            Self::Settings(SettingsCommand::Define(request)) => (Some(&request.person), None),
             Self::Settings(SettingsCommand::Change(change)) => (Some(&change.person), None),
-            Self::Settings(SettingsCommand::Replace(order)) => (Some(&order.person), None),
-            Self::Settings(SettingsCommand::Suspend(order)) => {
-                (Some(&order.person), order.reason.as_ref())
+            Self::Settings(SettingsCommand::Replace(request)) => (Some(&request.person), None),
+            Self::Settings(SettingsCommand::Suspend(request)) => {
+                (Some(&request.person), request.reason.as_ref())
             }
-            Self::Settings(SettingsCommand::Lines(order)) => (Some(&order.person), None),
+            Self::Settings(SettingsCommand::Lines(request)) => (Some(&request.person), None),
             Self::Settings(SettingsCommand::Parity(report)) => (Some(&report.person), None),
-            Self::RaiseLevel(rise) => (rise.person.as_ref(), None),
+            Self::RaiseLevel(level_raise) => (level_raise.person.as_ref(), None),
             Self::Override { reason, person, .. } => (Some(reason), Some(person)),
             Self::RequestMaintenance { work, person, .. } => (Some(work), Some(person)),
             Self::Decide(decision) => {
@@ -368,12 +376,13 @@ pub struct NewRollout {
     pub group: GroupName,
     pub release: ReleaseId,
     /// Group generation that the admin saw, for compare-and-set.
-    pub expected: Generation,
+    #[serde(rename = "expected")]
+    pub expected_generation: Generation,
     /// Condition under which the group takes the release.
     pub direction: RolloutDirection,
     /// Whether the error guard leaves this rollout alone.
-    #[serde(with = "Field::<4>")]
-    pub skips_guard: bool,
+    #[serde(rename = "skips_guard", with = "Field::<4>")]
+    pub skips_error_guard: bool,
     /// Whether this rollout continues without dead servers, and may restart the last server that is
     /// serving.
     #[serde(with = "Field::<6>")]
@@ -388,26 +397,29 @@ pub struct Decision {
     pub rollout: RolloutId,
     /// Generation of the group that was judged. If the generation has changed, the whole decision
     /// is refused.
-    pub expected: Generation,
+    #[serde(rename = "expected")]
+    pub expected_generation: Generation,
     /// Change of the rollout's state, if any.
     pub verdict: Option<RolloutVerdict>,
     /// Last log entry that the coordinator knew. Grants are rejected if a later entry closed a
     /// permit without proof that its holder is serving, because `unavailable` omits the nodes that
     /// held a permit at that time.
     pub judged_at: LogIndex,
-    /// Unavailable members (U) of every group in which a server is granted a restart. Holders of a
-    /// permit for the same group are omitted, because they count anyway. In a large mesh they are
-    /// nearly all of U.
+    /// Unavailable members of every group in which a server is granted a restart. Holders of a
+    /// permit for the same group are omitted, because they count against the cap anyway. In a large
+    /// mesh they are nearly all of the unavailable members.
     pub unavailable: BTreeMap<GroupName, BTreeSet<NodeId>>,
     /// Members that already run the rollout's release.
-    pub found_on_target: BTreeSet<NodeId>,
+    #[serde(rename = "found_on_target")]
+    pub already_updated: BTreeSet<NodeId>,
     /// Members that get a permit.
     pub grants: BTreeMap<NodeId, PermitKind>,
     /// Member that gets the permit for the next task of the rollout.
-    pub task: Option<NodeId>,
+    #[serde(rename = "task")]
+    pub task_runner: Option<NodeId>,
     /// Observations to store with the rollout.
-    #[serde(with = "Field::<4>")]
-    pub findings: RolloutObservations,
+    #[serde(rename = "findings", with = "Field::<4>")]
+    pub observations: RolloutObservations,
 }
 
 /// Permit for maintenance, as the coordinator has judged it.
@@ -419,10 +431,11 @@ pub struct MaintenanceGrant {
     pub maintenance: MaintenanceId,
     /// Last log entry that the coordinator knew, as in a [`Decision`].
     pub judged_at: LogIndex,
-    /// Unavailable members (U) of every group that counts the server, as in a [`Decision`].
+    /// Unavailable members of every group that counts the server, as in a [`Decision`].
     pub unavailable: BTreeMap<GroupName, BTreeSet<NodeId>>,
     /// Voters without a recent report, if the server votes.
-    pub silent_voters: BTreeSet<NodeId>,
+    #[serde(rename = "silent_voters")]
+    pub unreachable_voters: BTreeSet<NodeId>,
 }
 
 /// Change of a rollout's state.
@@ -576,7 +589,8 @@ pub enum CloseProof {
         release: ReleaseId,
         /// Nonce of the last `Begin` that the holder knows of. The proof is void if it has begun
         /// again since.
-        begun: Nonce,
+        #[serde(rename = "begun")]
+        begin_nonce: Nonce,
     },
     /// Maintenance is over, and all services of the holder are ready as in [`CloseProof::Ready`].
     Restored,

@@ -16,9 +16,11 @@ const COMMANDS_MAX: usize = 256;
 /// The most recent operator commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CommandHistory {
-    orders: VecDeque<PastCommand>,
+    #[serde(rename = "orders")]
+    commands: VecDeque<PastCommand>,
     /// Index of the last command that was dropped from the history.
-    forgotten: LogIndex,
+    #[serde(rename = "forgotten")]
+    last_evicted_index: LogIndex,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,11 +49,11 @@ impl CommandHistory {
     ) -> Option<Result<Vec<ClusterEvent>, CommandRejection>> {
         // A command that claims to follow a future entry would never become too old, so its
         // duplicates could take effect again.
-        if verified.after >= index {
+        if verified.applied_index >= index {
             return Some(Err(CommandRejection::PossibleReplay));
         }
-        let Some(past) = self.orders.iter().find(|past| past.hash == verified.hash) else {
-            return (verified.after < self.forgotten)
+        let Some(past) = self.commands.iter().find(|past| past.hash == verified.hash) else {
+            return (verified.applied_index < self.last_evicted_index)
                 .then_some(Err(CommandRejection::PossibleReplay));
         };
         Some(match &past.result {
@@ -65,7 +67,7 @@ impl CommandHistory {
     }
 
     pub(super) fn was_rejected(&self, hash: [u8; 32]) -> bool {
-        self.orders
+        self.commands
             .iter()
             .any(|past| past.hash == hash && past.result == PastCommandResult::Refused)
     }
@@ -82,9 +84,10 @@ impl CommandHistory {
             }
             Err(_) => PastCommandResult::Refused,
         };
-        self.orders.push_back(PastCommand { index, hash: verified.hash, result });
-        if self.orders.len() > COMMANDS_MAX {
-            self.forgotten = self.orders.pop_front().map_or(self.forgotten, |past| past.index);
+        self.commands.push_back(PastCommand { index, hash: verified.hash, result });
+        if self.commands.len() > COMMANDS_MAX {
+            self.last_evicted_index =
+                self.commands.pop_front().map_or(self.last_evicted_index, |past| past.index);
         }
     }
 }

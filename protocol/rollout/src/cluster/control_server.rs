@@ -15,7 +15,7 @@ pub const CONTROLS_MAX: u8 = 2;
 impl Rollout {
     /// Whether a permit leads to the previous release, although the rollout goes forward.
     pub fn is_control(&self, permit: &Permit) -> bool {
-        self.controls > 0
+        self.comparison_count > 0
             && !self.is_rolling_back()
             && permit
                 .step()
@@ -24,31 +24,32 @@ impl Rollout {
 }
 
 impl ClusterState {
-    /// Retargets the open permit of `node` to the previous release. If `node` has none, the same
-    /// decision grants one.
+    /// Retargets the open permit (the right to take a server out of service) of `node` to the
+    /// previous release. If `node` has none, the same decision of the leader grants one.
     pub(super) fn begin_control(
         &mut self,
         name: &GroupName,
         node: NodeId,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let rollout = self.active_mut(name)?;
+        let rollout = self.active_rollout_mut(name)?;
         let is_possible = rollout.may_start()
             && !rollout.is_rolling_back()
-            && !rollout.restart
+            && !rollout.is_restart
             && rollout.switch.is_none()
-            && rollout.controls < CONTROLS_MAX;
-        let previous = rollout.previous.filter(|_| is_possible).ok_or_else(|| {
+            && rollout.comparison_count < CONTROLS_MAX;
+        let previous_release = rollout.previous.filter(|_| is_possible).ok_or_else(|| {
             CommandRejection::InvalidState("no server can go back for a comparison".to_owned())
         })?;
-        (rollout.controls, rollout.phase) = (rollout.controls + 1, RolloutPhase::Forward);
-        let id = rollout.id;
+        (rollout.comparison_count, rollout.phase) =
+            (rollout.comparison_count + 1, RolloutPhase::Forward);
+        let rollout_id = rollout.id;
         let events = self
             .permits
             .values_mut()
-            .filter(|permit| permit.node == node && permit.belongs_to(id))
+            .filter(|permit| permit.node == node && permit.belongs_to(rollout_id))
             .filter_map(|permit| {
                 let step = permit.step_mut()?;
-                (step.release, step.failure) = (previous, None);
+                (step.release, step.failure) = (previous_release, None);
                 Some(ClusterEvent::PermitChanged(permit.id, node))
             });
         Ok(events.collect())

@@ -2,7 +2,8 @@
 //! of `docs/safety.md`).
 //!
 //! A stale server without traffic installs the group's release by itself, because that disrupts
-//! nothing. A stale server that is serving needs a permit, so the leader starts a catch-up rollout.
+//! nothing. A stale server that is serving needs a permit to go out of service, so the leader
+//! starts a catch-up rollout.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,8 @@ const CATCH_UP_AUTHOR: &str = "baton, for servers that had missed a rollout";
 pub struct CatchUp {
     pub group: GroupName,
     /// Generation of the group that was judged.
-    pub expected: Generation,
+    #[serde(rename = "expected")]
+    pub expected_generation: Generation,
     /// Servers that run another release. They are listed because the log cannot know the release of
     /// a server whose disk was restored.
     pub servers: BTreeSet<NodeId>,
@@ -49,25 +51,28 @@ impl Group {
     /// Returns the tasks of the group's release that run on each server, and have not run on
     /// `node`.
     pub fn missed_tasks(&self, node: NodeId) -> impl Iterator<Item = &RolloutTask> {
-        self.tasks_on_each_server().filter(move |task| !task.servers.done.contains(&node))
+        self.tasks_on_each_server().filter(move |task| !task.progress.done.contains(&node))
     }
 
     fn tasks_on_each_server(&self) -> impl Iterator<Item = &RolloutTask> {
-        let has_run = |rollout: &&Rollout| {
+        let ran_stable_tasks = |rollout: &&Rollout| {
             Some(rollout.release) == self.stable
                 && rollout.is_settled()
                 && !rollout.tasks.is_empty()
         };
-        let tasks = self.rollouts.iter().rfind(has_run).into_iter().flat_map(|it| &it.tasks);
-        tasks.filter(|task| task.title.each_server)
+        let tasks =
+            self.rollouts.iter().rfind(ran_stable_tasks).into_iter().flat_map(|it| &it.tasks);
+        tasks.filter(|task| task.summary.each_server)
     }
 
     /// Returns whether a member that last proved `running` has missed a rollout that has ended.
     fn is_stale(&self, running: Option<ReleaseId>) -> bool {
-        let mut later = self.rollouts.iter().rev().take_while(|it| !it.is_settled());
+        let mut unsettled_rollouts = self.rollouts.iter().rev().take_while(|it| !it.is_settled());
         match running {
-            Some(release) => Some(release) != self.stable && !later.any(|it| it.release == release),
-            None => later.next().is_none(),
+            Some(release) => {
+                Some(release) != self.stable && !unsettled_rollouts.any(|it| it.release == release)
+            }
+            None => unsettled_rollouts.next().is_none(),
         }
     }
 }
@@ -78,18 +83,19 @@ impl ClusterState {
     pub fn desired_release(&self, name: &GroupName, node: NodeId) -> Option<ReleaseId> {
         let group = self.groups.get(name).filter(|_| self.level >= Level::FOURTH)?;
         let member = group.members.get(&node)?;
-        let moves_back = |rollout: &&Rollout| {
-            rollout.may_start() && !rollout.catches_up && group.is_rolling_back()
+        let is_running_rollback = |rollout: &&Rollout| {
+            rollout.may_start() && !rollout.is_catch_up && group.is_rolling_back()
         };
-        let rollback_target = group.active().filter(moves_back).and_then(Rollout::target);
-        let begun = self.permit_in(name, node).filter(|it| it.has_begun());
-        if let Some(step) = begun.and_then(|it| it.step()) {
+        let rollback_target =
+            group.active_rollout().filter(is_running_rollback).and_then(Rollout::target);
+        let begun_permit = self.permit_in(name, node).filter(|it| it.has_begun());
+        if let Some(step) = begun_permit.and_then(|it| it.step()) {
             return rollback_target
                 .or(group.stable)
-                .filter(|it| *it == step.release && !step.prepares);
+                .filter(|it| *it == step.release && !step.only_prepares);
         }
-        match member.standing {
-            MemberState::New => group.installable(),
+        match member.state {
+            MemberState::New => group.installable_release(),
             _ if !group.is_stale(member.running) => rollback_target.or(member.running),
             // The release must not meet a database that it has not migrated. Only a rollout runs
             // tasks.
@@ -118,25 +124,25 @@ impl ClusterState {
         &mut self,
         index: LogIndex,
         verified: &VerifiedCommand,
-        CatchUp { group: name, expected, servers }: &CatchUp,
+        CatchUp { group: name, expected_generation: expected, servers }: &CatchUp,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let group = self.group(name)?;
         let release = group.stable.filter(|_| group.is_settled());
         let release = release
             .ok_or_else(|| CommandRejection::InvalidState(format!("{name} is not at rest")))?;
         let tasks = catch_up_tasks(group, release);
-        let new = NewRollout {
+        let new_rollout = NewRollout {
             group: name.clone(),
             release,
-            expected: *expected,
+            expected_generation: *expected,
             direction: RolloutDirection::Back,
             person: CATCH_UP_AUTHOR.to_owned(),
-            skips_guard: false,
+            skips_error_guard: false,
             allow_downtime: false,
         };
-        let events = self.create_rollout(index, verified, &new)?;
-        let rollout = self.active_mut(name)?;
-        (rollout.catches_up, rollout.tasks) = (true, tasks);
+        let events = self.create_rollout(index, verified, &new_rollout)?;
+        let rollout = self.active_rollout_mut(name)?;
+        (rollout.is_catch_up, rollout.tasks) = (true, tasks);
         for (node, member) in self.group_mut(name)?.members_mut() {
             if servers.contains(node) && member.running == Some(release) {
                 member.running = None;
@@ -151,16 +157,21 @@ fn catch_up_tasks(group: &Group, release: ReleaseId) -> Vec<RolloutTask> {
     let is_up_to_date = |node: &NodeId| {
         let member = group.members.get(node);
         member.is_some_and(|member| {
-            member.running == Some(release) || member.standing == MemberState::New
+            member.running == Some(release) || member.state == MemberState::New
         })
     };
-    let again = |task: &RolloutTask| {
-        let mut done = task.servers.done.clone();
-        done.extend(group.present().filter(is_up_to_date));
-        let servers = TaskProgress { done, last: None };
-        RolloutTask { title: task.title.clone(), outcome: None, permit: None, servers }
+    let reset_task = |task: &RolloutTask| {
+        let mut done_servers = task.progress.done.clone();
+        done_servers.extend(group.present_members().filter(is_up_to_date));
+        let servers = TaskProgress { done: done_servers, last_server: None };
+        RolloutTask {
+            summary: task.summary.clone(),
+            outcome: None,
+            permit: None,
+            progress: servers,
+        }
     };
-    group.tasks_on_each_server().map(again).collect()
+    group.tasks_on_each_server().map(reset_task).collect()
 }
 
 #[cfg(test)]
@@ -203,11 +214,20 @@ mod tests {
         let servers = [node(2)].into();
         mesh.submit_ok(
             1,
-            ClusterCommand::CatchUp(CatchUp { group: mesh.group.clone(), expected, servers }),
+            ClusterCommand::CatchUp(CatchUp {
+                group: mesh.group.clone(),
+                expected_generation: expected,
+                servers,
+            }),
         );
-        assert!(mesh.cluster.groups()[&mesh.group].active().is_some_and(|it| it.catches_up));
+        assert!(
+            mesh.cluster.groups()[&mesh.group].active_rollout().is_some_and(|it| it.is_catch_up)
+        );
         let next = mesh.register_changed(3, |_| ());
         mesh.roll_out(next);
-        assert_eq!(mesh.cluster.groups()[&mesh.group].active().map(|it| it.release), Some(next));
+        assert_eq!(
+            mesh.cluster.groups()[&mesh.group].active_rollout().map(|it| it.release),
+            Some(next)
+        );
     }
 }

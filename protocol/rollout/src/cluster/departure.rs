@@ -59,21 +59,21 @@ impl ClusterState {
         }
         self.check_not_voter(node)?;
         let has_drained = |permit: &&crate::cluster::permit::Permit| {
-            let is_work =
+            let is_ongoing_work =
                 permit.maintenance().is_some_and(|it| !it.is_upgrade() && !it.state.is_over());
-            is_work && permit.has_begun()
+            is_ongoing_work && permit.has_begun()
         };
-        let undrained =
+        let not_drained_error =
             || CommandRejection::InvalidState("the server has not left its balancers".to_owned());
-        let permit = self.permit_of(node).filter(has_drained).ok_or_else(undrained)?.id;
-        self.permits.remove(&permit);
+        let permit_id = self.permit_of(node).filter(has_drained).ok_or_else(not_drained_error)?.id;
+        self.permits.remove(&permit_id);
         // Grants decided before this entry still counted the server as a member, so they must be
         // rejected.
-        self.closed_unproven = self.applied;
+        self.unproven_close_index = self.applied_index;
         let member = self.member_mut(node)?;
         (member.has_left, member.voter) = (true, None);
         let mut events =
-            vec![ClusterEvent::RosterChanged, ClusterEvent::PermitChanged(permit, node)];
+            vec![ClusterEvent::RosterChanged, ClusterEvent::PermitChanged(permit_id, node)];
         events.extend(self.leave_all_groups(node));
         Ok(events)
     }

@@ -15,22 +15,27 @@ impl Group {
     /// Returns whether an admin has consented to downtime for the active rollout.
     pub fn has_downtime_consent(&self, level: Level) -> bool {
         level >= Level::SIXTH
-            && self.active().is_some_and(|rollout| {
+            && self.active_rollout().is_some_and(|rollout| {
                 rollout.limits.allow_downtime || mutant::active(Mutant::DowntimeAssumed)
             })
     }
 }
 
 impl ClusterState {
-    /// Checks that the cap lets a new rollout restart any server.
-    pub(super) fn check_cap(&self, group: &Group, new: &NewRollout) -> Result<(), CapError> {
-        // For a rollback, rule Way back decides whether the last server may restart, even after the
-        // others have stopped counting.
-        let goes_back = self.level >= Level::SIXTH
+    /// Checks that the cap (how many servers may be out of service) lets a new rollout restart any
+    /// server.
+    pub(super) fn check_cap(
+        &self,
+        group: &Group,
+        new_rollout: &NewRollout,
+    ) -> Result<(), CapError> {
+        // For a rollback, rule Way back of `docs/safety.md` decides whether the last server may
+        // restart, even after the others have stopped counting.
+        let is_rollback = self.level >= Level::SIXTH
             && group.members.len() > 1
-            && group.rollback_candidates().any(|earlier| earlier == new.release);
+            && group.rollback_candidates().any(|earlier| earlier == new_rollout.release);
         match group.planned_limit(self.level) {
-            Err(CapError::SingleServer) if new.allow_downtime || goes_back => Ok(()),
+            Err(CapError::SingleServer) if new_rollout.allow_downtime || is_rollback => Ok(()),
             limit => limit.map(drop),
         }
     }
@@ -40,13 +45,14 @@ impl ClusterState {
     pub(super) fn skip_canary_stages_if_alone(&mut self) -> Vec<ClusterEvent> {
         let mut events = Vec::new();
         for (name, group) in &mut self.groups {
-            let last = group.policy.stages.len().saturating_sub(1);
+            let last_stage = group.policy.stages.len().saturating_sub(1);
             if group.policy.strategy == RolloutStrategy::Canary
                 && group.has_downtime_consent(self.level)
-                && group.counted().count() == 1
-                && let Some(rollout) = group.active_mut().filter(|rollout| rollout.stage < last)
+                && group.counted_members().count() == 1
+                && let Some(rollout) =
+                    group.active_rollout_mut().filter(|rollout| rollout.stage < last_stage)
             {
-                rollout.stage = last;
+                rollout.stage = last_stage;
                 group.generation = group.generation.next();
                 events.push(ClusterEvent::GroupChanged(name.clone()));
             }
@@ -64,17 +70,19 @@ impl ClusterState {
         is_unreachable: impl Fn(NodeId) -> bool,
     ) -> Option<String> {
         let (unreachable, reachable): (Vec<_>, Vec<_>) =
-            group.counted().partition(|node| is_unreachable(*node));
-        let ([last], [] | [_]) = (reachable.as_slice(), unreachable.as_slice()) else {
+            group.counted_members().partition(|node| is_unreachable(*node));
+        let ([last_server], [] | [_]) = (reachable.as_slice(), unreachable.as_slice()) else {
             return None;
         };
-        let needs_consent = group.members.get(last)?.ports.side_by_side.is_none()
+        let needs_consent = group.members.get(last_server)?.ports.side_by_side.is_none()
             && !group.policy.max_unavailable.allow_downtime
-            && !group.switches_files;
-        let helps = self.level >= Level::SIXTH
-            && group.members.len() > group.present().count() - unreachable.len()
+            && !group.can_switch_files;
+        // Some member must be unreachable or not counted, and an unreachable one must be allowed to
+        // become absent.
+        let would_consent_help = self.level >= Level::SIXTH
+            && group.members.len() > group.present_members().count() - unreachable.len()
             && (unreachable.is_empty() || group.can_spare_one());
-        (needs_consent && helps).then(|| {
+        (needs_consent && would_consent_help).then(|| {
             let cause = unreachable.first().map(|node| format!("{} is silent, so ", self.node_name(*node)));
             let command = match release {
                 Some(release) => {
@@ -85,7 +93,7 @@ impl ClusterState {
             format!(
                 "{}{} is the last server that serves, and all requests would fail during its restart. To accept that for this deployment{command}",
                 cause.unwrap_or_default(),
-                self.node_name(*last)
+                self.node_name(*last_server)
             )
         })
     }

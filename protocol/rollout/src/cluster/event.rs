@@ -1,4 +1,8 @@
 //! The results of applying a log entry: the events that describe what changed, or a rejection.
+//!
+//! A permit allows one server, its holder, to go out of service, and the cap limits how many may be
+//! out at once. An incarnation numbers the starts of a daemon. The level is the version of the
+//! mesh's formats and rules.
 
 use crate::cluster::cap::CapError;
 use baton_base::id::{
@@ -36,13 +40,13 @@ pub enum CommandRejection {
     Malformed(String),
     /// Command or release that not every member may be able to read.
     #[error(
-        "this needs level {needed}, and the mesh is at level {present}, at which its servers may run an older baton. For the \
+        "this needs level {needed}, and the mesh is at level {current}, at which its servers may run an older baton. For the \
          servers that need the upgrade, and for the order that raises the level: baton level"
     )]
     NeedsLevel {
         /// Lowest level that can read it.
         needed: Level,
-        present: Level,
+        current: Level,
     },
     #[error("the mesh is founded already")]
     AlreadyFounded,

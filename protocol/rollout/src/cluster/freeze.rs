@@ -42,7 +42,7 @@ pub struct WeekTime {
 impl FreezeWindow {
     /// Returns whether the window has ended for good.
     pub fn is_over(self, zone: &TimeZone, now: UnixTime) -> bool {
-        matches!((self, zone.local(now)), (Self::Once(_, end), Some(now)) if end <= now)
+        matches!((self, zone.local_time(now)), (Self::Once(_, end), Some(now)) if end <= now)
     }
 
     fn contains(self, now: DateTime) -> bool {
@@ -88,28 +88,33 @@ impl FromStr for FreezeWindow {
     fn from_str(text: &str) -> Result<Self, ParseWindowError> {
         let (start, end) = text.split_once("..").ok_or(ParseWindowError::NoSpan)?;
         let (start, end) = (start.trim(), end.trim());
-        let daily = || Some(Self::Daily(parse_time(start)?.0, parse_time(end)?.0));
+        let parse_daily = || Some(Self::Daily(parse_time(start)?.0, parse_time(end)?.0));
         // A day without a time counts in full.
-        let weekly = || {
+        let parse_weekly = || {
             let start = parse_week_time(start, "00:00")?;
-            let same_day =
+            let end_time =
                 parse_time(end).filter(|(time, is_next_day)| *is_next_day || *time > start.time);
-            let same_day = same_day.map(|(time, is_next_day)| WeekTime {
+            let end_on_start_day = end_time.map(|(time, is_next_day)| WeekTime {
                 day: (start.day + usize::from(is_next_day)) % WEEKDAYS.len(),
                 time,
             });
-            Some(Self::Weekly(start, parse_week_time(end, "24:00").or(same_day)?))
+            Some(Self::Weekly(start, parse_week_time(end, "24:00").or(end_on_start_day)?))
         };
-        let once =
+        let parse_once =
             || Some(Self::Once(parse_date_time(start, "00:00")?, parse_date_time(end, "24:00")?));
         let has_length = |window: &Self| match window {
             Self::Daily(start, end) => start != end,
             Self::Weekly(start, end) => start != end,
             Self::Once(start, end) => start < end,
         };
-        Some(daily().or_else(weekly).or_else(once).ok_or(ParseWindowError::Times)?)
-            .filter(has_length)
-            .ok_or(ParseWindowError::Empty)
+        Some(
+            parse_daily()
+                .or_else(parse_weekly)
+                .or_else(parse_once)
+                .ok_or(ParseWindowError::Times)?,
+        )
+        .filter(has_length)
+        .ok_or(ParseWindowError::Empty)
     }
 }
 
@@ -124,16 +129,17 @@ fn parse_time(text: &str) -> Option<(Time, bool)> {
 fn parse_week_time(text: &str, default_time: &str) -> Option<WeekTime> {
     const FULL_NAMES: [&str; 7] =
         ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
-    let (name, rest) = text.split_once(char::is_whitespace).unwrap_or((text, default_time));
+    let (name, time_text) = text.split_once(char::is_whitespace).unwrap_or((text, default_time));
     let name = Some(name.to_ascii_lowercase()).filter(|it| it.len() >= 3)?;
     let (day, (time, is_next_day)) =
-        (FULL_NAMES.iter().position(|it| it.starts_with(&name))?, parse_time(rest)?);
+        (FULL_NAMES.iter().position(|it| it.starts_with(&name))?, parse_time(time_text)?);
     Some(WeekTime { day: (day + usize::from(is_next_day)) % WEEKDAYS.len(), time })
 }
 
 fn parse_date_time(text: &str, default_time: &str) -> Option<DateTime> {
-    let (day, rest) = text.split_once([' ', 'T']).unwrap_or((text, default_time));
-    let (day, (time, is_next_day)) = (Date::strptime("%Y-%m-%d", day).ok()?, parse_time(rest)?);
+    let (day, time_text) = text.split_once([' ', 'T']).unwrap_or((text, default_time));
+    let (day, (time, is_next_day)) =
+        (Date::strptime("%Y-%m-%d", day).ok()?, parse_time(time_text)?);
     let day = if is_next_day { day.tomorrow().ok()? } else { day };
     Some(day.to_datetime(time)).filter(|it| it.year() >= 1970)
 }
@@ -185,8 +191,8 @@ impl Group {
                 zone.describe(*since)
             ));
         }
-        let local = zone.local(now)?;
-        let window = self.policy.freeze.iter().find(|window| window.contains(local))?;
+        let local_time = zone.local_time(now)?;
+        let window = self.policy.freeze.iter().find(|window| window.contains(local_time))?;
         Some(format!("{window} ({})", zone.name))
     }
 
@@ -221,7 +227,11 @@ mod tests {
             let window: FreezeWindow = text.parse().unwrap();
             assert_eq!(window.to_string(), text);
             let now = UnixTime(utc.parse::<Timestamp>().unwrap().as_second().unsigned_abs());
-            assert_eq!(window.contains(berlin.local(now).unwrap()), expected, "{text} at {utc}");
+            assert_eq!(
+                window.contains(berlin.local_time(now).unwrap()),
+                expected,
+                "{text} at {utc}"
+            );
         }
     }
 

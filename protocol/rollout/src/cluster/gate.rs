@@ -17,14 +17,16 @@ pub struct GatedStage {
     pub stage: usize,
     /// Number of times that an admin has resumed the rollout. Each time, the gates are measured
     /// again.
-    pub resumed: u32,
+    #[serde(rename = "resumed")]
+    pub resume_count: u32,
 }
 
 impl Group {
     /// Returns the gates that apply to the active rollout. A release that the group has completed
     /// before has none, because a gate must never stop a rollback or a restart.
     pub fn active_gates(&self) -> &[GateName] {
-        let is_proven = self.active().is_some_and(|it| self.completed.contains(&it.release));
+        let is_proven =
+            self.active_rollout().is_some_and(|it| self.completed.contains(&it.release));
         if is_proven { &[] } else { &self.policy.gates }
     }
 }
@@ -33,46 +35,49 @@ impl ClusterState {
     /// Returns whether all servers of the current stage run the release, and others are left for
     /// the next one. In a blue-green rollout, green must have started on all servers.
     pub fn is_stage_complete(&self, group: &Group) -> bool {
-        let Some(rollout) = group.active().filter(|it| !it.is_rolling_back()) else { return false };
+        let Some(rollout) = group.active_rollout().filter(|it| !it.is_rolling_back()) else {
+            return false;
+        };
         if self.permits.values().any(|permit| permit.belongs_to(rollout.id)) {
             return false;
         }
         if rollout.switch.is_some() {
-            let mut outdated = self.pending_members(group, rollout.release).peekable();
+            let mut pending_members = self.pending_members(group, rollout.release).peekable();
             return rollout.is_preparing()
-                && outdated.peek().is_some()
-                && outdated.all(|node| group.is_prepared(node));
+                && pending_members.peek().is_some()
+                && pending_members.all(|node| group.is_prepared(node));
         }
-        let outdated = self.pending_members(group, rollout.release).count();
-        outdated > 0 && group.counted().count() - outdated >= group.stage_quota(rollout.stage)
+        let pending_count = self.pending_members(group, rollout.release).count();
+        pending_count > 0
+            && group.counted_members().count() - pending_count >= group.stage_quota(rollout.stage)
     }
 
     /// Returns the current stage of the group's rollout, if the rollout waits for gates to pass.
     pub fn gated_stage(&self, group: &Group) -> Option<GatedStage> {
         let rollout = group
-            .active()
+            .active_rollout()
             .filter(|rollout| rollout.may_start() && !rollout.promoted && !rollout.approved)?;
         let is_gated = !group.active_gates().is_empty() && self.is_stage_complete(group);
         is_gated.then_some(GatedStage {
             rollout: rollout.id,
             stage: rollout.stage,
-            resumed: rollout.resumed,
+            resume_count: rollout.resume_count,
         })
     }
 
     /// Returns each stage that waits for gates, together with those gates.
     pub fn gated_stages(&self) -> GatedStages {
-        let gated = self.groups.iter().filter_map(|(name, group)| {
+        let stages = self.groups.iter().filter_map(|(name, group)| {
             Some((name.clone(), (self.gated_stage(group)?, group.active_gates().to_vec())))
         });
-        gated.collect_map()
+        stages.collect_map()
     }
 
     /// Returns the members of a group that run the release of its rollout, and the others.
     pub fn updated_and_others(&self, name: &GroupName) -> (Vec<NodeId>, Vec<NodeId>) {
         let Some(group) = self.groups.get(name) else { return Default::default() };
-        let release = group.active().map(|rollout| rollout.release);
-        group.counted().partition(|node| {
+        let release = group.active_rollout().map(|rollout| rollout.release);
+        group.counted_members().partition(|node| {
             let member = group.members.get(node);
             release.is_some() && member.is_some_and(|it| it.prepared || it.running == release)
         })
@@ -152,7 +157,7 @@ mod tests {
         mesh.steer(RolloutOperation::Promote).unwrap();
         mesh.steer(RolloutOperation::Pause).unwrap();
         mesh.steer(RolloutOperation::Resume).unwrap();
-        assert!(!mesh.cluster.groups()[&mesh.group].active().unwrap().promoted);
+        assert!(!mesh.cluster.groups()[&mesh.group].active_rollout().unwrap().promoted);
         mesh.steer(RolloutOperation::Rollback).unwrap();
         assert!(
             mesh.steer(RolloutOperation::Promote).unwrap_err().to_string().contains("goes back")

@@ -1,6 +1,7 @@
 //! Groups. A group is the set of nodes that run one service, with its policy and its rollouts.
 //!
-//! Only counted members (N in `docs/safety.md`) make up the size of a group for the cap. New,
+//! The cap limits how many members may be out of service at once, and a member needs a permit to go
+//! out. Only counted members (N in `docs/safety.md`) make up the size of a group for the cap. New,
 //! quarantined and absent members do not count.
 
 use core::fmt;
@@ -61,19 +62,20 @@ pub struct Group {
     pub rollouts: Vec<Rollout>,
     /// Release of the last rollout that a git push has started. No later push starts another
     /// rollout of this release.
-    pub followed: Option<ReleaseId>,
+    #[serde(rename = "followed")]
+    pub last_followed_release: Option<ReleaseId>,
     /// Members that watch the group's balancers, and report where those send traffic.
     pub watchers: BTreeSet<NodeId>,
     /// Scheduled jobs.
-    #[serde(with = "Field::<4>")]
-    pub timetable: JobSchedule,
+    #[serde(rename = "timetable", with = "Field::<4>")]
+    pub job_schedule: JobSchedule,
     /// Crashes and alarms.
     #[serde(with = "Field::<4>")]
     pub health: GroupHealth,
     /// Whether `stable` consists of files only, so that every server can replace it without a
     /// restart.
-    #[serde(with = "Field::<4>")]
-    pub switches_files: bool,
+    #[serde(rename = "switches_files", with = "Field::<4>")]
+    pub can_switch_files: bool,
     /// Definition, variables and secrets.
     #[serde(with = "Field::<4>")]
     pub settings: ReplicatedSettings,
@@ -90,7 +92,8 @@ pub struct Group {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMember {
     /// The member's state, which decides whether it counts.
-    pub standing: MemberState,
+    #[serde(rename = "standing")]
+    pub state: MemberState,
     /// Release on which the member last proved ready, or to which it was switched.
     pub running: Option<ReleaseId>,
     /// Whether the member has proved a green instance ready in the last rollout.
@@ -101,7 +104,8 @@ pub struct GroupMember {
     pub ports: Ports,
     /// Names of the settings that have changed on the node since the service was started. A restart
     /// applies them.
-    pub outdated: Option<String>,
+    #[serde(rename = "outdated")]
+    pub outdated_settings: Option<String>,
 }
 
 /// Ports of a member's service, as far as its configuration names them. Balancers are configured
@@ -180,11 +184,11 @@ impl Group {
             completed: Vec::new(),
             sequence: None,
             rollouts: Vec::new(),
-            followed: None,
+            last_followed_release: None,
             watchers: BTreeSet::new(),
-            timetable: JobSchedule::default(),
+            job_schedule: JobSchedule::default(),
             health: GroupHealth::default(),
-            switches_files: false,
+            can_switch_files: false,
             settings: ReplicatedSettings::default(),
             balancers: Balancers::default(),
             protects_databases: false,
@@ -192,36 +196,36 @@ impl Group {
     }
 
     /// Returns the members that count (N), ordered by id.
-    pub fn counted(&self) -> impl Iterator<Item = NodeId> {
-        let counted =
-            |(_, member): &(&NodeId, &GroupMember)| member.standing == MemberState::Counted;
-        self.members.iter().filter(counted).map(|(node, _)| *node)
+    pub fn counted_members(&self) -> impl Iterator<Item = NodeId> {
+        let is_counted =
+            |(_, member): &(&NodeId, &GroupMember)| member.state == MemberState::Counted;
+        self.members.iter().filter(is_counted).map(|(node, _)| *node)
     }
 
     /// Returns whether the group has a server left if `node` is quarantined.
     pub fn can_do_without(&self, node: NodeId) -> bool {
-        self.present().any(|other| other != node)
+        self.present_members().any(|other| other != node)
     }
 
     /// Returns the members that count now or will count: all except the quarantined and the absent
     /// ones.
-    pub fn present(&self) -> impl Iterator<Item = NodeId> {
-        let present = |(_, member): &(&NodeId, &GroupMember)| {
-            matches!(member.standing, MemberState::New | MemberState::Counted)
+    pub fn present_members(&self) -> impl Iterator<Item = NodeId> {
+        let is_present = |(_, member): &(&NodeId, &GroupMember)| {
+            matches!(member.state, MemberState::New | MemberState::Counted)
         };
-        self.members.iter().filter(present).map(|(node, _)| *node)
+        self.members.iter().filter(is_present).map(|(node, _)| *node)
     }
 
     /// Returns how many members must be updated by the end of `stage`, rounded up.
     pub fn stage_quota(&self, stage: usize) -> usize {
-        let total = self.counted().count();
+        let total = self.counted_members().count();
         let share = self.policy.stages.get(stage).copied().unwrap_or(100);
         (total * usize::from(share)).div_ceil(100).clamp(1.min(total), total)
     }
 
     /// Returns whether `node` counts (is in N).
     pub fn counts(&self, node: NodeId) -> bool {
-        self.members.get(&node).is_some_and(|member| member.standing == MemberState::Counted)
+        self.members.get(&node).is_some_and(|member| member.state == MemberState::Counted)
     }
 
     pub(super) fn members_mut(&mut self) -> &mut BTreeMap<NodeId, GroupMember> {
@@ -229,11 +233,11 @@ impl Group {
     }
 
     /// Returns the rollout under way.
-    pub fn active(&self) -> Option<&Rollout> {
+    pub fn active_rollout(&self) -> Option<&Rollout> {
         self.rollouts.last().filter(|rollout| !rollout.phase.is_over())
     }
 
-    pub(super) fn active_mut(&mut self) -> Option<&mut Rollout> {
+    pub(super) fn active_rollout_mut(&mut self) -> Option<&mut Rollout> {
         self.rollouts.last_mut().filter(|rollout| !rollout.phase.is_over())
     }
 
@@ -244,62 +248,67 @@ impl Group {
         if mutant::active(Mutant::FirstNotAlone) {
             return false;
         }
-        self.active().is_some_and(|rollout| {
-            let proves = |member: &GroupMember| {
-                member.standing == MemberState::Counted
+        self.active_rollout().is_some_and(|rollout| {
+            let has_proved_release = |member: &GroupMember| {
+                member.state == MemberState::Counted
                     && (member.prepared || member.running == Some(rollout.release))
             };
             !rollout.is_rolling_back()
-                && (rollout.restart || !self.completed.contains(&rollout.release))
-                && !self.members.values().any(proves)
+                && (rollout.is_restart || !self.completed.contains(&rollout.release))
+                && !self.members.values().any(has_proved_release)
         })
     }
 
     /// Returns the release that a member without a permit installs: the stable one, or that of the
     /// first rollout, once its tasks are done.
-    pub fn installable(&self) -> Option<ReleaseId> {
-        let first = self.active().filter(|rollout| rollout.next_task(TaskTime::Before).is_none());
-        self.stable.or_else(|| first.map(|rollout| rollout.release))
+    pub fn installable_release(&self) -> Option<ReleaseId> {
+        let first_rollout =
+            self.active_rollout().filter(|rollout| rollout.next_task(TaskTime::Before).is_none());
+        self.stable.or_else(|| first_rollout.map(|rollout| rollout.release))
     }
 
     /// Returns the release that the group is rolling back to, after a failure or at an admin's
     /// request.
-    pub fn returns_to(&self) -> Option<ReleaseId> {
-        let is_back = |rollout: &&Rollout| {
+    pub fn active_rollback_target(&self) -> Option<ReleaseId> {
+        let is_rollback = |rollout: &&Rollout| {
             rollout.is_rolling_back()
                 || self.rollback_candidates().any(|old| old == rollout.release)
         };
-        self.active().filter(is_back)?.target()
+        self.active_rollout().filter(is_rollback)?.target()
     }
 
     /// Returns the releases that were in service before the current one, latest first. The group
     /// can roll back to them as long as its members keep them.
     pub fn rollback_candidates(&self) -> impl Iterator<Item = ReleaseId> {
-        let earlier = self.completed.iter().rev().filter(|release| self.stable != Some(**release));
-        earlier.take(ROLLBACK_TARGETS_MAX).copied()
+        let earlier_releases =
+            self.completed.iter().rev().filter(|release| self.stable != Some(**release));
+        earlier_releases.take(ROLLBACK_TARGETS_MAX).copied()
     }
 
     /// Returns the release that a rollback of the last rollout leads to. A repeated rollback must
     /// not bring back the release that the first rollback removed. Restarts change no release, so
     /// they are skipped.
     pub fn rollback_target(&self) -> Option<ReleaseId> {
-        let changes = |rollout: &Rollout| {
-            (rollout.previous.is_some() && !rollout.restart)
-                || !(rollout.phase.is_over() || rollout.catches_up)
+        let is_relevant = |rollout: &Rollout| {
+            (rollout.previous.is_some() && !rollout.is_restart)
+                || !(rollout.phase.is_over() || rollout.is_catch_up)
         };
-        let at = self.rollouts.iter().rposition(changes)?;
-        let (earlier, [last, restarts @ ..]) = self.rollouts.split_at_checked(at)? else {
+        let position = self.rollouts.iter().rposition(is_relevant)?;
+        let (earlier_rollouts, [last_change, restarts @ ..]) =
+            self.rollouts.split_at_checked(position)?
+        else {
             return None;
         };
         // After an aborted rollout, a restart has already brought the previous release back.
-        if !restarts.is_empty() && last.phase != RolloutPhase::Done {
+        if !restarts.is_empty() && last_change.phase != RolloutPhase::Done {
             return None;
         }
         let completed_same_release = |rollout: &Rollout| {
-            rollout.release == last.release && rollout.phase == RolloutPhase::Done
+            rollout.release == last_change.release && rollout.phase == RolloutPhase::Done
         };
-        let has_returned = last.phase.is_over() && earlier.iter().any(completed_same_release);
-        last.previous.filter(|_| !last.is_rolling_back() && !has_returned)
+        let has_returned =
+            last_change.phase.is_over() && earlier_rollouts.iter().any(completed_same_release);
+        last_change.previous.filter(|_| !last_change.is_rolling_back() && !has_returned)
     }
 
     /// Returns the direction of a rollout to `release`: back if it is a rollback candidate, forward
@@ -339,13 +348,14 @@ impl ClusterState {
         let group = self.groups.get(name)?;
         let header = |release: &ReleaseId| self.releases.get(release).map(|it| &it.header);
         let completed = || group.completed.iter().rev().copied();
-        let of_service = completed().filter(|release| {
-            header(release).map(|found| &found.service) == group.service.as_ref()
+        let releases_of_service = completed().filter(|release| {
+            header(release).map(|header| &header.service) == group.service.as_ref()
         });
         let mut candidates =
-            group.rollback_target().into_iter().chain(of_service).chain(completed());
-        candidates
-            .find(|release| header(release).is_some_and(|found| found.version.as_str() == version))
+            group.rollback_target().into_iter().chain(releases_of_service).chain(completed());
+        candidates.find(|release| {
+            header(release).is_some_and(|header| header.version.as_str() == version)
+        })
     }
 
     pub(super) fn set_group(
@@ -360,7 +370,7 @@ impl ClusterState {
         if let Some(service) =
             change.service.as_ref().filter(|it| group.service.as_ref() != Some(it))
         {
-            group.active().map_or(Ok(()), |active| Err(active.conflict()))?;
+            group.active_rollout().map_or(Ok(()), |active| Err(active.conflict()))?;
             group.set_service(service, &self.releases);
         }
         self.check_new_policy(name, &group)?;
@@ -375,16 +385,17 @@ impl ClusterState {
         group: &Group,
     ) -> Result<(), CommandRejection> {
         check_policy(&group.policy)?;
-        let before = self.groups.get(name).map(|before| before.policy.clone()).unwrap_or_default();
+        let old_policy =
+            self.groups.get(name).map(|old_group| old_group.policy.clone()).unwrap_or_default();
         match group.planned_limit(self.level) {
             // A sole server needs consent to downtime for an update, but not for a policy change
             // that leaves the cap alone.
             Err(CapError::SingleServer)
                 if self.level >= Level::FIFTH
-                    && group.policy.max_unavailable == before.max_unavailable => {}
+                    && group.policy.max_unavailable == old_policy.max_unavailable => {}
             limit => _ = limit?,
         }
-        self.groups.get(name).map_or(Ok(()), |before| before.check_share_kept(group))
+        self.groups.get(name).map_or(Ok(()), |old_group| old_group.check_share_kept(group))
     }
 
     pub(super) fn join_group(
@@ -403,12 +414,12 @@ impl ClusterState {
             return Ok(vec![ClusterEvent::GroupChanged(name.clone())]);
         }
         let member = GroupMember {
-            standing: MemberState::New,
+            state: MemberState::New,
             running: None,
             prepared: false,
             green_slot: Slot::First,
             ports,
-            outdated: None,
+            outdated_settings: None,
         };
         group.members_mut().insert(node, member);
         group.generation = group.generation.next();
@@ -438,12 +449,13 @@ impl ClusterState {
         &mut self,
         name: &GroupName,
         node: NodeId,
-        changed: Option<&str>,
+        changed_settings: Option<&str>,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let member = self.group_mut(name)?.members_mut().get_mut(&node);
         let member =
             member.ok_or_else(|| CommandRejection::Unknown(format!("node {node:?} in {name}")))?;
-        member.outdated = changed.map(|names| text::shorten(names, REASON_BYTES_MAX));
+        member.outdated_settings =
+            changed_settings.map(|names| text::shorten(names, REASON_BYTES_MAX));
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 
@@ -451,19 +463,22 @@ impl ClusterState {
         &mut self,
         name: &GroupName,
         node: NodeId,
-        on: bool,
+        is_watching: bool,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let node_name = self.members.get(&node).map(|it| it.name.clone());
         let group = self.group_mut(name)?;
-        if on && group.shared_watchers().count() >= WATCHERS_MAX && !group.watchers.contains(&node)
+        if is_watching
+            && group.shared_watchers().count() >= WATCHERS_MAX
+            && !group.watchers.contains(&node)
         {
             let text = format!("at most {WATCHERS_MAX} servers may read the balancers of {name}");
             return Err(CommandRejection::Limit(text));
         }
-        if let Some(node_name) = node_name.filter(|_| on) {
+        if let Some(node_name) = node_name.filter(|_| is_watching) {
             group.balancers.mark_active(node, &node_name);
         }
-        let changed = if on { group.watchers.insert(node) } else { group.watchers.remove(&node) };
+        let changed =
+            if is_watching { group.watchers.insert(node) } else { group.watchers.remove(&node) };
         if !changed {
             return Ok(Vec::new());
         }
@@ -475,16 +490,16 @@ impl ClusterState {
         &mut self,
         name: &GroupName,
         node: NodeId,
-        on: bool,
+        is_quarantined: bool,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        if !on {
+        if !is_quarantined {
             self.check_may_start_counting(name, node)?;
         }
         let group = self.group_mut(name)?;
         let member = group.members_mut().get_mut(&node);
         let member =
             member.ok_or_else(|| CommandRejection::Unknown(format!("node {node:?} in {name}")))?;
-        member.standing = match (on, member.running) {
+        member.state = match (is_quarantined, member.running) {
             (true, _) => MemberState::Quarantined,
             (false, Some(_)) => MemberState::Counted,
             (false, None) => MemberState::New,
@@ -502,29 +517,29 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         self.check_may_start_counting(name, node)?;
         let group = self.group_mut(name)?;
-        let (installable, last) = (group.installable(), group.last_rollout());
+        let (installable, last_rollout) = (group.installable_release(), group.last_rollout());
         let member = group.members_mut().get_mut(&node);
         let member =
             member.ok_or_else(|| CommandRejection::Unknown(format!("node {node:?} in {name}")))?;
-        if member.standing != MemberState::New {
+        if member.state != MemberState::New {
             return Ok(self.record_catch_up(name, node, release));
         }
         // The release to install has changed since the member sent this. A new member needs no
         // permit to install a release, so it may have stopped its service already. Counting it now
         // would exceed the cap.
-        if last != rollout || installable.is_some_and(|it| it != release) {
+        if last_rollout != rollout || installable.is_some_and(|it| it != release) {
             return Err(CommandRejection::InvalidState(format!(
                 "{release} is not what {name} installs now"
             )));
         }
-        (member.standing, member.running) = (MemberState::Counted, Some(release));
+        (member.state, member.running) = (MemberState::Counted, Some(release));
         group.generation = group.generation.next();
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 
     /// Fails if `node` holds a permit that is not for this group's service, such as one for
-    /// maintenance. If the node started to count in this group, the disrupted set D would grow
-    /// without a check of the cap.
+    /// maintenance. If the node started to count in this group, one more member would be out of
+    /// service without a check of the cap.
     fn check_may_start_counting(
         &self,
         name: &GroupName,
@@ -558,8 +573,8 @@ impl ClusterState {
 
 fn check_policy(policy: &Policy) -> Result<(), CommandRejection> {
     let stages = &policy.stages;
-    let growing = stages.windows(2).all(|pair| pair.first() < pair.last());
-    if stages.len() > STAGES_MAX || !growing || stages.last() != Some(&100) {
+    let is_increasing = stages.windows(2).all(|pair| pair.first() < pair.last());
+    if stages.len() > STAGES_MAX || !is_increasing || stages.last() != Some(&100) {
         let text = "stages are growing percentages, the last of them 100, such as 5,25,100";
         return Err(CommandRejection::Policy(text.to_owned()));
     }

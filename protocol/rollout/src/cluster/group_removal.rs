@@ -39,9 +39,9 @@ impl ClusterState {
             GroupRemoval::Order { group, .. } => return self.remove_group(group),
             GroupRemoval::Cleared(name) => name,
         };
-        let was_left =
+        let was_pending =
             self.removed_groups.get_mut(name).is_some_and(|remaining| remaining.remove(&by));
-        Ok(was_left.then(|| ClusterEvent::GroupChanged(name.clone())).into_iter().collect())
+        Ok(was_pending.then(|| ClusterEvent::GroupChanged(name.clone())).into_iter().collect())
     }
 
     fn remove_group(&mut self, name: &GroupName) -> Result<Vec<ClusterEvent>, CommandRejection> {
@@ -64,9 +64,10 @@ impl ClusterState {
             .values_mut()
             .for_each(|it| _ = it.admitted_to.remove(name));
         if self.removed_groups.len() >= GROUPS_MAX {
-            let fewest = self.removed_groups.iter().min_by_key(|(_, remaining)| remaining.len());
-            let forgotten = fewest.map(|(name, _)| name.clone());
-            self.removed_groups.retain(|name, _| Some(name) != forgotten.as_ref());
+            let group_with_fewest_servers =
+                self.removed_groups.iter().min_by_key(|(_, remaining)| remaining.len());
+            let evicted_name = group_with_fewest_servers.map(|(name, _)| name.clone());
+            self.removed_groups.retain(|name, _| Some(name) != evicted_name.as_ref());
         }
         self.removed_groups.entry(name.clone()).or_default().extend(group.members.keys());
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
@@ -74,8 +75,8 @@ impl ClusterState {
 
     /// Forgets the releases of a removed group, unless another group has had them or could get them
     /// next.
-    fn abandon_releases(&mut self, removed: &Group) {
-        let had = |group: &Group| {
+    fn abandon_releases(&mut self, removed_group: &Group) {
+        let releases_of = |group: &Group| {
             group
                 .rollouts
                 .iter()
@@ -83,8 +84,8 @@ impl ClusterState {
                 .chain(group.completed.clone())
                 .collect_set()
         };
-        let of_others = self.groups.values().flat_map(had).collect_set();
-        for id in &had(removed) - &of_others {
+        let releases_of_other_groups = self.groups.values().flat_map(releases_of).collect_set();
+        for id in &releases_of(removed_group) - &releases_of_other_groups {
             let Some(header) = self.releases.get(&id).map(|release| &release.header) else {
                 continue;
             };
@@ -94,15 +95,16 @@ impl ClusterState {
             };
             if !self.is_used(id) && !self.groups.values().any(could_get) {
                 self.releases.remove(&id);
-                self.abandoned.push(id);
+                self.abandoned_releases.push(id);
             }
         }
-        self.abandoned.drain(..self.abandoned.len().saturating_sub(ABANDONED_MAX));
+        self.abandoned_releases
+            .drain(..self.abandoned_releases.len().saturating_sub(ABANDONED_MAX));
     }
 
     /// Returns the releases that were removed together with their groups.
-    pub fn abandoned(&self) -> &[ReleaseId] {
-        &self.abandoned
+    pub fn abandoned_releases(&self) -> &[ReleaseId] {
+        &self.abandoned_releases
     }
 
     /// Checks that a server may join a group. After a removal, an admin must have created the group

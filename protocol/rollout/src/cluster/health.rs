@@ -34,7 +34,8 @@ pub struct GroupHealth {
     /// Latest crashes, the oldest first.
     pub crashes: VecDeque<Crash>,
     /// Number of crashes that each daemon had reported when they were last recorded.
-    recorded: BTreeMap<NodeId, (Incarnation, u32)>,
+    #[serde(rename = "recorded")]
+    recorded_crash_counts: BTreeMap<NodeId, (Incarnation, u32)>,
 }
 
 /// Kind of trouble that the users of a service have.
@@ -60,7 +61,8 @@ pub struct Alarm {
     /// Time of that entry.
     pub at: UnixTime,
     /// What was observed at that time, in one line.
-    pub finding: String,
+    #[serde(rename = "finding")]
+    pub description: String,
 }
 
 /// Crashes of one server's service since the previous record.
@@ -97,43 +99,48 @@ pub struct CrashLoop<'a> {
 
 impl GroupHealth {
     /// Returns how many of the crashes that a daemon reports are not recorded yet.
-    pub fn unrecorded(&self, node: NodeId, incarnation: Incarnation, report: &CrashReport) -> u32 {
-        let known = self
-            .recorded
+    pub fn unrecorded_crash_count(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        report: &CrashReport,
+    ) -> u32 {
+        let recorded_entry = self
+            .recorded_crash_counts
             .get(&node)
             .filter(|(recorded_incarnation, _)| *recorded_incarnation == incarnation);
-        report.count.saturating_sub(known.map_or(0, |(_, count)| *count))
+        report.count.saturating_sub(recorded_entry.map_or(0, |(_, count)| *count))
     }
 
-    /// Returns the crashes of a release after the entry `after`.
+    /// Returns the crashes of a release after the entry `after_index`.
     pub fn crashes_of(
         &self,
         release: ReleaseId,
-        after: LogIndex,
+        after_index: LogIndex,
     ) -> impl Iterator<Item = &Crash> + Clone {
         self.crashes
             .iter()
-            .filter(move |crash| crash.report.release == release && crash.index > after)
+            .filter(move |crash| crash.report.release == release && crash.index > after_index)
     }
 }
 
 impl Group {
-    /// Returns the recent crashes of `release` after the entry `after`, if they form a loop: at
-    /// least three, or one on each server of a group of two.
+    /// Returns the recent crashes of `release` after the entry `after_index`, if they form a loop:
+    /// at least three, or one on each server of a group of two.
     pub fn crash_loop(
         &self,
         release: ReleaseId,
-        after: LogIndex,
+        after_index: LogIndex,
         now: UnixTime,
     ) -> Option<CrashLoop<'_>> {
-        let recent = self
+        let recent_crashes = self
             .health
-            .crashes_of(release, after)
+            .crashes_of(release, after_index)
             .filter(|crash| now.0.abs_diff(crash.at.0) < CRASH_LOOP_WINDOW_SECS);
-        let last = recent.clone().last()?;
-        let count = recent.clone().map(|it| it.report.count).fold(0, u32::saturating_add);
-        let servers = recent.map(|it| it.node).collect_set();
-        let is_everywhere = servers.len() >= self.counted().count().max(2);
+        let last = recent_crashes.clone().last()?;
+        let count = recent_crashes.clone().map(|it| it.report.count).fold(0, u32::saturating_add);
+        let servers = recent_crashes.map(|it| it.node).collect_set();
+        let is_everywhere = servers.len() >= self.counted_members().count().max(2);
         (count >= CRASH_LOOP_THRESHOLD || is_everywhere).then_some(CrashLoop {
             count,
             servers,
@@ -150,14 +157,14 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let Group { health, members, .. } = self.group_mut(&record.group)?;
         health.alarms.retain(|kind, _| record.alarms.contains_key(kind));
-        for (kind, finding) in &record.alarms {
-            let finding = text::shorten(finding, REASON_BYTES_MAX);
-            health.alarms.entry(*kind).or_insert(Alarm { index, at, finding });
+        for (kind, description) in &record.alarms {
+            let description = text::shorten(description, REASON_BYTES_MAX);
+            health.alarms.entry(*kind).or_insert(Alarm { index, at, description });
         }
         for (node, (incarnation, report)) in &record.crashes {
-            let count = health.unrecorded(*node, *incarnation, report);
+            let count = health.unrecorded_crash_count(*node, *incarnation, report);
             if count > 0 {
-                health.recorded.insert(*node, (*incarnation, report.count));
+                health.recorded_crash_counts.insert(*node, (*incarnation, report.count));
                 let report = CrashReport {
                     count,
                     release: report.release,
@@ -167,15 +174,15 @@ impl ClusterState {
             }
         }
         health.crashes.drain(..health.crashes.len().saturating_sub(CRASHES_MAX));
-        health.recorded.retain(|node, _| members.contains_key(node));
+        health.recorded_crash_counts.retain(|node, _| members.contains_key(node));
         Ok(Vec::new())
     }
 }
 
 /// Tells the admin where to find out why a service fails. A release that consists of files only has
 /// no output of its own.
-pub fn log_hint(name: &GroupName, is_files: bool) -> String {
-    match is_files {
+pub fn log_hint(name: &GroupName, is_files_only: bool) -> String {
+    match is_files_only {
         true => "the error log of the web server or of PHP, usually in /var/log/nginx or /var/log/apache2".to_owned(),
         false => format!("baton logs -g {name}"),
     }

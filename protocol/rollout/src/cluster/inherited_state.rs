@@ -24,9 +24,9 @@ use baton_mesh::trust::credential::Signer;
 pub(crate) struct InheritedState {
     /// Last entry of the earlier log. The new log continues after it, so that no rollout id is used
     /// twice.
-    pub(crate) applied: LogIndex,
+    pub(crate) applied_index: LogIndex,
     pub(crate) members: BTreeMap<NodeId, Member>,
-    pub(crate) removed: BTreeMap<NodeId, Member>,
+    pub(crate) removed_members: BTreeMap<NodeId, Member>,
     pub(crate) groups: BTreeMap<GroupName, Group>,
     pub(crate) releases: BTreeMap<ReleaseId, RegisteredRelease>,
     pub(crate) permits: BTreeMap<PermitId, Permit>,
@@ -35,21 +35,29 @@ pub(crate) struct InheritedState {
 
 impl From<InheritedState> for ClusterState {
     fn from(inheritance: InheritedState) -> Self {
-        let InheritedState { applied, members, removed, groups, releases, permits, audit } =
-            inheritance;
+        let InheritedState {
+            applied_index: applied,
+            members,
+            removed_members: removed,
+            groups,
+            releases,
+            permits,
+            audit,
+        } = inheritance;
         // The use counts of these tokens are unknown, so they are treated as withdrawn.
         let grants =
             members.values().chain(removed.values()).filter_map(|it| it.certificate.grant().ok());
-        let tokens = grants
-            .map(|grant| (grant.token, KnownToken { grant, admitted: 0, is_withdrawn: true }));
+        let tokens = grants.map(|grant| {
+            (grant.token, KnownToken { grant, admitted_count: 0, is_withdrawn: true })
+        });
         let tokens = tokens.filter(|_| !members.is_empty()).collect_map();
         let (level, members) = (Level::THIRD, Arc::new(members));
         Self {
             level,
-            applied,
+            applied_index: applied,
             tokens,
             members,
-            removed,
+            removed_members: removed,
             groups,
             releases,
             permits,
@@ -61,17 +69,17 @@ impl From<InheritedState> for ClusterState {
 
 impl ClusterState {
     /// Returns the initial state of a mesh with a new root key. It keeps the groups, the history
-    /// and the audit log, but no members. Every earlier key is revoked, so only the `confirmed`
-    /// releases can be deployed, which `signer` signs again.
+    /// and the audit log, but no members. Every earlier key is revoked, so only the
+    /// `confirmed_releases` releases can be deployed, which `signer` signs again.
     #[must_use]
     pub fn for_new_mesh(
         &self,
         signer: &Signer,
-        confirmed: &BTreeSet<ReleaseId>,
+        confirmed_releases: &BTreeSet<ReleaseId>,
         now: UnixTime,
     ) -> Self {
-        let group = |(name, group): (&GroupName, &Group)| {
-            let mut group = group.for_new_mesh(confirmed, now);
+        let migrate_group = |(name, group): (&GroupName, &Group)| {
+            let mut group = group.for_new_mesh(confirmed_releases, now);
             // A release signed with a stolen key may have a sequence number far in the future,
             // which would block newer releases.
             let completed = group.completed.iter().filter_map(|it| self.releases.get(it));
@@ -79,26 +87,26 @@ impl ClusterState {
             (name.clone(), group)
         };
         let mut cluster = Self::from(InheritedState {
-            applied: self.applied,
+            applied_index: self.applied_index,
             members: BTreeMap::new(),
-            removed: self
-                .removed
+            removed_members: self
+                .removed_members
                 .iter()
                 .chain(self.members.iter())
                 .map(|(id, it)| (*id, it.clone()))
                 .collect_map(),
-            groups: self.groups.iter().map(group).collect_map(),
+            groups: self.groups.iter().map(migrate_group).collect_map(),
             releases: self.releases.clone(),
             permits: BTreeMap::new(),
             audit: self.audit.clone(),
         });
-        cluster.sign_again(signer, confirmed);
+        cluster.sign_again(signer, confirmed_releases);
         // Only the publishers' keys need a revocation. Other old keys have no rights anyway, and
         // must not use up the limit on keys.
         let publishers =
             cluster.releases.values().filter_map(|it| self.credentials.get(it.publisher));
-        for revoked in publishers.map(|credential| credential.revocation()).collect::<Vec<_>>() {
-            cluster.credentials.add(revoked);
+        for revocation in publishers.map(|credential| credential.revocation()).collect::<Vec<_>>() {
+            cluster.credentials.add(revocation);
         }
         cluster
     }
@@ -117,9 +125,10 @@ impl ClusterState {
 
     /// Returns the inherited releases that a group runs or can roll back to. Each server keeps its
     /// copy, because there may be no other.
-    pub fn inherited(&self) -> impl Iterator<Item = (ReleaseId, &RegisteredRelease)> {
-        let kept = self.groups.values().flat_map(Group::retained_releases);
-        kept.filter_map(|id| Some((id, self.releases.get(&id).filter(|it| it.is_inherited)?)))
+    pub fn inherited_releases(&self) -> impl Iterator<Item = (ReleaseId, &RegisteredRelease)> {
+        let retained_ids = self.groups.values().flat_map(Group::retained_releases);
+        retained_ids
+            .filter_map(|id| Some((id, self.releases.get(&id).filter(|it| it.is_inherited)?)))
     }
 }
 
@@ -128,19 +137,19 @@ impl Group {
     pub fn retained_releases(&self) -> impl Iterator<Item = ReleaseId> {
         self.stable
             .into_iter()
-            .chain(self.active().map(|it| it.release))
+            .chain(self.active_rollout().map(|it| it.release))
             .chain(self.rollback_candidates())
     }
 
     /// Returns the group's release in a new mesh: the current one if it is confirmed, or else the
     /// latest confirmed one.
-    pub fn stable_among(&self, confirmed: &BTreeSet<ReleaseId>) -> Option<ReleaseId> {
-        let earlier = self.completed.iter().rev().copied();
-        self.stable.into_iter().chain(earlier).find(|it| confirmed.contains(it))
+    pub fn stable_among(&self, confirmed_releases: &BTreeSet<ReleaseId>) -> Option<ReleaseId> {
+        let earlier_releases = self.completed.iter().rev().copied();
+        self.stable.into_iter().chain(earlier_releases).find(|it| confirmed_releases.contains(it))
     }
 
     /// Returns the group without its servers, and without the releases that are not confirmed.
-    fn for_new_mesh(&self, confirmed: &BTreeSet<ReleaseId>, now: UnixTime) -> Self {
+    fn for_new_mesh(&self, confirmed_releases: &BTreeSet<ReleaseId>, now: UnixTime) -> Self {
         let mut group = Self {
             members: Arc::default(),
             watchers: BTreeSet::new(),
@@ -149,16 +158,16 @@ impl Group {
             settings: self.settings.for_new_mesh(),
             ..self.clone()
         };
-        if let Some(rollout) = group.active_mut() {
+        if let Some(rollout) = group.active_rollout_mut() {
             (rollout.phase, rollout.ended_at) = (RolloutPhase::Aborted, Some(now));
         }
         // No server may start with the settings revision of an unsettled rollout, because that
         // revision is gone.
         group.rollouts.iter_mut().filter(|it| !it.is_settled()).for_each(|it| it.settings = None);
         // Drop the job history, because the runs on the old servers would never end.
-        group.timetable = JobSchedule::default();
-        group.completed.retain(|release| confirmed.contains(release));
-        group.stable = self.stable_among(confirmed);
+        group.job_schedule = JobSchedule::default();
+        group.completed.retain(|release| confirmed_releases.contains(release));
+        group.stable = self.stable_among(confirmed_releases);
         group
     }
 }

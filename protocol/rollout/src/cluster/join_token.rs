@@ -17,7 +17,8 @@ pub struct KnownToken {
     /// Conditions of the token.
     pub grant: TokenGrant,
     /// Number of nodes admitted with the token.
-    pub admitted: u32,
+    #[serde(rename = "admitted")]
+    pub admitted_count: u32,
     /// Whether an admin has withdrawn the token.
     pub is_withdrawn: bool,
 }
@@ -31,7 +32,8 @@ impl KnownToken {
         if self.grant.is_expired_at(now) {
             return Some(CommandRejection::TokenExpired);
         }
-        (self.admitted >= self.grant.uses).then_some(CommandRejection::TokenUsedUp(self.grant.uses))
+        (self.admitted_count >= self.grant.uses_max)
+            .then_some(CommandRejection::TokenUsedUp(self.grant.uses_max))
     }
 }
 
@@ -43,7 +45,7 @@ impl ClusterState {
 
     /// Returns the tokens that were announced or used, with their public keys.
     pub fn tokens(&self) -> impl Iterator<Item = (KeyId, &KnownToken)> {
-        self.tokens.iter().map(|(token, known)| (*token, known))
+        self.tokens.iter().map(|(token, known_token)| (*token, known_token))
     }
 
     /// Adds a token, so that it can be listed and withdrawn before its first use.
@@ -62,8 +64,9 @@ impl ClusterState {
         &mut self,
         token: KeyId,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let unknown = || CommandRejection::Unknown(format!("join token {}", token.short()));
-        self.tokens.get_mut(&token).ok_or_else(unknown)?.is_withdrawn = true;
+        let unknown_token_error =
+            || CommandRejection::Unknown(format!("join token {}", token.short()));
+        self.tokens.get_mut(&token).ok_or_else(unknown_token_error)?.is_withdrawn = true;
         Ok(Vec::new())
     }
 
@@ -74,14 +77,15 @@ impl ClusterState {
         now: UnixTime,
     ) -> Result<&mut KnownToken, CommandRejection> {
         if !self.tokens.contains_key(&grant.token) && self.tokens.len() >= TOKENS_MAX {
-            self.tokens.retain(|_, known| !known.grant.is_expired_at(now));
+            self.tokens.retain(|_, known_token| !known_token.grant.is_expired_at(now));
             if self.tokens.len() >= TOKENS_MAX {
                 let text = format!("the mesh has {TOKENS_MAX} join tokens that have not expired");
                 return Err(CommandRejection::Limit(text));
             }
         }
-        let new = || KnownToken { grant: grant.clone(), admitted: 0, is_withdrawn: false };
-        Ok(self.tokens.entry(grant.token).or_insert_with(new))
+        let new_token =
+            || KnownToken { grant: grant.clone(), admitted_count: 0, is_withdrawn: false };
+        Ok(self.tokens.entry(grant.token).or_insert_with(new_token))
     }
 }
 
@@ -114,7 +118,7 @@ mod tests {
             ClusterCommand::AnnounceToken { grant: token.signed_grant(), person: String::new() };
         mesh.submit_ok(1, announce.clone());
         assert_eq!(mesh.join(21, &token), Ok(()));
-        assert_eq!(mesh.cluster.token(id(20)).unwrap().admitted, 1);
+        assert_eq!(mesh.cluster.token(id(20)).unwrap().admitted_count, 1);
         withdraw(&mut mesh, 20);
         mesh.submit_ok(2, announce);
         assert_eq!(mesh.join(22, &token), Err(CommandRejection::TokenWithdrawn));

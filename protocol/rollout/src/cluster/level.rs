@@ -44,7 +44,7 @@ impl ClusterState {
         if level <= self.level || command.new_level() == Some(level) {
             return Ok(());
         }
-        Err(CommandRejection::NeedsLevel { needed: level, present: self.level })
+        Err(CommandRejection::NeedsLevel { needed: level, current: self.level })
     }
 
     pub(super) fn raise_level(

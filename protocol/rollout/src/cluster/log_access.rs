@@ -61,9 +61,14 @@ impl ClusterState {
         group: &GroupName,
     ) -> Option<Credential> {
         let credential = pass.credential.verify(self.mesh()?.0).ok()?;
-        let signed = codec::encode(&(reader, group));
-        key::verify(&credential.key.0, SignaturePurpose::OutputPass, &signed, &pass.signature)
-            .ok()?;
+        let signed_bytes = codec::encode(&(reader, group));
+        key::verify(
+            &credential.key.0,
+            SignaturePurpose::OutputPass,
+            &signed_bytes,
+            &pass.signature,
+        )
+        .ok()?;
         Some(credential)
     }
 }

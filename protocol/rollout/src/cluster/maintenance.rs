@@ -1,8 +1,9 @@
 //! Server maintenance: an admin's work that takes a whole server out of service.
 //!
-//! A request waits in the log until the leader grants it a permit, under the same caps as the steps
-//! of rollouts. A voter must also fit the cap of the voters. Once the permit has begun, it stays
-//! open until the work is over and the services are back.
+//! A request waits in the log until the leader grants it a permit to go out of service. The same
+//! caps (limits on how many servers may be out at once) apply as for the steps of rollouts. A voter
+//! must also fit the cap of the voters. Once the permit has begun, it stays open until the work is
+//! over and the services are back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +38,12 @@ pub enum MaintenanceKind {
 impl MaintenanceKind {
     /// Returns the stated kind. Older versions of baton state none, and then the kind is derived
     /// from the text of `work`.
-    pub fn resolve(stated: Option<Self>, work: &str) -> Self {
-        stated.unwrap_or(if legacy_text::is_upgrade(work) { Self::Upgrade } else { Self::Work })
+    pub fn resolve(stated_kind: Option<Self>, work: &str) -> Self {
+        stated_kind.unwrap_or(if legacy_text::is_upgrade(work) {
+            Self::Upgrade
+        } else {
+            Self::Work
+        })
     }
 
     /// Returns the kind and the text to put in a request for `work`, in a mesh at `level`. Below
@@ -70,7 +75,8 @@ pub struct Maintenance {
     pub ends_boot: Option<BootId>,
     /// Groups in which the server was already out of service when the permit was granted. The
     /// permit does not wait forever for these services.
-    pub ill_in: BTreeSet<GroupName>,
+    #[serde(rename = "ill_in")]
+    pub unhealthy_in: BTreeSet<GroupName>,
     /// Kind of the work, or `None` if it was requested below level 3.
     #[serde(with = "Field::<3>")]
     kind: Option<MaintenanceKind>,
@@ -135,7 +141,7 @@ impl Maintenance {
 impl ClusterState {
     /// Returns the requests for maintenance that have no permit.
     pub fn waiting_maintenance(&self) -> &BTreeMap<NodeId, Maintenance> {
-        &self.waiting
+        &self.waiting_maintenance
     }
 
     /// Returns whether `node` holds a permit for maintenance.
@@ -149,8 +155,10 @@ impl ClusterState {
         let is_open_upgrade = |maintenance: &Maintenance| {
             maintenance.is_upgrade() && maintenance.state == WorkState::Open
         };
-        let permits =
-            self.permits.values().filter(|it| it.maintenance().is_some_and(is_open_upgrade));
+        let permits = self
+            .permits
+            .values()
+            .filter(|permit| permit.maintenance().is_some_and(is_open_upgrade));
         permits.map(|permit| permit.node).find(|node| {
             self.is_voter(*node) || group.counts(*node) || group.watchers.contains(node)
         })
@@ -165,7 +173,7 @@ impl ClusterState {
     /// Returns the CLI command that ends the maintenance of `node`. A removed server cannot be
     /// returned, so it needs an override.
     pub fn end_maintenance_hint(&self, node: NodeId) -> String {
-        match self.permit_of(node).filter(|_| self.removed.contains_key(&node)) {
+        match self.permit_of(node).filter(|_| self.removed_members.contains_key(&node)) {
             Some(permit) => format!("baton rollout override {} --fenced --reason WHY", permit.id),
             None => format!("baton return {}", self.node_name(node)),
         }
@@ -173,8 +181,8 @@ impl ClusterState {
 
     /// Returns the maintenance of `node`, whether it waits or has a permit. A node has at most one.
     pub fn maintenance_of(&self, node: NodeId) -> Option<&Maintenance> {
-        let permitted = || self.permit_of(node).and_then(Permit::maintenance);
-        self.waiting.get(&node).or_else(permitted)
+        let permitted_maintenance = || self.permit_of(node).and_then(Permit::maintenance);
+        self.waiting_maintenance.get(&node).or_else(permitted_maintenance)
     }
 
     pub(super) fn request_maintenance(
@@ -191,10 +199,10 @@ impl ClusterState {
         // A node numbers its requests and sends them in order. A late duplicate of a finished
         // request would take the server out again, and nobody would return it.
         let requester = self.member_mut(verified.by)?;
-        if verified.request <= requester.last_maintenance {
+        if verified.request_number <= requester.last_maintenance_request {
             return Err(CommandRejection::Repeated);
         }
-        requester.last_maintenance = verified.request;
+        requester.last_maintenance_request = verified.request_number;
         if let Some(existing) = self.maintenance_of(node) {
             let (work, person) = (existing.work.clone(), existing.person.clone());
             return Err(CommandRejection::InMaintenance { work, person });
@@ -209,10 +217,8 @@ impl ClusterState {
             (codec::readable_level() >= Level::THIRD).then(|| MaintenanceKind::resolve(kind, work));
         let (work, person) = (work.to_owned(), person.to_owned());
         let (state, unhealthy_in) = (WorkState::Open, BTreeSet::new());
-        self.waiting.insert(
-            node,
-            Maintenance { id, work, person, state, ends_boot, ill_in: unhealthy_in, kind },
-        );
+        self.waiting_maintenance
+            .insert(node, Maintenance { id, work, person, state, ends_boot, unhealthy_in, kind });
         Ok(vec![ClusterEvent::MaintenanceChanged(id, node)])
     }
 
@@ -221,17 +227,17 @@ impl ClusterState {
         index: LogIndex,
         grant: &MaintenanceGrant,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        if grant.judged_at < self.closed_unproven {
-            return Err(CommandRejection::JudgedTooEarly(self.closed_unproven));
+        if grant.judged_at < self.unproven_close_index {
+            return Err(CommandRejection::JudgedTooEarly(self.unproven_close_index));
         }
         let node = grant.node;
         let maintenance_request =
-            self.waiting.get(&node).filter(|request| request.id == grant.maintenance);
+            self.waiting_maintenance.get(&node).filter(|request| request.id == grant.maintenance);
         let mut maintenance_request = maintenance_request
             .cloned()
             .ok_or(CommandRejection::NoMaintenance(grant.maintenance))?;
-        if let Some(open) = self.permit_of(node) {
-            return Err(CommandRejection::Permit(open.id));
+        if let Some(open_permit) = self.permit_of(node) {
+            return Err(CommandRejection::Permit(open_permit.id));
         }
         if self.is_absent(node) {
             return Err(CommandRejection::InvalidState(format!(
@@ -240,15 +246,18 @@ impl ClusterState {
             )));
         }
         self.check_group_caps(node, (None, PermitKind::Restart), &grant.unavailable)?;
-        self.check_voter_cap(node, &grant.silent_voters)?;
+        self.check_voter_cap(node, &grant.unreachable_voters)?;
         self.check_watcher_cap(node)?;
-        self.waiting.remove(&node);
-        let unhealthy_in = grant.unavailable.iter().filter(|(_, out)| out.contains(&node));
-        maintenance_request.ill_in = unhealthy_in.map(|(name, _)| name.clone()).collect_set();
+        self.waiting_maintenance.remove(&node);
+        let unhealthy_in = grant
+            .unavailable
+            .iter()
+            .filter(|(_, unavailable_nodes)| unavailable_nodes.contains(&node));
+        maintenance_request.unhealthy_in = unhealthy_in.map(|(name, _)| name.clone()).collect_set();
         let id = PermitId { granted_at: index, ordinal: 0 };
         let purpose = PermitPurpose::Maintenance(maintenance_request);
         let (also_in, phase) = (BTreeSet::new(), PermitPhase::Granted);
-        self.permits.insert(id, Permit { id, node, also_in, purpose, phase });
+        self.permits.insert(id, Permit { id, node, also_counts_in: also_in, purpose, phase });
         Ok(vec![ClusterEvent::PermitChanged(id, node)])
     }
 
@@ -257,7 +266,7 @@ impl ClusterState {
     pub(super) fn requeue_maintenance(&mut self, permit: &Permit) {
         let maintenance = permit.maintenance().filter(|it| !it.state.is_over());
         if let Some(maintenance) = maintenance.filter(|_| self.members.contains_key(&permit.node)) {
-            self.waiting.insert(permit.node, maintenance.clone());
+            self.waiting_maintenance.insert(permit.node, maintenance.clone());
         }
     }
 
@@ -267,12 +276,12 @@ impl ClusterState {
         id: MaintenanceId,
         state: &WorkState,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let changed = Ok(vec![ClusterEvent::MaintenanceChanged(id, node)]);
-        if self.waiting.get(&node).is_some_and(|request| request.id == id) {
+        let result = Ok(vec![ClusterEvent::MaintenanceChanged(id, node)]);
+        if self.waiting_maintenance.get(&node).is_some_and(|request| request.id == id) {
             if state.is_over() {
-                self.waiting.remove(&node);
+                self.waiting_maintenance.remove(&node);
             }
-            return changed;
+            return result;
         }
         let mut permits = self.permits.values_mut().filter(|permit| permit.node == node);
         let permit = permits
@@ -280,10 +289,11 @@ impl ClusterState {
         let permit = permit.ok_or(CommandRejection::NoMaintenance(id))?;
         if !permit.has_begun() && state.is_over() {
             // Nothing was taken out of service, and the permit can no longer begin.
-            let id = permit.id;
-            self.permits.remove(&id);
-            self.closed_unproven = self.applied;
-            return changed;
+            let permit_id = permit.id;
+            self.permits.remove(&permit_id);
+            // Grants that were decided before this entry must be rejected.
+            self.unproven_close_index = self.applied_index;
+            return result;
         }
         if let PermitPurpose::Maintenance(maintenance) = &mut permit.purpose {
             let state = match state {
@@ -293,13 +303,13 @@ impl ClusterState {
                 state => state.clone(),
             };
             // Once the services return, a late report must not take them out again.
-            let stays = maintenance.state == WorkState::Returned
+            let keeps_state = maintenance.state == WorkState::Returned
                 || (maintenance.state.is_over() && !state.is_over());
-            if !stays {
+            if !keeps_state {
                 maintenance.state = state;
             }
         }
-        changed
+        result
     }
 }
 
@@ -340,7 +350,7 @@ pub(super) mod tests {
                 maintenance: self.cluster.waiting_maintenance()[&node(server)].id,
                 judged_at: self.cluster.applied(),
                 unavailable: [(self.group.clone(), nodes(out))].into(),
-                silent_voters: nodes(unreachable),
+                unreachable_voters: nodes(unreachable),
             };
             self.submit(1, ClusterCommand::GrantMaintenance(grant)).outcome.map(drop)
         }
@@ -471,7 +481,7 @@ pub(super) mod tests {
             maintenance: mesh.cluster.waiting_maintenance()[&node(2)].id,
             judged_at,
             unavailable: [(mesh.group.clone(), BTreeSet::new())].into(),
-            silent_voters: BTreeSet::new(),
+            unreachable_voters: BTreeSet::new(),
         };
         let refused = mesh.submit(1, ClusterCommand::GrantMaintenance(early)).outcome.unwrap_err();
         assert!(matches!(refused, CommandRejection::JudgedTooEarly(_)), "{refused}");

@@ -102,12 +102,14 @@ use signed_command::{SignedCommand, VerifiedCommand};
 pub struct ClusterState {
     #[serde(with = "codec::mesh_level")]
     level: Level,
-    applied: LogIndex,
+    #[serde(rename = "applied")]
+    applied_index: LogIndex,
     mesh: Option<(MeshId, MeshName)>,
     tokens: BTreeMap<KeyId, KnownToken>,
     /// Large maps are behind an `Arc`, so clones of the state share them (copy on write).
     members: Arc<BTreeMap<NodeId, Member>>,
-    removed: BTreeMap<NodeId, Member>,
+    #[serde(rename = "removed")]
+    removed_members: BTreeMap<NodeId, Member>,
     voters: VoterSet,
     groups: BTreeMap<GroupName, Group>,
     /// Removed groups, each with the servers that have not stopped its service yet.
@@ -117,16 +119,19 @@ pub struct ClusterState {
     credentials: KnownCredentials,
     permits: BTreeMap<PermitId, Permit>,
     /// Maintenance requests that have no permit yet.
-    waiting: BTreeMap<NodeId, Maintenance>,
+    #[serde(rename = "waiting")]
+    waiting_maintenance: BTreeMap<NodeId, Maintenance>,
     /// Last entry that closed a permit without proof that its holder is serving. Grants decided
     /// before this entry are rejected.
-    closed_unproven: LogIndex,
-    orders: CommandHistory,
+    #[serde(rename = "closed_unproven")]
+    unproven_close_index: LogIndex,
+    #[serde(rename = "orders")]
+    command_history: CommandHistory,
     audit: AuditLog,
     /// The latest releases that were removed together with their groups. The servers delete their
     /// copies.
-    #[serde(with = "Field::<6>")]
-    abandoned: Vec<ReleaseId>,
+    #[serde(rename = "abandoned", with = "Field::<6>")]
+    abandoned_releases: Vec<ReleaseId>,
 }
 
 /// Result of one log entry.
@@ -145,48 +150,50 @@ impl ClusterState {
     /// apply, and frames of a higher level (a release header, for example) cannot be decoded.
     ///
     /// # Panics
-    /// If `index` does not directly follow [`ClusterState::applied`]. After a lost or repeated
-    /// entry, this node would disagree with the mesh forever.
+    /// If `index` does not directly follow [`ClusterState::applied_index`]. After a lost or
+    /// repeated entry, this node would disagree with the mesh forever.
     pub fn apply(&mut self, index: LogIndex, entry: &CommittedEntry) -> AppliedEntry {
-        assert_eq!(index, self.applied.next(), "entries are applied once and in order");
-        self.applied = index;
-        let applied = |origin, outcome| AppliedEntry { index, origin, outcome };
+        assert_eq!(index, self.applied_index.next(), "entries are applied once and in order");
+        self.applied_index = index;
+        let applied_entry = |origin, outcome| AppliedEntry { index, origin, outcome };
         match entry {
-            CommittedEntry::Nothing => applied(None, Ok(Vec::new())),
+            CommittedEntry::Nothing => applied_entry(None, Ok(Vec::new())),
             CommittedEntry::Voters(membership) => {
                 self.set_voters(membership);
-                applied(None, Ok(vec![ClusterEvent::RosterChanged]))
+                applied_entry(None, Ok(vec![ClusterEvent::RosterChanged]))
             }
             CommittedEntry::Command(bytes) if bytes.len() > COMMAND_BYTES_MAX => {
                 let text = format!("{} bytes, more than a command may have", bytes.len());
-                applied(None, Err(CommandRejection::Malformed(text)))
+                applied_entry(None, Err(CommandRejection::Malformed(text)))
             }
             CommittedEntry::Command(bytes) => {
                 let level = self.level.max(Level::for_frame(bytes));
-                let verified = match codec::with_readable_level(level, || {
-                    VerifiedCommand::read(bytes)
-                }) {
-                    Ok(verified) => verified,
-                    Err(error) => {
-                        return applied(None, Err(CommandRejection::Malformed(error.to_string())));
-                    }
-                };
+                let verified =
+                    match codec::with_readable_level(level, || VerifiedCommand::read(bytes)) {
+                        Ok(verified) => verified,
+                        Err(error) => {
+                            return applied_entry(
+                                None,
+                                Err(CommandRejection::Malformed(error.to_string())),
+                            );
+                        }
+                    };
                 // These rejections are not audited, because anybody could otherwise fill the audit
                 // log.
-                let allowed = self.check_level(level, &verified.command);
-                let allowed = allowed.and_then(|()| self.check_authors(&verified));
-                let rules = if mutant::active(Mutant::NewRulesForOldEntry) {
+                let level_check = self.check_level(level, &verified.command);
+                let checks = level_check.and_then(|()| self.check_authors(&verified));
+                let rules_level = if mutant::active(Mutant::NewRulesForOldEntry) {
                     Level::HIGHEST
                 } else {
                     level
                 };
-                let outcome = allowed.and_then(|()| {
-                    codec::with_readable_level(rules, || self.apply_once(index, &verified))
+                let outcome = checks.and_then(|()| {
+                    codec::with_readable_level(rules_level, || self.apply_once(index, &verified))
                 });
                 if assertion::ENABLED {
                     self.check_invariants();
                 }
-                applied(Some((verified.by, verified.request)), outcome)
+                applied_entry(Some((verified.by, verified.request_number)), outcome)
             }
         }
     }
@@ -194,7 +201,7 @@ impl ClusterState {
     /// Checks that the command is for this mesh, and that its node and operator key may submit it.
     fn check_authors(&self, verified: &VerifiedCommand) -> Result<(), CommandRejection> {
         let VerifiedCommand { mesh, by, at, operator, command, .. } = verified;
-        let known = match (command, &self.mesh) {
+        let expected_mesh = match (command, &self.mesh) {
             (ClusterCommand::Found { .. }, Some(_)) => {
                 return Err(CommandRejection::AlreadyFounded);
             }
@@ -206,7 +213,7 @@ impl ClusterState {
             (_, Some((mesh, _))) => *mesh,
             (_, None) => return Err(CommandRejection::NotMember),
         };
-        if *mesh != known {
+        if *mesh != expected_mesh {
             return Err(CommandRejection::Untrusted("the command is for another mesh".to_owned()));
         }
         if self.mesh.is_none() {
@@ -223,11 +230,13 @@ impl ClusterState {
         verified: &VerifiedCommand,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let is_operator_command = verified.command.needs_operator(verified.by);
-        if is_operator_command && let Some(result) = self.orders.previous_result(index, verified) {
+        if is_operator_command
+            && let Some(result) = self.command_history.previous_result(index, verified)
+        {
             return result;
         }
         let description = audit::describe_before(self, &verified.command);
-        let outcome = match &verified.refusal {
+        let outcome = match &verified.rejection {
             Some(reason) => Err(CommandRejection::NotHeld(reason.clone())),
             None => self.apply_command(index, verified).map(|mut events| {
                 events.extend(self.dismiss_uncounted());
@@ -237,7 +246,7 @@ impl ClusterState {
             }),
         };
         if let Some(operator) = verified.operator.as_ref().filter(|_| is_operator_command) {
-            self.orders.record(index, verified, &outcome);
+            self.command_history.record(index, verified, &outcome);
             self.credentials.add(operator.clone()); // a key that was never announced can be revoked from now on
         }
         if let Some(description) =
@@ -274,8 +283,8 @@ impl ClusterState {
             ClusterCommand::RecordHealth(record) => {
                 self.record_health((index, verified.at), record)
             }
-            ClusterCommand::LimitRollback(order) => self.set_rollback_limits(order),
-            ClusterCommand::CatchUp(stale) => self.catch_up(index, verified, stale),
+            ClusterCommand::LimitRollback(command) => self.set_rollback_limits(command),
+            ClusterCommand::CatchUp(catch_up) => self.catch_up(index, verified, catch_up),
             ClusterCommand::SetPresence(presence) => self.set_presence(presence),
             ClusterCommand::Depart(departure) => self.depart(by, departure),
             ClusterCommand::Settings(command) => self.apply_settings(index, verified, command),
@@ -320,16 +329,28 @@ impl ClusterState {
             ClusterCommand::WithdrawToken { token, .. } => self.withdraw_token(*token),
             ClusterCommand::ExtendRights { node, rights, .. } => self.extend_rights(*node, rights),
             ClusterCommand::TakeOver { takeover, .. } => self.record_takeover(takeover),
-            ClusterCommand::CreateRollout(new) => self.create_rollout(index, verified, new),
-            ClusterCommand::Restart { group, expected, person, only } => {
-                let new = GroupRestartRequest { group, expected: *expected, person, only: *only };
-                self.restart(index, verified, &new)
+            ClusterCommand::CreateRollout(new_rollout) => {
+                self.create_rollout(index, verified, new_rollout)
+            }
+            ClusterCommand::Restart {
+                group,
+                expected_generation: expected,
+                person,
+                only_node: only,
+            } => {
+                let request = GroupRestartRequest {
+                    group,
+                    expected_generation: *expected,
+                    person,
+                    only_node: *only,
+                };
+                self.restart(index, verified, &request)
             }
             ClusterCommand::LeaveGroup { group, incarnation, .. } => {
                 self.check_incarnation(by, *incarnation)?;
                 self.leave_group(group, by)
             }
-            ClusterCommand::Outdated { group, changed, incarnation } => {
+            ClusterCommand::Outdated { group, changed_settings: changed, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;
                 self.set_outdated(group, by, changed.as_deref())
             }
@@ -338,12 +359,12 @@ impl ClusterState {
                 group,
                 rollout,
                 stage,
-                order: RolloutOperation::Promote,
+                operation: RolloutOperation::Promote,
                 ..
             } if !self.is_by_operator(verified, group) => {
                 self.approve(group, (*rollout, *stage), verified.at)
             }
-            ClusterCommand::Steer { group, rollout, stage, order, .. } => {
+            ClusterCommand::Steer { group, rollout, stage, operation: order, .. } => {
                 self.apply_rollout_operation(group, (*rollout, *stage), order, verified.at)
             }
             ClusterCommand::Begin { permit, incarnation, nonce } => {
@@ -373,7 +394,7 @@ impl ClusterState {
 
     /// Returns whether this operator command was rejected recently.
     pub fn was_rejected(&self, signed: &SignedCommand) -> bool {
-        self.orders.was_rejected(*blake3::hash(&signed.bytes).as_bytes())
+        self.command_history.was_rejected(*blake3::hash(&signed.bytes).as_bytes())
     }
 
     fn set_credential(
@@ -399,19 +420,19 @@ impl ClusterState {
         let is_beside_maintenance = |(node, group): &(NodeId, Option<_>)| {
             group.is_some() && holders.contains(&(*node, None))
         };
-        let is_sound =
+        let has_no_duplicate_permits =
             holders.len() == self.permits.len() && !holders.iter().any(is_beside_maintenance);
-        assertion::invariant(is_sound, || {
+        assertion::invariant(has_no_duplicate_permits, || {
             format!(
                 "a node has two permits in one group at entry {}: {:?}",
-                self.applied, self.permits
+                self.applied_index, self.permits
             )
         });
     }
 
     /// Returns the index of the last applied entry.
     pub fn applied(&self) -> LogIndex {
-        self.applied
+        self.applied_index
     }
 
     /// Returns the id and the name of the mesh, once it is founded.
@@ -423,10 +444,10 @@ impl ClusterState {
         &self.members
     }
 
-    /// Returns the former members. One that held a permit counts as disrupted (D, see [`cap`])
-    /// until an admin confirms that it is fenced.
+    /// Returns the former members. One that held a permit counts as out of service (see [`cap`])
+    /// until an admin confirms that it is fenced: powered off, or removed from the balancer.
     pub fn removed(&self) -> &BTreeMap<NodeId, Member> {
-        &self.removed
+        &self.removed_members
     }
 
     /// Returns the voters of the consensus, as the log last set them.

@@ -1,5 +1,11 @@
 //! What the leader has observed during a rollout, such as error counts, and whether a new rollout
 //! with a fix may replace a failed one.
+//!
+//! - A decision is the log entry in which the leader advances a rollout.
+//! - The error guard stops a rollout if its release makes clearly more requests fail.
+//! - A visit is baton's own test request to the site.
+//! - The level is the version of the mesh's formats and rules. `Field::<N>` marks a field that
+//!   exists from level N on.
 
 use std::collections::BTreeSet;
 
@@ -21,37 +27,40 @@ use baton_spec::intended::IntendedResponses;
 /// Observations that the leader sends with a decision. They are stored with the rollout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutObservations {
-    /// Requests so far, if the error guard watches the rollout.
-    pub errors: Option<ErrorRecord>,
+    /// Request counts so far, if the error guard watches the rollout.
+    #[serde(rename = "errors")]
+    pub error_record: Option<ErrorRecord>,
     /// Whether the rollout has stopped because something has failed, and not for an approval or a
     /// freeze window.
     pub has_failed: bool,
-    /// Unreachable servers that the rollout ended without.
-    pub left_behind: BTreeSet<NodeId>,
+    /// Servers that were unreachable, and still not updated when the rollout ended.
+    #[serde(rename = "left_behind")]
+    pub unreachable_servers: BTreeSet<NodeId>,
     /// Whether the rollout ends on a release that consists of files only, which every server can
     /// replace without a restart.
-    pub switches_files: bool,
+    #[serde(rename = "switches_files")]
+    pub can_switch_files: bool,
     /// The line of a balancer's configuration that hides some requests from the error guard.
-    #[serde(with = "Field::<5>")]
-    pub uncounted: Option<String>,
+    #[serde(rename = "uncounted", with = "Field::<5>")]
+    pub request_hiding_config_line: Option<String>,
     /// The site that a balancer serves for the group. Visits send its host name.
     #[serde(with = "Field::<5>")]
     pub site: Option<BalancerSite>,
     /// Whether a visit has found a legitimate reason for the release to respond with more
     /// redirects.
-    #[serde(with = "Field::<5>")]
-    pub redirects_are_meant: bool,
+    #[serde(rename = "redirects_are_meant", with = "Field::<5>")]
+    pub are_redirects_intended: bool,
     /// Routes that the traffic during a completed rollout did not exercise.
-    #[serde(with = "Field::<6>")]
-    pub coverage: Option<RouteCoverage>,
+    #[serde(rename = "coverage", with = "Field::<6>")]
+    pub route_coverage: Option<RouteCoverage>,
     /// HTTP status of the live site's front page on the previous release. Stored so that the next
     /// leader knows it.
-    #[serde(with = "Field::<6>")]
-    pub front_page: Option<u16>,
+    #[serde(rename = "front_page", with = "Field::<6>")]
+    pub front_page_status: Option<u16>,
 }
 
 /// Maximum number of unserved routes that a rollout lists.
-pub const UNSERVED_MAX: usize = 8;
+pub const UNSERVED_ROUTES_MAX: usize = 8;
 
 /// Which routes the release had served by the end of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,9 +72,11 @@ pub enum RouteCoverage {
         /// Most important of the usual routes that the release has not served.
         unserved: Vec<String>,
         /// Number of further unserved routes.
-        more: u64,
+        #[serde(rename = "more")]
+        more_unserved: u64,
         /// Requests that still wait for a response from the release, if they are unusually many.
-        stalled: u32,
+        #[serde(rename = "stalled")]
+        stalled_requests: u32,
     },
 }
 
@@ -73,9 +84,11 @@ pub enum RouteCoverage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorRecord {
     /// Requests to the group in the minutes before the rollout.
-    pub before: RequestCount,
+    #[serde(rename = "before")]
+    pub before_rollout: RequestCount,
     /// Requests to the previous release during the rollout.
-    pub previous: RequestCount,
+    #[serde(rename = "previous")]
+    pub previous_release: RequestCount,
     /// Requests to the release.
     pub release: RequestCount,
     pub result: GuardResult,
@@ -99,15 +112,16 @@ pub enum GuardResult {
 impl Rollout {
     /// Stores the observations of a decision. During a rollback they have no error record, so the
     /// previous record is kept.
-    pub(super) fn record_observations(&mut self, findings: &RolloutObservations) {
-        self.findings = RolloutObservations {
-            errors: findings.errors.or(self.findings.errors),
-            ..findings.clone()
+    pub(super) fn record_observations(&mut self, observations: &RolloutObservations) {
+        self.observations = RolloutObservations {
+            error_record: observations.error_record.or(self.observations.error_record),
+            ..observations.clone()
         };
     }
 
-    /// Returns the entry after which crashes count against the release.
-    pub fn attempt_began(&self) -> LogIndex {
+    /// Returns the log index at which the rollout was started or last resumed. Only later crashes
+    /// count against the release.
+    pub fn attempt_start_index(&self) -> LogIndex {
         self.id.0.max(self.resumed_at)
     }
 }
@@ -115,16 +129,19 @@ impl Rollout {
 impl ClusterState {
     /// Returns the responses that a release declares as intentional.
     pub fn intended_responses(&self, release: ReleaseId) -> &IntendedResponses {
-        static NONE: IntendedResponses = IntendedResponses(Vec::new());
-        self.releases.get(&release).map_or(&NONE, |known| &known.header.intended)
+        static EMPTY: IntendedResponses = IntendedResponses(Vec::new());
+        self.releases
+            .get(&release)
+            .map_or(&EMPTY, |registered| &registered.header.intended_responses)
     }
 
     /// Returns whether the active rollout has failed or never became ready, so that a rollout with
     /// a fix may replace it.
     pub fn awaits_fix(&self, group: &Group) -> bool {
-        let Some(rollout) = group.active().filter(|_| self.level >= Level::FOURTH) else {
+        let Some(rollout) = group.active_rollout().filter(|_| self.level >= Level::FOURTH) else {
             return false;
         };
+        // A rollout is not replaced while one of its tasks runs, or has an unknown outcome.
         if self.task_permit(&rollout.group).is_some()
             || rollout.tasks.iter().any(has_unknown_outcome)
         {
@@ -132,12 +149,15 @@ impl ClusterState {
         }
         match rollout.phase {
             _ if mutant::active(Mutant::AnyRolloutReplaced) => true,
-            RolloutPhase::Paused { ordered: false, .. } => {
-                rollout.findings.has_failed || rollout.tasks.iter().any(RolloutTask::is_unsettled)
+            RolloutPhase::Paused { is_manual: false, .. } => {
+                rollout.observations.has_failed
+                    || rollout.tasks.iter().any(RolloutTask::is_unsettled)
             }
+            // A blocked rollout may be replaced if it is the group's first, if it has failed, or if
+            // most servers fail their probe.
             RolloutPhase::Blocked { .. } => {
                 group.stable.is_none()
-                    || (self.level >= Level::FIFTH && rollout.findings.has_failed)
+                    || (self.level >= Level::FIFTH && rollout.observations.has_failed)
                     || group.health.alarms.contains_key(&AlarmKind::SharedFailure)
             }
             _ => false,
@@ -151,7 +171,10 @@ impl ClusterState {
         group: &'a Group,
         release: Option<ReleaseId>,
     ) -> Option<&'a Rollout> {
-        let is_replaceable = |rollout: &Rollout| match rollout.catches_up {
+        // A catch-up rollout (for servers that missed an earlier one) yields unless a task is
+        // running or has an unknown outcome. Any other rollout yields only if it has failed, and
+        // the new one brings another release or other settings.
+        let is_replaceable = |rollout: &Rollout| match rollout.is_catch_up {
             true => {
                 self.task_permit(&rollout.group).is_none()
                     && !rollout.tasks.iter().any(has_unknown_outcome)
@@ -161,7 +184,7 @@ impl ClusterState {
                     && self.awaits_fix(group)
             }
         };
-        group.active().filter(|it| !is_replaceable(it))
+        group.active_rollout().filter(|it| !is_replaceable(it))
     }
 }
 

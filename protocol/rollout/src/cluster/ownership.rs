@@ -17,7 +17,7 @@ pub struct RolloutOperationRequest<'a> {
     pub(super) group: &'a GroupName,
     pub(super) rollout: RolloutId,
     pub(super) stage: usize,
-    pub(super) order: RolloutOperation,
+    pub(super) operation: RolloutOperation,
 }
 
 /// Why a deploy key may not do what it requested.
@@ -65,12 +65,12 @@ pub fn check_permission(
     permission: Permission,
     group: &GroupName,
 ) -> Result<(), KeyRejection> {
-    let lacks = || KeyRejection::MissingPermission {
+    let missing_permission_error = || KeyRejection::MissingPermission {
         key: key.name.clone(),
         permission,
         group: group.clone(),
     };
-    key.rights.permits(permission, group).then_some(()).ok_or_else(lacks)
+    key.rights.permits(permission, group).then_some(()).ok_or_else(missing_permission_error)
 }
 
 impl ClusterState {
@@ -96,7 +96,7 @@ impl ClusterState {
     pub fn check_own_rollout(
         &self,
         key: &Credential,
-        RolloutOperationRequest { group, rollout: id, stage, order }: RolloutOperationRequest<'_>,
+        RolloutOperationRequest { group, rollout: id, stage, operation: order }: RolloutOperationRequest<'_>,
     ) -> Result<(), KeyRejection> {
         let key = self.credentials.newest(key);
         let permission = match order {
@@ -108,18 +108,19 @@ impl ClusterState {
         };
         check_permission(key, permission, group)?;
         let mut rollouts = self.groups.get(group).into_iter().flat_map(|group| &group.rollouts);
-        let own = rollouts.find(|rollout| rollout.id == id && rollout.owner == Some(key.key));
-        let rollout = own.ok_or_else(|| KeyRejection::OtherOwner(key.name.clone(), id))?;
-        let is_passed = rollout.approved || stage < rollout.stage;
+        let own_rollout =
+            rollouts.find(|rollout| rollout.id == id && rollout.owner == Some(key.key));
+        let rollout = own_rollout.ok_or_else(|| KeyRejection::OtherOwner(key.name.clone(), id))?;
+        let is_stage_passed = rollout.approved || stage < rollout.stage;
         match order {
             _ if mutant::active(Mutant::KeyPassesAnything) => Ok(()),
-            _ if matches!(rollout.phase, RolloutPhase::Paused { ordered: true, .. }) => {
+            _ if matches!(rollout.phase, RolloutPhase::Paused { is_manual: true, .. }) => {
                 Err(KeyRejection::PausedByAdmin(id))
             }
             RolloutOperation::Abort | RolloutOperation::Promote if rollout.is_rolling_back() => {
                 Err(KeyRejection::RollingBack(id))
             }
-            RolloutOperation::Promote if !is_passed && !rollout.awaits_approval() => {
+            RolloutOperation::Promote if !is_stage_passed && !rollout.awaits_approval() => {
                 Err(KeyRejection::NotAwaitingApproval(id, group.clone()))
             }
             _ => Ok(()),
@@ -139,17 +140,18 @@ impl ClusterState {
         (id, stage): (RolloutId, usize),
         now: UnixTime,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let (group, rollout) = (self.group(name)?, self.active(name)?);
+        let (group, rollout) = (self.group(name)?, self.active_rollout(name)?);
         if rollout.id != id {
             return Err(rollout.conflict());
         }
         if rollout.approved || rollout.stage != stage {
             return Ok(vec![ClusterEvent::RolloutChanged(id)]);
         }
-        if let Some(window) = group.freeze_for(rollout.release, now).filter(|_| !rollout.urgent) {
+        if let Some(window) = group.freeze_for(rollout.release, now).filter(|_| !rollout.is_urgent)
+        {
             return Err(CommandRejection::Frozen { group: name.clone(), window });
         }
-        let rollout = self.active_mut(name)?;
+        let rollout = self.active_rollout_mut(name)?;
         (rollout.phase, rollout.approved) = (RolloutPhase::Forward, true);
         let group = self.group_mut(name)?;
         group.generation = group.generation.next();

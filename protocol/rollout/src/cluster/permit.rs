@@ -1,5 +1,5 @@
 //! Permits. A permit is the right of one node, its holder, to take services down. Each open permit
-//! counts against the cap.
+//! counts against the cap, the number of a group's servers that may be out of service at once.
 //!
 //! See [`permit_lifecycle`](super::permit_lifecycle) for how permits are granted and closed.
 
@@ -21,7 +21,8 @@ pub struct Permit {
     pub node: NodeId,
     /// Groups that counted the holder when it was removed or became absent. The permit still counts
     /// against their caps.
-    pub also_in: BTreeSet<GroupName>,
+    #[serde(rename = "also_in")]
+    pub also_counts_in: BTreeSet<GroupName>,
     pub purpose: PermitPurpose,
     pub phase: PermitPhase,
 }
@@ -47,8 +48,10 @@ pub struct RolloutStep {
     pub release: ReleaseId,
     /// Reason for which the permit was granted.
     pub kind: PermitKind,
-    /// Whether the holder only starts `release` as green, and leaves the traffic where it is.
-    pub prepares: bool,
+    /// Whether the holder only starts `release` as the green instance of a blue-green rollout, and
+    /// leaves the traffic where it is.
+    #[serde(rename = "prepares")]
+    pub only_prepares: bool,
     /// Error that the holder reported when it failed on `release`.
     pub failure: Option<String>,
 }
@@ -75,8 +78,8 @@ impl fmt::Display for PermitKind {
 pub enum PermitPhase {
     /// The permit counts against the cap, but the holder may not take its service down yet.
     Granted,
-    /// This incarnation of the holder may act, provided that it saw the committed `Begin` with this
-    /// nonce in time.
+    /// This incarnation (start of the daemon) of the holder may act, provided that it saw the
+    /// committed `Begin` with this nonce in time.
     Begun {
         incarnation: Incarnation,
         /// Identifies the holder's `Begin` request.

@@ -1,5 +1,9 @@
-//! The life cycle of a permit: the leader grants it, its holder begins it and may report a failure,
-//! and a proof from the holder or an admin's override closes it.
+//! The life cycle of a permit, which allows one server (its holder) to go out of service: the
+//! leader grants it, its holder begins it and may report a failure, and a proof from the holder or
+//! an admin's override closes it.
+//!
+//! An incarnation numbers the starts of a daemon. A mutant is a bug that is injected to test the
+//! simulator.
 
 use std::collections::BTreeSet;
 
@@ -31,33 +35,36 @@ impl ClusterState {
         target: ReleaseId,
         decision: &Decision,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        if decision.judged_at < self.closed_unproven {
-            return Err(CommandRejection::JudgedTooEarly(self.closed_unproven));
+        if decision.judged_at < self.unproven_close_index {
+            return Err(CommandRejection::JudgedTooEarly(self.unproven_close_index));
         }
-        let mut changed = self.expire_permits_for_mutant(index);
-        let prepares =
-            self.groups.get(group).and_then(Group::active).is_some_and(Rollout::is_preparing);
+        let mut events = self.expire_permits_for_mutant(index);
+        let only_prepares = self
+            .groups
+            .get(group)
+            .and_then(Group::active_rollout)
+            .is_some_and(Rollout::is_preparing);
         for (ordinal, (node, kind)) in (0..).zip(&decision.grants) {
             let id = PermitId { granted_at: index, ordinal };
             self.check_grant(*node, *kind, group, decision)?;
             let permit = Permit {
                 id,
                 node: *node,
-                also_in: BTreeSet::new(),
+                also_counts_in: BTreeSet::new(),
                 purpose: PermitPurpose::Rollout(RolloutStep {
                     rollout: decision.rollout,
                     group: group.clone(),
                     release: target,
                     kind: *kind,
-                    prepares,
+                    only_prepares,
                     failure: None,
                 }),
                 phase: PermitPhase::Granted,
             };
             self.permits.insert(id, permit);
-            changed.push(ClusterEvent::PermitChanged(id, *node));
+            events.push(ClusterEvent::PermitChanged(id, *node));
         }
-        Ok(changed)
+        Ok(events)
     }
 
     fn check_grant(
@@ -70,10 +77,10 @@ impl ClusterState {
         if !self.groups.get(name).is_some_and(|group| group.counts(node)) {
             return Err(CommandRejection::Unknown(format!("node {node:?} that counts in {name}")));
         }
-        if let Some(open) = self.permit_in(name, node) {
-            return Err(CommandRejection::Permit(open.id));
+        if let Some(open_permit) = self.permit_in(name, node) {
+            return Err(CommandRejection::Permit(open_permit.id));
         }
-        let active = self.groups.get(name).and_then(|group| group.active());
+        let active = self.groups.get(name).and_then(|group| group.active_rollout());
         if active.is_some_and(Rollout::awaits_first_task) && !mutant::active(Mutant::TaskSkipped) {
             return Err(CommandRejection::InvalidState(format!(
                 "the tasks of {name} before this rollout are not done"
@@ -114,9 +121,9 @@ impl ClusterState {
         nonce: Nonce,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         self.check_incarnation(node, incarnation)?;
-        let held = self.permits.get(&id).filter(|permit| permit.node == node);
-        let permit = held.ok_or(CommandRejection::Permit(id))?;
-        let refused = match permit.phase {
+        let held_permit = self.permits.get(&id).filter(|permit| permit.node == node);
+        let permit = held_permit.ok_or(CommandRejection::Permit(id))?;
+        let is_rejected = match permit.phase {
             // Once the maintenance is over, nothing may take the server out again under this
             // permit.
             _ if permit.maintenance().is_some_and(|it| it.state.is_over()) => true,
@@ -129,11 +136,11 @@ impl ClusterState {
             }
             // A lower nonce is a delayed request of the same incarnation. If it replaced the newer
             // one, a delayed `Serves` proof for the old request could close the permit.
-            PermitPhase::Begun { incarnation: begun_in, nonce: newest } => {
-                begun_in == incarnation && nonce < newest
+            PermitPhase::Begun { incarnation: begun_in, nonce: latest_nonce } => {
+                begun_in == incarnation && nonce < latest_nonce
             }
         };
-        if refused {
+        if is_rejected {
             return Err(CommandRejection::Permit(id));
         }
         if let Some(permit) = self.permits.get_mut(&id) {
@@ -145,17 +152,16 @@ impl ClusterState {
     /// Returns whether a permit that has not begun may still begin. The rollout of a step or task
     /// must not have stopped.
     fn may_start(&self, permit: &Permit) -> bool {
-        let active = |group| {
-            let active = self.groups.get(group).and_then(|group: &Group| group.active());
+        let running_rollout = |group| {
+            let active = self.groups.get(group).and_then(|group: &Group| group.active_rollout());
             active.filter(|rollout| rollout.may_start())
         };
         match &permit.purpose {
             PermitPurpose::Rollout(step) => {
-                active(&step.group).is_some_and(|it| it.id == step.rollout)
+                running_rollout(&step.group).is_some_and(|it| it.id == step.rollout)
             }
-            PermitPurpose::Task(task) => {
-                active(&task.group).is_some_and(|it| it.id == task.rollout && !it.is_rolling_back())
-            }
+            PermitPurpose::Task(task) => running_rollout(&task.group)
+                .is_some_and(|rollout| rollout.id == task.rollout && !rollout.is_rolling_back()),
             PermitPurpose::Maintenance(_) => true,
         }
     }
@@ -187,21 +193,21 @@ impl ClusterState {
                 self.record_running(&permit, release);
             }
             CloseProof::Prepared { slot, .. } => {
-                self.closed_unproven = self.applied; // the proof says nothing about blue
+                self.unproven_close_index = self.applied_index; // the proof says nothing about blue
                 self.record_prepared(&permit, *slot);
             }
             CloseProof::Restored => {}
             CloseProof::Left(()) => events.push(self.dismiss_holder(&permit)?),
             // The holder may be unhealthy. The coordinator counted it as a holder, and so left it
-            // out of the unavailable set U. A grant that was decided before this entry would count
-            // it nowhere, and must be rejected.
+            // out of the unavailable members. A grant that was decided before this entry would
+            // count it nowhere, and must be rejected.
             CloseProof::NeverBegan => {
-                self.closed_unproven = self.applied;
+                self.unproven_close_index = self.applied_index;
                 self.requeue_maintenance(&permit);
             }
-            CloseProof::LeftUnready => self.closed_unproven = self.applied,
+            CloseProof::LeftUnready => self.unproven_close_index = self.applied_index,
             CloseProof::TaskEnded(outcome) => {
-                self.closed_unproven = self.applied;
+                self.unproven_close_index = self.applied_index;
                 events.extend(self.end_task(&permit, outcome));
             }
         }
@@ -252,11 +258,11 @@ impl ClusterState {
         let reason = text::shorten(reason, REASON_BYTES_MAX);
         step.failure = Some(reason.clone());
         let (group, rollout) = (step.group.clone(), step.rollout);
-        let active = self.groups.get_mut(&group).and_then(|group| group.active_mut());
-        let failed =
+        let active = self.groups.get_mut(&group).and_then(|group| group.active_rollout_mut());
+        let failed_rollout =
             active.filter(|candidate| candidate.id == rollout && candidate.release == release);
-        if let Some(active) = failed {
-            active.failed.insert(by, reason);
+        if let Some(active) = failed_rollout {
+            active.failed_members.insert(by, reason);
         }
         Ok(vec![ClusterEvent::PermitChanged(id, by), ClusterEvent::RolloutChanged(rollout)])
     }
@@ -280,7 +286,7 @@ impl ClusterState {
             let reason = "its server was fenced by a person".to_owned();
             events.extend(self.end_task(&permit, &TaskOutcome::Unknown { reason }));
         }
-        self.closed_unproven = self.applied;
+        self.unproven_close_index = self.applied_index;
         self.permits.remove(&id);
         Ok(events)
     }
@@ -290,11 +296,11 @@ impl ClusterState {
         if !mutant::active(Mutant::PermitExpires) {
             return Vec::new();
         }
-        let old = |id: &PermitId| id.granted_at.0 + MUTANT_EXPIRY_ENTRIES <= index.0;
-        let expired = self.permits.values().filter(|permit| old(&permit.id));
+        let is_expired = |id: &PermitId| id.granted_at.0 + MUTANT_EXPIRY_ENTRIES <= index.0;
+        let expired = self.permits.values().filter(|permit| is_expired(&permit.id));
         let expired =
             expired.map(|permit| ClusterEvent::PermitChanged(permit.id, permit.node)).collect();
-        self.permits.retain(|id, _| !old(id));
+        self.permits.retain(|id, _| !is_expired(id));
         expired
     }
 }
@@ -305,22 +311,23 @@ fn is_valid_proof(permit: &Permit, incarnation: Incarnation, proof: &CloseProof)
         (
             CloseProof::Ready { release, rollout, .. }
             | CloseProof::Prepared { release, rollout, .. },
-            PermitPhase::Begun { incarnation: begun, .. },
+            PermitPhase::Begun { incarnation: begun_in, .. },
             PermitPurpose::Rollout(step),
         ) => {
-            let is_enough = step.prepares || matches!(proof, CloseProof::Ready { .. });
-            is_enough
+            let is_sufficient_proof =
+                step.only_prepares || matches!(proof, CloseProof::Ready { .. });
+            is_sufficient_proof
                 && (*rollout, *release) == (step.rollout, step.release)
-                && begun == incarnation
+                && begun_in == incarnation
         }
         (
             CloseProof::Left(()),
-            PermitPhase::Begun { incarnation: begun, .. },
+            PermitPhase::Begun { incarnation: begun_in, .. },
             PermitPurpose::Rollout(_),
-        ) => begun == incarnation,
+        ) => begun_in == incarnation,
         // With another nonce, the holder has begun again since, and may have stopped its service.
         (
-            CloseProof::Serves { begun, .. },
+            CloseProof::Serves { begin_nonce: begun, .. },
             PermitPhase::Begun { nonce, .. },
             PermitPurpose::Rollout(_),
         ) => *begun == nonce,
@@ -331,7 +338,7 @@ fn is_valid_proof(permit: &Permit, incarnation: Incarnation, proof: &CloseProof)
         (CloseProof::LeftUnready, _, PermitPurpose::Maintenance(maintenance)) => {
             match maintenance.state {
                 WorkState::Returned => true,
-                WorkState::Succeeded => !maintenance.ill_in.is_empty(),
+                WorkState::Succeeded => !maintenance.unhealthy_in.is_empty(),
                 WorkState::Open | WorkState::Failed { .. } => false,
             }
         }
@@ -339,9 +346,9 @@ fn is_valid_proof(permit: &Permit, incarnation: Incarnation, proof: &CloseProof)
         // An earlier incarnation may have started the task.
         (
             CloseProof::NeverBegan,
-            PermitPhase::Begun { incarnation: begun, .. },
+            PermitPhase::Begun { incarnation: begun_in, .. },
             PermitPurpose::Task(_),
-        ) => begun == incarnation,
+        ) => begun_in == incarnation,
         // The holder has changed nothing, even if the log has its `Begin`, which may have reached
         // it too late.
         (CloseProof::NeverBegan, ..) => true,

@@ -30,9 +30,10 @@ pub struct Policy {
     pub stages: Vec<u8>,
     /// Time for which all updated members must stay healthy after each stage except the last.
     pub soak: Duration,
-    /// Time for which blue keeps running after a switch to green.
-    pub keep: Duration,
-    /// Gates that the release must pass after each stage except the last.
+    /// Time for which the old (blue) instances keep running after a blue-green switch.
+    #[serde(rename = "keep")]
+    pub keep_blue: Duration,
+    /// Gates (checks) that the release must pass after each stage except the last.
     pub gates: Vec<GateName>,
     /// Reaction to a failed node or gate.
     pub on_failure: OnFailure,
@@ -49,12 +50,12 @@ pub struct Policy {
     pub error_guard_off: bool,
     /// How long a rollout stays open after its last server is updated. If the release fails in that
     /// time, it is rolled back automatically.
-    #[serde(with = "Field::<4>")]
-    pub watch: Duration,
+    #[serde(rename = "watch", with = "Field::<4>")]
+    pub watch_period: Duration,
     /// How long a server without traffic may be unreachable before it is marked absent.
     #[serde(with = "Field::<4>")]
     pub absent_after: AbsentAfter,
-    /// How permits take the servers' zones into account.
+    /// How the servers' zones affect which of them may be out of service together.
     #[serde(with = "Field::<5>")]
     pub zones: ZonePolicy,
 }
@@ -94,14 +95,14 @@ impl Default for Policy {
             strategy: RolloutStrategy::default(),
             stages: vec![100],
             soak: Duration::ZERO,
-            keep: Duration::from_secs(15 * 60),
+            keep_blue: Duration::from_secs(15 * 60),
             gates: Vec::new(),
             on_failure: OnFailure::Rollback,
             freeze: Vec::new(),
             time_zone: TimeZone::default(),
             jobs_off: false,
             error_guard_off: false,
-            watch: Duration::ZERO,
+            watch_period: Duration::ZERO,
             absent_after: AbsentAfter::default(),
             zones: ZonePolicy::default(),
         }
@@ -174,32 +175,32 @@ pub struct PolicyChange {
 }
 
 impl PolicyChange {
-    /// Returns the policy that results from these changes to `before`.
-    pub fn applied_to(&self, before: &Policy) -> Policy {
-        let cap = before.max_unavailable;
+    /// Returns the policy that results from these changes to `old_policy`.
+    pub fn applied_to(&self, old_policy: &Policy) -> Policy {
+        let cap = old_policy.max_unavailable;
         Policy {
             max_unavailable: Cap {
                 allow_half: self.allow_half.unwrap_or(cap.allow_half),
                 allow_downtime: self.allow_downtime.unwrap_or(cap.allow_downtime),
                 ..self.max_unavailable.unwrap_or(cap)
             },
-            min_healthy: self.min_healthy.unwrap_or(before.min_healthy),
-            allow_unproven: self.allow_unproven.unwrap_or(before.allow_unproven),
-            strategy: self.strategy.unwrap_or(before.strategy),
-            stages: self.stages.clone().unwrap_or_else(|| before.stages.clone()),
-            soak: self.soak.unwrap_or(before.soak),
-            keep: self.keep.unwrap_or(before.keep),
-            gates: self.gates.clone().unwrap_or_else(|| before.gates.clone()),
-            on_failure: self.on_failure.unwrap_or(before.on_failure),
-            freeze: self.freeze.clone().unwrap_or_else(|| before.freeze.clone()),
-            time_zone: self.time_zone.clone().unwrap_or_else(|| before.time_zone.clone()),
-            jobs_off: self.jobs.map_or(before.jobs_off, |on| !on),
-            error_guard_off: self.error_guard.map_or(before.error_guard_off, |on| !on),
-            watch: self.watch_ms.map_or(before.watch, Duration::from_millis),
+            min_healthy: self.min_healthy.unwrap_or(old_policy.min_healthy),
+            allow_unproven: self.allow_unproven.unwrap_or(old_policy.allow_unproven),
+            strategy: self.strategy.unwrap_or(old_policy.strategy),
+            stages: self.stages.clone().unwrap_or_else(|| old_policy.stages.clone()),
+            soak: self.soak.unwrap_or(old_policy.soak),
+            keep_blue: self.keep.unwrap_or(old_policy.keep_blue),
+            gates: self.gates.clone().unwrap_or_else(|| old_policy.gates.clone()),
+            on_failure: self.on_failure.unwrap_or(old_policy.on_failure),
+            freeze: self.freeze.clone().unwrap_or_else(|| old_policy.freeze.clone()),
+            time_zone: self.time_zone.clone().unwrap_or_else(|| old_policy.time_zone.clone()),
+            jobs_off: self.jobs.map_or(old_policy.jobs_off, |on| !on),
+            error_guard_off: self.error_guard.map_or(old_policy.error_guard_off, |on| !on),
+            watch_period: self.watch_ms.map_or(old_policy.watch_period, Duration::from_millis),
             absent_after: self
                 .absent_after_ms
-                .map_or(before.absent_after, AbsentAfter::from_millis),
-            zones: self.zones.unwrap_or(before.zones),
+                .map_or(old_policy.absent_after, AbsentAfter::from_millis),
+            zones: self.zones.unwrap_or(old_policy.zones),
         }
     }
 }

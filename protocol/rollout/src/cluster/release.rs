@@ -33,10 +33,10 @@ pub struct RegisteredRelease {
 impl ClusterState {
     /// Returns the release of `service` with this version.
     pub fn find_release(&self, service: &ServiceName, version: &Version) -> Option<ReleaseId> {
-        let same = |release: &&RegisteredRelease| {
+        let has_version = |release: &&RegisteredRelease| {
             release.header.service == *service && release.header.version == *version
         };
-        self.releases.values().find(same).map(|release| release.signed.id())
+        self.releases.values().find(has_version).map(|release| release.signed.id())
     }
 
     pub(super) fn register(
@@ -48,7 +48,8 @@ impl ClusterState {
         let id = signed.id();
         // A second signature replaces the first only if the first key may not publish the release
         // anymore.
-        if self.releases.get(&id).is_some_and(|known| self.check_publisher(known).is_ok()) {
+        if self.releases.get(&id).is_some_and(|registered| self.check_publisher(registered).is_ok())
+        {
             return Ok(Vec::new());
         }
         let (mesh, _) = self.mesh.as_ref().ok_or(CommandRejection::NotMember)?;
@@ -58,8 +59,8 @@ impl ClusterState {
             trusted.map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
         let key = publisher.key;
         self.credentials.add(publisher);
-        if let Some(known) = self.releases.get_mut(&id) {
-            (known.signed, known.publisher) = (signed.clone(), key);
+        if let Some(registered) = self.releases.get_mut(&id) {
+            (registered.signed, registered.publisher) = (signed.clone(), key);
             return Ok(Vec::new());
         }
         if self.find_release(&header.service, &header.version).is_some() {
@@ -75,7 +76,7 @@ impl ClusterState {
             registered_at: index,
             is_inherited: false,
         };
-        self.abandoned.retain(|gone| *gone != id);
+        self.abandoned_releases.retain(|abandoned_id| *abandoned_id != id);
         self.releases.insert(id, release);
         Ok(vec![ClusterEvent::ReleaseRegistered])
     }
@@ -85,19 +86,23 @@ impl ClusterState {
     /// # Errors
     /// The key was revoked, or its rights were reduced.
     pub fn check_publisher(&self, release: &RegisteredRelease) -> Result<(), ReleaseError> {
-        let known = self.credentials.get(release.publisher);
-        known.map_or(Ok(()), |known| release::check(known, &release.header.service))
+        let credential = self.credentials.get(release.publisher);
+        credential.map_or(Ok(()), |credential| {
+            release::check_publisher(credential, &release.header.service)
+        })
     }
 
     /// Deletes the oldest unused release of `service` if the limit is reached, to make room for one
     /// more.
     fn evict_oldest_if_full(&mut self, service: &ServiceName) -> Result<(), CommandRejection> {
-        let of_service = || self.releases.iter().filter(|(_, it)| it.header.service == *service);
-        if of_service().count() < RELEASES_PER_SERVICE {
+        let service_releases =
+            || self.releases.iter().filter(|(_, it)| it.header.service == *service);
+        if service_releases().count() < RELEASES_PER_SERVICE {
             return Ok(());
         }
-        let unused = of_service().filter(|(id, _)| !self.is_used(**id));
-        let oldest = unused.min_by_key(|(_, release)| release.registered_at).map(|(id, _)| *id);
+        let unused_releases = service_releases().filter(|(id, _)| !self.is_used(**id));
+        let oldest =
+            unused_releases.min_by_key(|(_, release)| release.registered_at).map(|(id, _)| *id);
         let oldest = oldest.ok_or_else(|| {
             CommandRejection::Limit(format!("{service} has {RELEASES_PER_SERVICE} releases in use"))
         })?;
@@ -109,20 +114,20 @@ impl ClusterState {
     }
 
     pub(super) fn is_used(&self, release: ReleaseId) -> bool {
-        let by_group = self.groups.values().any(|group| {
+        let is_used_by_group = self.groups.values().any(|group| {
             let is_needed =
                 |rollout: &Rollout| rollout.release == release || rollout.previous == Some(release);
             group.stable == Some(release)
-                || group.followed == Some(release)
-                || group.active().is_some_and(is_needed)
+                || group.last_followed_release == Some(release)
+                || group.active_rollout().is_some_and(is_needed)
                 || group.members.values().any(|member| member.running == Some(release))
         });
-        let of_permit = |permit: &Permit| {
+        let release_of_permit = |permit: &Permit| {
             let step = permit.step().map(|step| step.release);
             step.or_else(|| permit.task().map(|task| task.release))
         };
-        by_group
+        is_used_by_group
             || self.open_runs().any(|(_, run)| run.release == release)
-            || self.permits.values().any(|permit| of_permit(permit) == Some(release))
+            || self.permits.values().any(|permit| release_of_permit(permit) == Some(release))
     }
 }

@@ -1,6 +1,7 @@
 //! The rules of a rollback to a release that has served before (rule Way back of `docs/safety.md`).
 //!
-//! Users may be suffering while it runs, so servers that are already down do not hold it up.
+//! Users may be suffering while it runs, so servers that are already down do not hold it up. Each
+//! server that restarts holds a permit, and the group's cap limits the number of open permits.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -54,43 +55,48 @@ pub struct RollbackRule<'a> {
 }
 
 impl RollbackRule<'_> {
-    /// Returns whether `node` may restart in addition to the holders in `disrupted`. `out` holds
-    /// these and all unavailable members.
+    /// Returns whether `node` may restart in addition to the holders in `disrupted`.
+    /// `out_of_service` holds these and all unavailable members.
     pub fn admits(
         self,
         disrupted: &BTreeSet<NodeId>,
-        out: &BTreeSet<NodeId>,
+        out_of_service: &BTreeSet<NodeId>,
         node: NodeId,
     ) -> bool {
-        if has_room(self.limit.min(self.usual_limit), out, node) {
+        if has_room(self.limit.min(self.usual_limit), out_of_service, node) {
             return true;
         }
-        let members = self.group.counted().count().max(1);
-        let living = members.saturating_sub(out.len().saturating_sub(disrupted.len()));
-        let scaled = u32::try_from(self.limit as usize * living / members).unwrap_or(0).max(1);
-        has_room(self.limits.max_unavailable.unwrap_or(scaled), disrupted, node)
-            && !self.is_indispensable(out, node)
+        // Servers that are down without a permit do not use up the limit. Instead, the limit
+        // shrinks in proportion to them.
+        let member_count = self.group.counted_members().count().max(1);
+        let living_count =
+            member_count.saturating_sub(out_of_service.len().saturating_sub(disrupted.len()));
+        let scaled_limit =
+            u32::try_from(self.limit as usize * living_count / member_count).unwrap_or(0).max(1);
+        has_room(self.limits.max_unavailable.unwrap_or(scaled_limit), disrupted, node)
+            && !self.is_indispensable(out_of_service, node)
             && !mutant::active(Mutant::RollbackWaitsForDead)
     }
 
     /// Returns whether `node` must keep running: no other server is proven to serve, and users are
     /// better off with it than without it.
-    pub fn is_indispensable(self, out: &BTreeSet<NodeId>, node: NodeId) -> bool {
+    pub fn is_indispensable(self, out_of_service: &BTreeSet<NodeId>, node: NodeId) -> bool {
         let group = self.group;
         let is_release_failing = group.health.alarms.contains_key(&AlarmKind::ErrorRise)
             || group
-                .active()
-                .filter(|it| !it.skips_guard) // a person has overruled the guard
-                .and_then(|it| it.findings.errors)
+                .active_rollout()
+                .filter(|it| !it.skips_error_guard) // a person has overruled the guard
+                .and_then(|it| it.observations.error_record)
                 .is_some_and(|it| it.result == GuardResult::Failed);
-        let is_seamless =
+        let can_run_side_by_side =
             group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
-        let is_allowed = self.limits.allow_downtime || group.policy.max_unavailable.allow_downtime;
+        let is_downtime_allowed =
+            self.limits.allow_downtime || group.policy.max_unavailable.allow_downtime;
         !(is_release_failing
-            || is_seamless
-            || is_allowed
+            || can_run_side_by_side
+            || is_downtime_allowed
             || mutant::active(Mutant::LastServerTaken))
-            && group.counted().all(|other| other == node || out.contains(&other))
+            && group.counted_members().all(|other| other == node || out_of_service.contains(&other))
     }
 }
 
@@ -98,9 +104,9 @@ impl Group {
     /// Returns whether the active rollout leads to a release that the group has completed before,
     /// and is not a restart.
     pub fn is_rolling_back(&self) -> bool {
-        self.active().is_some_and(|rollout| {
+        self.active_rollout().is_some_and(|rollout| {
             rollout.is_rolling_back()
-                || (!rollout.restart && self.completed.contains(&rollout.release))
+                || (!rollout.is_restart && self.completed.contains(&rollout.release))
         })
     }
 
@@ -122,7 +128,7 @@ impl ClusterState {
 
     /// Returns the rule for the group's permits, if it is rolling back.
     pub fn rollback_rule<'a>(&self, group: &'a Group) -> Option<RollbackRule<'a>> {
-        let limits = group.active().filter(|_| self.uses_rollback_rule(group))?.limits;
+        let limits = group.active_rollout().filter(|_| self.uses_rollback_rule(group))?.limits;
         // The cap may have become impossible, as a percentage of fewer servers. That must not keep
         // the group on a bad release.
         Some(RollbackRule {
@@ -135,8 +141,12 @@ impl ClusterState {
 
     /// Returns how long a service of the group must be ready now before it counts as available.
     pub fn min_healthy(&self, group: &Group) -> Duration {
-        let usual = group.policy.min_healthy;
-        if self.uses_rollback_rule(group) { usual.min(ROLLBACK_MIN_HEALTHY) } else { usual }
+        let configured_time = group.policy.min_healthy;
+        if self.uses_rollback_rule(group) {
+            configured_time.min(ROLLBACK_MIN_HEALTHY)
+        } else {
+            configured_time
+        }
     }
 
     pub(super) fn set_rollback_limits(
@@ -148,8 +158,8 @@ impl ClusterState {
             return Err(CapError::Zero.into());
         }
         let group = self.group_mut(name)?;
-        let goes_back = group.is_rolling_back();
-        let rollout = group.active_mut().filter(|it| it.id == *id && goes_back);
+        let is_rolling_back = group.is_rolling_back();
+        let rollout = group.active_rollout_mut().filter(|it| it.id == *id && is_rolling_back);
         let rollout = rollout
             .ok_or_else(|| CommandRejection::InvalidState(format!("{name} is not going back")))?;
         rollout.limits.max_unavailable = limits.max_unavailable.or(rollout.limits.max_unavailable);

@@ -1,5 +1,9 @@
 //! The state of a rollout, which installs one release on the servers of one group.
 //!
+//! A server needs a permit to go out of service, and is then its holder. The error guard stops a
+//! rollout whose release makes clearly more requests fail. `Field::<N>` marks a field that exists
+//! from level N on, where the level is the version of the mesh's formats and rules.
+//!
 //! See [`rollout_lifecycle`](super::rollout_lifecycle) for its transitions.
 
 use std::collections::BTreeMap;
@@ -50,10 +54,12 @@ pub struct Rollout {
     /// Whether an admin has promoted the rollout to the next stage.
     pub promoted: bool,
     /// Members that failed on `release`, with their errors.
-    pub failed: BTreeMap<NodeId, String>,
+    #[serde(rename = "failed")]
+    pub failed_members: BTreeMap<NodeId, String>,
     /// Number of times that an admin has resumed the rollout. Each time, members that have given up
     /// try again.
-    pub resumed: u32,
+    #[serde(rename = "resumed")]
+    pub resume_count: u32,
     /// Admin who requested the rollout.
     pub person: String,
     /// Node and request number that created the rollout. A repeated request finds the rollout by
@@ -64,20 +70,22 @@ pub struct Rollout {
     /// End, by the leader's wall clock.
     pub ended_at: Option<UnixTime>,
     /// Whether the rollout restarts services on the release that they already run.
-    pub restart: bool,
+    #[serde(rename = "restart")]
+    pub is_restart: bool,
     /// Whether the rollout ignores freeze windows.
-    pub urgent: bool,
+    #[serde(rename = "urgent")]
+    pub is_urgent: bool,
     /// Tasks of the release, in order.
     pub tasks: Vec<RolloutTask>,
     /// Whether the error guard leaves this rollout alone.
-    #[serde(with = "Field::<4>")]
-    pub skips_guard: bool,
+    #[serde(rename = "skips_guard", with = "Field::<4>")]
+    pub skips_error_guard: bool,
     /// Entry at which the rollout was last resumed.
     #[serde(with = "Field::<4>")]
     pub resumed_at: LogIndex,
     /// What the leader has observed during the rollout.
-    #[serde(with = "Field::<4>")]
-    pub findings: RolloutObservations,
+    #[serde(rename = "findings", with = "Field::<4>")]
+    pub observations: RolloutObservations,
     /// Limits that an admin has set for the rollback. From level 6 on, the consent to downtime
     /// applies in both directions.
     #[serde(with = "Field::<4>")]
@@ -87,14 +95,14 @@ pub struct Rollout {
     pub replaced_by: Option<ReleaseId>,
     /// Whether the leader has started the rollout to catch up stale servers. Any deployment or
     /// rollback replaces it.
-    #[serde(with = "Field::<4>")]
-    pub catches_up: bool,
+    #[serde(rename = "catches_up", with = "Field::<4>")]
+    pub is_catch_up: bool,
     /// New settings that the rollout brings.
     #[serde(with = "Field::<4>")]
     pub settings: Option<SettingsTransition>,
     /// Only member that a restart is for.
-    #[serde(with = "Field::<6>")]
-    pub only: Option<NodeId>,
+    #[serde(rename = "only", with = "Field::<6>")]
+    pub only_node: Option<NodeId>,
     /// Key that started the deployment.
     #[serde(with = "Field::<6>")]
     pub owner: Option<KeyId>,
@@ -103,11 +111,11 @@ pub struct Rollout {
     pub approved: bool,
     /// Kind of the last reason to pause or block. `None` below level 6, where it is derived from
     /// the reason's text.
-    #[serde(with = "Field::<6>")]
-    pub last_hold: Option<HoldReason>,
+    #[serde(rename = "last_hold", with = "Field::<6>")]
+    pub last_hold_reason: Option<HoldReason>,
     /// Number of times that a server has returned to the previous release for a comparison.
-    #[serde(with = "Field::<6>")]
-    pub controls: u8,
+    #[serde(rename = "controls", with = "Field::<6>")]
+    pub comparison_count: u8,
 }
 
 /// State of a rollout.
@@ -120,16 +128,19 @@ pub enum RolloutPhase {
         /// The blocker, and how to remove it.
         reason: String,
         /// Reason of the rollback, if the rollout is rolling back.
-        back: Option<String>,
+        #[serde(rename = "back")]
+        rollback_reason: Option<String>,
     },
     /// The rollout waits for an admin.
     Paused {
         /// Reason of the pause, and what to do.
         reason: String,
         /// Reason of the rollback, if the rollout was rolling back.
-        back: Option<String>,
+        #[serde(rename = "back")]
+        rollback_reason: Option<String>,
         /// Whether an admin requested the pause. Nothing is wrong in that case.
-        ordered: bool,
+        #[serde(rename = "ordered")]
+        is_manual: bool,
     },
     /// Permits for `previous` are granted.
     RollingBack {
@@ -148,10 +159,10 @@ pub enum RolloutPhase {
 }
 
 impl RolloutPhase {
-    /// Returns the phase of a running rollout: rolling back if `back` gives a reason, forward
-    /// otherwise.
-    pub fn running(back: Option<String>) -> Self {
-        back.map_or(Self::Forward, |reason| Self::RollingBack { reason })
+    /// Returns the phase of a running rollout: rolling back if `rollback_reason` gives a reason,
+    /// forward otherwise.
+    pub fn running(rollback_reason: Option<String>) -> Self {
+        rollback_reason.map_or(Self::Forward, |reason| Self::RollingBack { reason })
     }
 
     /// Returns whether the rollout has ended.
@@ -173,7 +184,8 @@ impl Rollout {
             RolloutPhase::RollingBack { reason } | RolloutPhase::RolledBack { reason } => {
                 Some(reason)
             }
-            RolloutPhase::Paused { back, .. } | RolloutPhase::Blocked { back, .. } => back.as_ref(),
+            RolloutPhase::Paused { rollback_reason: back, .. }
+            | RolloutPhase::Blocked { rollback_reason: back, .. } => back.as_ref(),
             _ => None,
         }
     }
@@ -188,9 +200,10 @@ impl Rollout {
         !self.phase.is_over() && !matches!(self.phase, RolloutPhase::Paused { .. })
     }
 
-    /// Returns whether the soak is over and the gates have passed, and only an approval is missing.
+    /// Returns whether the stage has passed its soak (waiting time) and its gates (checks), and
+    /// only an approval is missing.
     pub fn awaits_approval(&self) -> bool {
-        matches!(&self.phase, RolloutPhase::Paused { ordered: false, back: None, .. })
+        matches!(&self.phase, RolloutPhase::Paused { is_manual: false, rollback_reason: None, .. })
             && self.hold_reason() == Some(HoldReason::Approval)
     }
 
@@ -201,14 +214,15 @@ impl Rollout {
         else {
             return None;
         };
-        Some(self.last_hold.unwrap_or_else(|| legacy_text::parse_hold_reason(reason)))
+        Some(self.last_hold_reason.unwrap_or_else(|| legacy_text::parse_hold_reason(reason)))
     }
 
     pub(super) fn pause(&mut self, reason: &str, is_manual: bool) {
-        let (reason, back) = (reason.to_owned(), self.rollback_reason().cloned());
-        self.phase = RolloutPhase::Paused { reason, back, ordered: is_manual };
+        let (reason, rollback_reason) = (reason.to_owned(), self.rollback_reason().cloned());
+        self.phase = RolloutPhase::Paused { reason, rollback_reason, is_manual };
         self.approved = false;
-        self.last_hold = self.last_hold.and(Some(HoldReason::Other));
+        // `None` stays `None`, because the field is not used below level 6.
+        self.last_hold_reason = self.last_hold_reason.and(Some(HoldReason::Other));
     }
 
     /// Returns the release that the members run at the end, if the rollout keeps its direction.

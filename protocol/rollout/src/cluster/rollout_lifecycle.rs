@@ -1,5 +1,9 @@
 //! The life cycle of a rollout: creating it, applying the coordinator's verdicts and the admins'
 //! actions, and ending it.
+//!
+//! A permit allows one server, its holder, to go out of service, and the cap limits how many may be
+//! out at once. The level is the version of the mesh's formats and rules: checks of it keep older
+//! log entries under their old rules.
 
 use crate::cluster::ClusterState;
 use crate::cluster::command::{
@@ -26,9 +30,9 @@ use baton_release::trust::release::ReleaseError;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GroupRestartRequest<'a> {
     pub(super) group: &'a GroupName,
-    pub(super) expected: Generation,
+    pub(super) expected_generation: Generation,
     pub(super) person: &'a str,
-    pub(super) only: Option<NodeId>,
+    pub(super) only_node: Option<NodeId>,
 }
 
 impl ClusterState {
@@ -36,19 +40,19 @@ impl ClusterState {
         &mut self,
         index: LogIndex,
         verified: &VerifiedCommand,
-        new: &NewRollout,
+        new_rollout: &NewRollout,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let origin = (verified.by, verified.request);
-        let group = self.group(&new.group)?;
+        let origin = (verified.by, verified.request_number);
+        let group = self.group(&new_rollout.group)?;
         // A restart never replaces an active rollout: any server may request its own restart, and
         // that fixes nothing.
-        let conflicting = match verified.command {
+        let conflicting_rollout = match verified.command {
             ClusterCommand::CreateRollout(_) | ClusterCommand::Settings(_) => {
-                self.conflicting_rollout(group, Some(new.release))
+                self.conflicting_rollout(group, Some(new_rollout.release))
             }
-            _ => group.active(),
+            _ => group.active_rollout(),
         };
-        if let Some(active) = conflicting {
+        if let Some(active) = conflicting_rollout {
             // If the origin matches, the response to the first request was lost and the node is
             // retrying. It gets the same rollout.
             return if active.origin == origin {
@@ -57,64 +61,69 @@ impl ClusterState {
                 Err(active.conflict())
             };
         }
-        self.check_rollout(group, new, verified.at)?;
+        self.check_rollout(group, new_rollout, verified.at)?;
         let id = RolloutId(index);
-        let header = self.releases.get(&new.release).map(|it| &it.header);
-        let titles = header.map(|header| header.tasks.as_slice()).unwrap_or_default();
-        let tasks = group.tasks_for_rollout(new.release, titles);
+        let header = self.releases.get(&new_rollout.release).map(|it| &it.header);
+        let task_summaries = header.map(|header| header.tasks.as_slice()).unwrap_or_default();
+        let tasks = group.tasks_for_rollout(new_rollout.release, task_summaries);
         // Stages try a new release on a few servers first. They must not slow down a rollback.
-        let is_proven = group.stable.is_none() || group.completed.contains(&new.release);
+        let skips_stages = group.stable.is_none() || group.completed.contains(&new_rollout.release);
         let last_stage = group.policy.stages.len().saturating_sub(1);
-        let is_sixth_level = self.level >= Level::SIXTH;
+        let is_level_6_or_higher = self.level >= Level::SIXTH;
         let has_owner = self.level >= Level::SIXTH
             && matches!(verified.command, ClusterCommand::CreateRollout(_));
         let mut rollout = Rollout {
             id,
-            group: new.group.clone(),
-            release: new.release,
-            previous: group.stable.filter(|stable| *stable != new.release),
+            group: new_rollout.group.clone(),
+            release: new_rollout.release,
+            previous: group.stable.filter(|stable| *stable != new_rollout.release),
             phase: RolloutPhase::Forward,
-            stage: if is_proven { last_stage } else { 0 },
-            switch: group.first_switch_step(new.release),
+            stage: if skips_stages { last_stage } else { 0 },
+            switch: group.first_switch_step(new_rollout.release),
             promoted: false,
-            failed: std::collections::BTreeMap::new(),
-            resumed: 0,
-            person: new.person.clone(),
+            failed_members: std::collections::BTreeMap::new(),
+            resume_count: 0,
+            person: new_rollout.person.clone(),
             origin,
             created_at: verified.at,
             ended_at: None,
-            restart: false,
-            urgent: new.direction == RolloutDirection::Urgent,
+            is_restart: false,
+            is_urgent: new_rollout.direction == RolloutDirection::Urgent,
             tasks,
-            skips_guard: new.skips_guard,
+            skips_error_guard: new_rollout.skips_error_guard,
             resumed_at: LogIndex::default(),
-            findings: RolloutObservations::default(),
-            limits: RollbackLimits { max_unavailable: None, allow_downtime: new.allow_downtime },
+            observations: RolloutObservations::default(),
+            limits: RollbackLimits {
+                max_unavailable: None,
+                allow_downtime: new_rollout.allow_downtime,
+            },
             replaced_by: None,
-            catches_up: false,
+            is_catch_up: false,
             settings: None,
-            only: None,
+            only_node: None,
             owner: verified.operator.as_ref().filter(|_| has_owner).map(|operator| operator.key),
             approved: false,
-            controls: 0,
-            last_hold: is_sixth_level.then_some(HoldReason::Other),
+            comparison_count: 0,
+            last_hold_reason: is_level_6_or_higher.then_some(HoldReason::Other),
         };
         rollout.pause_for_task(None);
         // A restart must not undo a switch to another service whose first release is still to come.
         let is_restart = !matches!(verified.command, ClusterCommand::CreateRollout(_))
-            && group.stable == Some(new.release);
+            && group.stable == Some(new_rollout.release);
         let keeps_service = is_restart && self.level >= Level::FOURTH;
-        let unknown = || CommandRejection::Unknown(format!("group {}", new.group));
-        let group = self.groups.get_mut(&new.group).ok_or_else(unknown)?;
-        if new.direction == RolloutDirection::Once {
-            group.followed = Some(new.release);
+        let unknown_group_error =
+            || CommandRejection::Unknown(format!("group {}", new_rollout.group));
+        let group = self.groups.get_mut(&new_rollout.group).ok_or_else(unknown_group_error)?;
+        if new_rollout.direction == RolloutDirection::Once {
+            group.last_followed_release = Some(new_rollout.release);
         }
         if let Some(header) = header.filter(|_| !keeps_service) {
             group.set_service(&header.service, &self.releases);
         }
-        if let Some(failed) = group.active_mut() {
-            (failed.phase, failed.ended_at) = (RolloutPhase::Aborted, Some(verified.at));
-            failed.replaced_by = Some(new.release);
+        if let Some(replaced_rollout) = group.active_rollout_mut() {
+            (replaced_rollout.phase, replaced_rollout.ended_at) =
+                (RolloutPhase::Aborted, Some(verified.at));
+            replaced_rollout.replaced_by = Some(new_rollout.release);
         }
         group.clear_prepared();
         group.generation = group.generation.next();
@@ -125,7 +134,7 @@ impl ClusterState {
             group.rollouts.remove(group.least_needed_rollout());
         }
         let mut events = vec![ClusterEvent::RolloutChanged(id)];
-        events.extend(self.reassign_permits(&new.group));
+        events.extend(self.reassign_permits(&new_rollout.group));
         Ok(events)
     }
 
@@ -137,7 +146,12 @@ impl ClusterState {
         verified: &VerifiedCommand,
         request: &GroupRestartRequest<'_>,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let GroupRestartRequest { group: name, expected, person, only } = *request;
+        let GroupRestartRequest {
+            group: name,
+            expected_generation: expected,
+            person,
+            only_node: only,
+        } = *request;
         let group = self.group(name)?;
         // A server needs no operator key to restart itself, and must not be able to keep other
         // groups busy that way.
@@ -148,44 +162,44 @@ impl ClusterState {
             )));
         }
         // The new rollout would take over the open steps of other servers, which needs an operator.
-        let is_open = |permit: &Permit| permit.is_for_group(name) && permit.node != verified.by;
+        let is_other_servers_permit =
+            |permit: &Permit| permit.is_for_group(name) && permit.node != verified.by;
         if only == Some(verified.by)
-            && group.active().is_none()
-            && self.permits.values().any(is_open)
+            && group.active_rollout().is_none()
+            && self.permits.values().any(is_other_servers_permit)
         {
             let text =
                 format!("the last rollout of {name} has left a step open: deploy a release first");
             return Err(CommandRejection::InvalidState(text));
         }
-        let nothing =
+        let no_release_error =
             || CommandRejection::InvalidState(format!("{name} has no release in service yet"));
-        let release = group.stable.ok_or_else(nothing)?;
-        let is_new = group.active().is_none();
-        if is_new && group.runs_several_releases() {
+        let release = group.stable.ok_or_else(no_release_error)?;
+        let is_new_rollout = group.active_rollout().is_none();
+        if is_new_rollout && group.runs_several_releases() {
             let text =
                 format!("{name} runs more than one release: deploy one of them everywhere first");
             return Err(CommandRejection::InvalidState(text));
         }
         let (group, person) = (name.clone(), person.to_owned());
-        let new = NewRollout {
+        let new_rollout = NewRollout {
             group,
             release,
-            expected,
+            expected_generation: expected,
             direction: RolloutDirection::Back,
             person,
-            skips_guard: false,
+            skips_error_guard: false,
             allow_downtime: false,
         };
-        let events = self.create_rollout(index, verified, &new)?;
-        let recorded = only.filter(|_| self.level >= Level::SIXTH);
+        let events = self.create_rollout(index, verified, &new_rollout)?;
+        let recorded_only_node = only.filter(|_| self.level >= Level::SIXTH);
         let group = self.group_mut(name)?;
-        if let Some(rollout) = group.active_mut().filter(|_| is_new) {
-            (rollout.restart, rollout.only) = (true, recorded);
+        if let Some(rollout) = group.active_rollout_mut().filter(|_| is_new_rollout) {
+            (rollout.is_restart, rollout.only_node) = (true, recorded_only_node);
             let members = group.members_mut().iter_mut();
             members
                 .filter(|(node, member)| {
-                    member.standing == MemberState::Counted
-                        && only.is_none_or(|only| only == **node)
+                    member.state == MemberState::Counted && only.is_none_or(|only| only == **node)
                 })
                 .for_each(|(_, it)| it.running = None);
         }
@@ -196,7 +210,7 @@ impl ClusterState {
     /// serves it.
     pub fn assets_to_share(&self, rollout: &Rollout) -> Option<ReleaseId> {
         let has_assets = self.releases.get(&rollout.release)?.header.has_assets;
-        (has_assets && !rollout.restart && !rollout.is_rolling_back()).then_some(rollout.release)
+        (has_assets && !rollout.is_restart && !rollout.is_rolling_back()).then_some(rollout.release)
     }
 
     /// Returns whether `permit` belongs to a rollout that restarts services on the release that
@@ -217,23 +231,26 @@ impl ClusterState {
     /// under the cap that the task needs.
     pub(super) fn reassign_permits(&mut self, name: &GroupName) -> Vec<ClusterEvent> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
-        let Some(active) = group.active() else { return Vec::new() };
-        let (id, waits) = (active.id, active.awaits_first_task() || active.is_preparing());
-        let target = if waits { group.stable } else { active.target() };
+        let Some(active) = group.active_rollout() else { return Vec::new() };
+        let (id, is_waiting) = (active.id, active.awaits_first_task() || active.is_preparing());
+        let target = if is_waiting { group.stable } else { active.target() };
         let Some(release) = target else { return Vec::new() };
         let members = &self.members;
-        let left =
-            self.permits.values_mut().filter(|it| it.is_for_group(name) && !it.belongs_to(id));
-        let left = left.filter(|permit| members.contains_key(&permit.node));
-        let taken = left.filter_map(|permit| {
-            let step = permit.step_mut().filter(|step| !waits || step.release != release)?;
-            (step.release, step.failure, step.prepares) = (release, None, false);
-            if !waits {
+        let leftover_permits = self
+            .permits
+            .values_mut()
+            .filter(|permit| permit.is_for_group(name) && !permit.belongs_to(id));
+        let permits_of_members =
+            leftover_permits.filter(|permit| members.contains_key(&permit.node));
+        let events = permits_of_members.filter_map(|permit| {
+            let step = permit.step_mut().filter(|step| !is_waiting || step.release != release)?;
+            (step.release, step.failure, step.only_prepares) = (release, None, false);
+            if !is_waiting {
                 step.rollout = id;
             }
             Some(ClusterEvent::PermitChanged(permit.id, permit.node))
         });
-        taken.collect()
+        events.collect()
     }
 
     /// Checks whether this rollout could be created now, assuming that no other rollout conflicts
@@ -241,64 +258,67 @@ impl ClusterState {
     pub fn check_rollout(
         &self,
         group: &Group,
-        new: &NewRollout,
+        new_rollout: &NewRollout,
         now: UnixTime,
     ) -> Result<(), CommandRejection> {
-        if group.generation != new.expected {
+        if group.generation != new_rollout.expected_generation {
             return Err(CommandRejection::Stale(group.generation));
         }
-        let release = self.releases.get(&new.release);
-        let release =
-            release.ok_or_else(|| CommandRejection::Unknown(format!("release {}", new.release)))?;
+        let release = self.releases.get(&new_rollout.release);
+        let release = release
+            .ok_or_else(|| CommandRejection::Unknown(format!("release {}", new_rollout.release)))?;
         let header = &release.header;
-        self.check_service((&new.group, group), release)?;
-        self.check_cap(group, new)?;
+        self.check_service((&new_rollout.group, group), release)?;
+        self.check_cap(group, new_rollout)?;
         // The release that a group runs can be restarted and repaired even after its publisher's
         // key was revoked.
-        if group.stable != Some(new.release) {
-            let checked = self.check_publisher(release);
-            checked.map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
+        if group.stable != Some(new_rollout.release) {
+            let publisher_check = self.check_publisher(release);
+            publisher_check.map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
         }
-        let was_deployed = group.followed == Some(new.release)
-            || group.rollouts.iter().any(|rollout| rollout.release == new.release);
-        if was_deployed && new.direction == RolloutDirection::Once {
+        let was_deployed = group.last_followed_release == Some(new_rollout.release)
+            || group.rollouts.iter().any(|rollout| rollout.release == new_rollout.release);
+        if was_deployed && new_rollout.direction == RolloutDirection::Once {
             return Err(CommandRejection::AlreadyDeployed(header.version.clone()));
         }
-        let is_back = new.direction == RolloutDirection::Back || group.stable == Some(new.release);
-        if group.completed.contains(&new.release) && is_back {
+        let is_back = new_rollout.direction == RolloutDirection::Back
+            || group.stable == Some(new_rollout.release);
+        if group.completed.contains(&new_rollout.release) && is_back {
             return Ok(());
         }
         if header.expires.is_some_and(|expires| expires <= now) {
             return Err(CommandRejection::ReleaseExpired);
         }
-        if group.sequence.is_some_and(|last| header.sequence <= last) {
+        if group.sequence.is_some_and(|highest_sequence| header.sequence <= highest_sequence) {
             let has_failed = group.rollouts.iter().any(|rollout| {
-                rollout.release == new.release
+                rollout.release == new_rollout.release
                     && matches!(rollout.phase, RolloutPhase::RolledBack { .. })
             });
-            let (name, version) = (&new.group, &header.version);
+            let (name, version) = (&new_rollout.group, &header.version);
             // A group can only return to a release that it has had on all servers.
-            let advice = match group.completed.contains(&new.release) {
+            let advice = match group.completed.contains(&new_rollout.release) {
                 true => {
                     format!("to go back to it: baton rollout rollback -g {name} --to {version}")
                 }
                 false => "to deploy its files, make a new release of them with another version"
                     .to_owned(),
             };
-            let past = if has_failed { ", and was rolled back before" } else { "" };
+            let rollback_note = if has_failed { ", and was rolled back before" } else { "" };
             let text = format!(
-                "{} {version} is not newer than what {name} had{past}; {advice}",
+                "{} {version} is not newer than what {name} had{rollback_note}; {advice}",
                 header.service
             );
             return Err(CommandRejection::NotForward(text));
         }
-        if let Some(blocker) = self.blue_green_blocker(&new.group, group) {
+        if let Some(blocker) = self.blue_green_blocker(&new_rollout.group, group) {
             return Err(CommandRejection::Policy(blocker));
         }
-        let is_urgent =
-            new.direction == RolloutDirection::Urgent || mutant::active(Mutant::FreezeIgnored);
-        match group.freeze_for(new.release, now).filter(|_| !is_urgent) {
-            Some(window) => Err(CommandRejection::Frozen { group: new.group.clone(), window }),
+        let is_urgent = new_rollout.direction == RolloutDirection::Urgent
+            || mutant::active(Mutant::FreezeIgnored);
+        match group.freeze_for(new_rollout.release, now).filter(|_| !is_urgent) {
+            Some(window) => {
+                Err(CommandRejection::Frozen { group: new_rollout.group.clone(), window })
+            }
             None => Ok(()),
         }
     }
@@ -310,26 +330,26 @@ impl ClusterState {
         (name, group): (&GroupName, &Group),
         release: &RegisteredRelease,
     ) -> Result<(), CommandRejection> {
-        let other = &release.header.service;
-        match group.service.as_ref().filter(|service| *service != other) {
+        let release_service = &release.header.service;
+        match group.service.as_ref().filter(|service| *service != release_service) {
             Some(_) if group.completed.contains(&release.signed.id()) => Ok(()),
-            Some(service) => Err(self.wrong_service_error(name, service, other)),
+            Some(service) => Err(self.wrong_service_error(name, service, release_service)),
             None => Ok(()),
         }
     }
 
-    /// Returns the rejection for a release of the service `other` on a group that runs `service`.
+    /// Returns the rejection for a release of another service than the one that the group runs.
     pub fn wrong_service_error(
         &self,
         name: &GroupName,
         service: &ServiceName,
-        other: &ServiceName,
+        release_service: &ServiceName,
     ) -> CommandRejection {
         CommandRejection::NotForward(match self.level >= Level::FOURTH {
             true => format!(
-                "{name} runs another service than {other}: {service}. If {other} is to replace it: baton group set {name} --service {other}"
+                "{name} runs another service than {release_service}: {service}. If {release_service} is to replace it: baton group set {name} --service {release_service}"
             ),
-            false => format!("{name} runs another service than {other}"),
+            false => format!("{name} runs another service than {release_service}"),
         })
     }
 
@@ -341,7 +361,7 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let name = self.group_of_active(decision.rollout)?;
         let generation = self.group(&name)?.generation;
-        if generation != decision.expected {
+        if generation != decision.expected_generation {
             return Err(CommandRejection::Stale(generation));
         }
         let group = self.group(&name)?.clone();
@@ -361,29 +381,29 @@ impl ClusterState {
         name: &GroupName,
         decision: &Decision,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let rollout = self.active(name)?;
+        let rollout = self.active_rollout(name)?;
         // During a restart, a server that runs the release may still have to restart.
         if let Some(target) = rollout.target().filter(|_| !rollout.restarts_all()) {
-            for node in &decision.found_on_target {
+            for node in &decision.already_updated {
                 if self.permit_in(name, *node).is_none() {
                     self.set_running(name, *node, Some(target));
                 }
             }
         }
         let mut events = Vec::new();
-        if !decision.found_on_target.is_empty() {
+        if !decision.already_updated.is_empty() {
             events.push(ClusterEvent::GroupChanged(name.clone())); // the stage may be complete now
         }
-        self.active_mut(name)?.record_observations(&decision.findings);
+        self.active_rollout_mut(name)?.record_observations(&decision.observations);
         if let Some(verdict) = &decision.verdict {
             events.push(ClusterEvent::RolloutChanged(decision.rollout));
             events.extend(self.apply_verdict(name, verdict, now)?);
         }
-        if let Some(node) = decision.task {
+        if let Some(node) = decision.task_runner {
             events.extend(self.grant_task(index, name, node, decision)?);
         }
         if !decision.grants.is_empty() {
-            let rollout = self.active(name)?;
+            let rollout = self.active_rollout(name)?;
             let is_control = matches!(decision.verdict, Some(RolloutVerdict::Compare(_)));
             let target = if is_control { rollout.previous } else { rollout.target() };
             let target = target.filter(|_| rollout.may_start());
@@ -405,27 +425,27 @@ impl ClusterState {
             RolloutVerdict::Advance => self.advance(name, now)?,
             RolloutVerdict::Done => self.complete(name, now)?,
             RolloutVerdict::Block { reason, hold } => {
-                let rollout = self.active_mut(name)?;
+                let rollout = self.active_rollout_mut(name)?;
                 let (reason, back) = (reason.clone(), rollout.rollback_reason().cloned());
-                (rollout.phase, rollout.last_hold) =
-                    (RolloutPhase::Blocked { reason, back }, *hold);
+                (rollout.phase, rollout.last_hold_reason) =
+                    (RolloutPhase::Blocked { reason, rollback_reason: back }, *hold);
             }
             RolloutVerdict::Unblock => {
-                let rollout = self.active_mut(name)?;
+                let rollout = self.active_rollout_mut(name)?;
                 if matches!(rollout.phase, RolloutPhase::Blocked { .. }) {
                     rollout.phase = RolloutPhase::running(rollout.rollback_reason().cloned());
                 }
             }
             RolloutVerdict::Pause { reason, hold } => {
-                let rollout = self.active_mut(name)?;
+                let rollout = self.active_rollout_mut(name)?;
                 rollout.pause(reason, false);
-                rollout.last_hold = *hold;
+                rollout.last_hold_reason = *hold;
             }
             RolloutVerdict::Rollback { reason } => {
                 events.extend(self.start_rollback(name, reason)?)
             }
             RolloutVerdict::Retry(()) => {
-                let rollout = self.active_mut(name)?;
+                let rollout = self.active_rollout_mut(name)?;
                 begin_attempt(rollout);
                 let id = rollout.id;
                 events.extend(self.retry_failed_permits(name, id));
@@ -433,7 +453,7 @@ impl ClusterState {
             RolloutVerdict::Compare(node) => events.extend(self.begin_control(name, *node)?),
             RolloutVerdict::RolledBack => self.complete_rollback(name, now)?,
             RolloutVerdict::Switch { servers } => events.extend(self.switch(name, servers, now)?),
-            RolloutVerdict::CompleteSwitch => self.active_mut(name)?.complete_switch()?,
+            RolloutVerdict::CompleteSwitch => self.active_rollout_mut(name)?.complete_switch()?,
         }
         let group = self.group_mut(name)?;
         group.generation = group.generation.next();
@@ -442,10 +462,10 @@ impl ClusterState {
 
     /// Begins the next stage.
     fn advance(&mut self, name: &GroupName, now: UnixTime) -> Result<(), CommandRejection> {
-        let last = self.group(name)?.policy.stages.len().saturating_sub(1);
+        let last_stage = self.group(name)?.policy.stages.len().saturating_sub(1);
         if !self.pause_in_freeze(name, now)? {
-            let rollout = self.active_mut(name)?;
-            (rollout.stage, rollout.promoted) = ((rollout.stage + 1).min(last), false);
+            let rollout = self.active_rollout_mut(name)?;
+            (rollout.stage, rollout.promoted) = ((rollout.stage + 1).min(last_stage), false);
             rollout.approved = false;
         }
         Ok(())
@@ -458,8 +478,9 @@ impl ClusterState {
         name: &GroupName,
         now: UnixTime,
     ) -> Result<bool, CommandRejection> {
-        let (group, rollout) = (self.group(name)?, self.active(name)?);
-        let is_exempt = rollout.promoted || rollout.urgent || mutant::active(Mutant::StageInFreeze);
+        let (group, rollout) = (self.group(name)?, self.active_rollout(name)?);
+        let is_exempt =
+            rollout.promoted || rollout.is_urgent || mutant::active(Mutant::StageInFreeze);
         let Some(window) = group.freeze_for(rollout.release, now).filter(|_| !is_exempt) else {
             return Ok(false);
         };
@@ -467,7 +488,7 @@ impl ClusterState {
             "the freeze window {window} has begun. After its end: baton rollout resume -g {name}. To go on now: baton \
              rollout promote -g {name}"
         );
-        self.active_mut(name)?.pause(&reason, false);
+        self.active_rollout_mut(name)?.pause(&reason, false);
         Ok(true)
     }
 
@@ -478,7 +499,7 @@ impl ClusterState {
         name: &GroupName,
         reason: &str,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let rollout = self.active_mut(name)?;
+        let rollout = self.active_rollout_mut(name)?;
         if rollout.is_rolling_back() {
             return Err(CommandRejection::InvalidState(
                 "the rollout is on its way back already".to_owned(),
@@ -490,13 +511,13 @@ impl ClusterState {
         };
         rollout.phase = RolloutPhase::RollingBack { reason: reason.to_owned() };
         let id = rollout.id;
-        let of_rollout = self.permits.values_mut().filter(|permit| permit.belongs_to(id));
-        let retargeted = of_rollout.filter_map(|permit| {
+        let rollout_permits = self.permits.values_mut().filter(|permit| permit.belongs_to(id));
+        let retarget_events = rollout_permits.filter_map(|permit| {
             let step = permit.step_mut()?;
-            (step.release, step.failure, step.prepares) = (previous, None, false);
+            (step.release, step.failure, step.only_prepares) = (previous, None, false);
             Some(ClusterEvent::PermitChanged(permit.id, permit.node))
         });
-        let mut events: Vec<_> = retargeted.collect();
+        let mut events: Vec<_> = retarget_events.collect();
         self.group_mut(name)?.switch_back(previous);
         self.group_mut(name)?.revert_settings();
         events.extend(self.reassign_permits(name));
@@ -504,9 +525,9 @@ impl ClusterState {
     }
 
     fn complete(&mut self, name: &GroupName, now: UnixTime) -> Result<(), CommandRejection> {
-        let rollout = self.active(name)?;
+        let rollout = self.active_rollout(name)?;
         let (id, release, switches_files) =
-            (rollout.id, rollout.release, rollout.findings.switches_files);
+            (rollout.id, rollout.release, rollout.observations.can_switch_files);
         if rollout.tasks.iter().any(|task| task.outcome != Some(TaskOutcome::Succeeded)) {
             return Err(CommandRejection::InvalidState("not every task is done".to_owned()));
         }
@@ -518,7 +539,7 @@ impl ClusterState {
             header.filter(|header| self.level < Level::FOURTH || service == Some(&header.service));
         let (sequence, level) = (header.map(|it| it.sequence), self.level);
         let group = self.group_mut(name)?;
-        (group.stable, group.switches_files) = (Some(release), switches_files);
+        (group.stable, group.can_switch_files) = (Some(release), switches_files);
         group.completed.retain(|earlier| *earlier != release);
         group.completed.push(release);
         group.sequence = group.sequence.max(sequence);
@@ -531,7 +552,7 @@ impl ClusterState {
         name: &GroupName,
         now: UnixTime,
     ) -> Result<(), CommandRejection> {
-        let rollout = self.active(name)?;
+        let rollout = self.active_rollout(name)?;
         let Some(reason) = rollout.rollback_reason().cloned() else {
             return Err(CommandRejection::InvalidState(
                 "the rollout is not on its way back".to_owned(),
@@ -542,9 +563,9 @@ impl ClusterState {
             self.check_complete(name, id, previous)?;
         }
         // The rollout may have been a change of service.
-        let restored = previous.filter(|_| self.level >= Level::FOURTH);
-        let restored = restored.and_then(|it| self.releases.get(&it));
-        if let Some((group, release)) = self.groups.get_mut(name).zip(restored) {
+        let restored_id = previous.filter(|_| self.level >= Level::FOURTH);
+        let restored_release = restored_id.and_then(|it| self.releases.get(&it));
+        if let Some((group, release)) = self.groups.get_mut(name).zip(restored_release) {
             group.set_service(&release.header.service, &self.releases);
         }
         self.end(name, RolloutPhase::RolledBack { reason }, now)
@@ -556,7 +577,7 @@ impl ClusterState {
         phase: RolloutPhase,
         now: UnixTime,
     ) -> Result<(), CommandRejection> {
-        let rollout = self.active_mut(name)?;
+        let rollout = self.active_rollout_mut(name)?;
         rollout.phase = phase;
         rollout.ended_at = Some(now);
         Ok(())
@@ -568,12 +589,13 @@ impl ClusterState {
         rollout: RolloutId,
         release: ReleaseId,
     ) -> Result<(), CommandRejection> {
-        let (group, left) = (self.group(name)?, &self.active(name)?.findings.left_behind);
-        let open = self.awaited_permits(group, rollout).next().is_some();
-        let behind = self
+        let (group, unreachable_servers) =
+            (self.group(name)?, &self.active_rollout(name)?.observations.unreachable_servers);
+        let has_open_permits = self.awaited_permits(group, rollout).next().is_some();
+        let has_pending_members = self
             .pending_members(group, release)
-            .any(|node| !(self.uses_rollback_rule(group) && left.contains(&node)));
-        if open || behind {
+            .any(|node| !(self.uses_rollback_rule(group) && unreachable_servers.contains(&node)));
+        if has_open_permits || has_pending_members {
             return Err(CommandRejection::InvalidState("not every member is there yet".to_owned()));
         }
         Ok(())
@@ -598,9 +620,9 @@ impl ClusterState {
             rollout.previous.is_some()
                 && self.pending_members(group, rollout.release).next().is_none()
         };
-        !group.policy.watch.is_zero()
+        !group.policy.watch_period.is_zero()
             && !group.is_rolling_back()
-            && group.active().is_some_and(has_arrived)
+            && group.active_rollout().is_some_and(has_arrived)
     }
 
     /// Returns the counted members that hold a rollout permit or have not proved ready on
@@ -611,33 +633,37 @@ impl ClusterState {
         release: ReleaseId,
     ) -> impl Iterator<Item = NodeId> + 'a {
         let name = group.rollouts.last().map(|rollout| &rollout.group);
-        let moves = move |node| name.and_then(|name| self.permit_in(name, node)?.step()).is_some();
-        let arrived = move |node: NodeId, running: Option<ReleaseId>| {
-            running == Some(release) && !moves(node)
+        let has_rollout_permit =
+            move |node| name.and_then(|name| self.permit_in(name, node)?.step()).is_some();
+        let is_updated = move |node: NodeId, running: Option<ReleaseId>| {
+            running == Some(release) && !has_rollout_permit(node)
         };
-        let counted = group.members.iter().filter(|(_, it)| it.standing == MemberState::Counted);
-        counted.filter(move |(node, it)| !arrived(**node, it.running)).map(|(node, _)| *node)
+        let counted_members =
+            group.members.iter().filter(|(_, it)| it.state == MemberState::Counted);
+        counted_members
+            .filter(move |(node, it)| !is_updated(**node, it.running))
+            .map(|(node, _)| *node)
     }
 
     pub(super) fn apply_rollout_operation(
         &mut self,
         name: &GroupName,
         (id, stage): (RolloutId, usize),
-        action: &RolloutOperation,
+        operation: &RolloutOperation,
         now: UnixTime,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let group = self.group(name)?;
-        let revoked = self.check_active_publisher(group).err();
+        let publisher_error = self.check_active_publisher(group).err();
         let is_complete = self.is_stage_complete(group) || self.is_in_watch_period(group);
-        let is_fourth = self.level >= Level::FOURTH;
+        let is_level_4_or_higher = self.level >= Level::FOURTH;
         let has_failed = self.awaits_fix(group);
-        let rollout = self.active_mut(name)?;
+        let rollout = self.active_rollout_mut(name)?;
         if rollout.id != id {
             return Err(rollout.conflict());
         }
         let mut events =
             vec![ClusterEvent::RolloutChanged(id), ClusterEvent::GroupChanged(name.clone())];
-        let promotes = *action == RolloutOperation::Promote && rollout.stage == stage;
+        let promotes = *operation == RolloutOperation::Promote && rollout.stage == stage;
         if promotes && rollout.is_rolling_back() {
             let text = "the rollout goes back, and has no next stage";
             return Err(CommandRejection::InvalidState(text.to_owned()));
@@ -656,10 +682,14 @@ impl ClusterState {
             return Err(CommandRejection::InvalidState(text));
         }
         let is_paused = matches!(rollout.phase, RolloutPhase::Paused { .. });
-        let is_already_resumed =
-            is_fourth && !is_paused && rollout.is_rolling_back() && rollout.resumed > 0;
-        if (*action == RolloutOperation::Resume && !is_already_resumed) || (promotes && is_paused) {
-            if let Some(error) = revoked {
+        let is_already_resumed = is_level_4_or_higher
+            && !is_paused
+            && rollout.is_rolling_back()
+            && rollout.resume_count > 0;
+        if (*operation == RolloutOperation::Resume && !is_already_resumed)
+            || (promotes && is_paused)
+        {
+            if let Some(error) = publisher_error {
                 return Err(CommandRejection::Untrusted(error.to_string()));
             }
             resume(rollout)?;
@@ -668,8 +698,8 @@ impl ClusterState {
             }
             events.extend(self.retry_failed_permits(name, id));
         }
-        let rollout = self.active_mut(name)?;
-        match action {
+        let rollout = self.active_rollout_mut(name)?;
+        match operation {
             RolloutOperation::Pause => {
                 let reason =
                     format!("paused by a person; to continue: baton rollout resume -g {name}");
@@ -694,15 +724,15 @@ impl ClusterState {
     /// Pauses the rollouts of releases whose keys were revoked.
     pub(super) fn pause_revoked(&mut self) -> Vec<ClusterEvent> {
         let groups = self.groups.iter();
-        let revoked = groups.filter_map(|(name, group)| {
+        let publisher_errors = groups.filter_map(|(name, group)| {
             self.check_active_publisher(group).err().map(|error| (name.clone(), error))
         });
-        let revoked: Vec<_> = revoked.collect();
+        let publisher_errors: Vec<_> = publisher_errors.collect();
         let mut events = Vec::new();
-        for (name, error) in revoked {
+        for (name, error) in publisher_errors {
             let Some(group) = self.groups.get_mut(&name) else { continue };
             group.generation = group.generation.next();
-            let Some(rollout) = group.active_mut() else { continue };
+            let Some(rollout) = group.active_rollout_mut() else { continue };
             let reason = format!(
                 "{error}. To go back: baton rollout rollback -g {name}; to stop here: baton rollout abort -g {name}"
             );
@@ -718,10 +748,13 @@ impl ClusterState {
     /// Checks that the active rollout's release may still be installed on more servers, which a
     /// revoked publisher key forbids.
     pub(super) fn check_active_publisher(&self, group: &Group) -> Result<(), ReleaseError> {
-        let is_new = |rollout: &&Rollout| {
+        let installs_new_release = |rollout: &&Rollout| {
             !rollout.is_rolling_back() && group.stable != Some(rollout.release)
         };
-        let release = group.active().filter(is_new).and_then(|it| self.releases.get(&it.release));
+        let release = group
+            .active_rollout()
+            .filter(installs_new_release)
+            .and_then(|it| self.releases.get(&it.release));
         release.map_or(Ok(()), |release| self.check_publisher(release))
     }
 
@@ -731,31 +764,34 @@ impl ClusterState {
         name: &GroupName,
         rollout: RolloutId,
     ) -> Vec<ClusterEvent> {
-        let active = self.groups.get_mut(name).and_then(Group::active_mut);
+        let active = self.groups.get_mut(name).and_then(Group::active_rollout_mut);
         if let Some(active) = active.filter(|_| self.level >= Level::FOURTH) {
-            active.resumed_at = self.applied;
+            active.resumed_at = self.applied_index;
         }
         // A control server (see [`Rollout::is_control`]) that has failed follows the rollout again.
-        let target =
-            self.active(name).ok().filter(|active| active.controls > 0).and_then(Rollout::target);
+        let target = self
+            .active_rollout(name)
+            .ok()
+            .filter(|active| active.comparison_count > 0)
+            .and_then(Rollout::target);
         let permits = self.permits.values_mut();
-        let failed =
+        let failed_permits =
             permits.filter(|permit| permit.belongs_to(rollout) && permit.failure().is_some());
-        let again = failed.filter_map(|permit| {
+        let events = failed_permits.filter_map(|permit| {
             let step = permit.step_mut()?;
             (step.release, step.failure) = (target.unwrap_or(step.release), None);
             Some(ClusterEvent::PermitChanged(permit.id, permit.node))
         });
-        again.collect()
+        events.collect()
     }
 
     /// Returns the group of a rollout that is under way.
     fn group_of_active(&self, rollout: RolloutId) -> Result<GroupName, CommandRejection> {
-        let active = self
+        let group_entry = self
             .groups
             .iter()
-            .find(|(_, group)| group.active().is_some_and(|active| active.id == rollout));
-        let name = active.map(|(name, _)| name.clone());
+            .find(|(_, group)| group.active_rollout().is_some_and(|active| active.id == rollout));
+        let name = group_entry.map(|(name, _)| name.clone());
         name.ok_or_else(|| CommandRejection::Unknown(format!("rollout {rollout} under way")))
     }
 
@@ -763,15 +799,15 @@ impl ClusterState {
         self.groups.get(name).ok_or_else(|| CommandRejection::Unknown(format!("group {name}")))
     }
 
-    pub(super) fn active(&self, name: &GroupName) -> Result<&Rollout, CommandRejection> {
-        self.group(name)?.active().ok_or_else(|| no_active_rollout(name))
+    pub(super) fn active_rollout(&self, name: &GroupName) -> Result<&Rollout, CommandRejection> {
+        self.group(name)?.active_rollout().ok_or_else(|| no_active_rollout(name))
     }
 
-    pub(super) fn active_mut(
+    pub(super) fn active_rollout_mut(
         &mut self,
         name: &GroupName,
     ) -> Result<&mut Rollout, CommandRejection> {
-        self.group_mut(name)?.active_mut().ok_or_else(|| no_active_rollout(name))
+        self.group_mut(name)?.active_rollout_mut().ok_or_else(|| no_active_rollout(name))
     }
 }
 
@@ -782,19 +818,19 @@ fn no_active_rollout(name: &GroupName) -> CommandRejection {
 /// Lets a rollout continue in its current direction, and clears its failures so far.
 pub(super) fn begin_attempt(rollout: &mut Rollout) {
     if !rollout.is_rolling_back() {
-        rollout.failed.clear();
+        rollout.failed_members.clear();
     }
-    rollout.findings.has_failed = false;
-    rollout.resumed = rollout.resumed.saturating_add(1);
+    rollout.observations.has_failed = false;
+    rollout.resume_count = rollout.resume_count.saturating_add(1);
     rollout.phase = RolloutPhase::running(rollout.rollback_reason().cloned());
 }
 
 fn resume(rollout: &mut Rollout) -> Result<(), CommandRejection> {
-    let RolloutPhase::Paused { back, .. } = &rollout.phase else {
+    let RolloutPhase::Paused { rollback_reason: back, .. } = &rollout.phase else {
         return Err(CommandRejection::InvalidState("the rollout is not paused".to_owned()));
     };
     if let Some(task) = rollout.tasks.iter().find(|it| back.is_none() && it.is_unsettled()) {
-        let (name, group) = (&task.title.name, &rollout.group);
+        let (name, group) = (&task.summary.name, &rollout.group);
         let text = format!(
             "the task {name} is not settled: run it again (baton task again {name} -g {group}), or say that its work is \
              done (baton task done {name} -g {group})"
@@ -802,8 +838,8 @@ fn resume(rollout: &mut Rollout) -> Result<(), CommandRejection> {
         return Err(CommandRejection::InvalidState(text));
     }
     // The admin has seen the failures, and the guard would only find the same errors again.
-    rollout.skips_guard |=
-        rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed);
+    rollout.skips_error_guard |=
+        rollout.observations.error_record.is_some_and(|it| it.result == GuardResult::Failed);
     rollout.promoted = false;
     begin_attempt(rollout);
     Ok(())

@@ -37,7 +37,7 @@ pub struct Member {
     pub zone: Option<ZoneName>,
     /// Addresses for other nodes.
     pub addresses: Vec<NodeAddress>,
-    /// Last confirmed incarnation.
+    /// Last confirmed incarnation: the number of the current start of its daemon.
     pub incarnation: Incarnation,
     /// Proof of membership.
     pub certificate: NodeCertificate,
@@ -46,7 +46,8 @@ pub struct Member {
     /// Id of the voter that the member is or will become.
     pub voter: Option<VoterId>,
     /// Number of the last request for maintenance that this member sent.
-    pub last_maintenance: u64,
+    #[serde(rename = "last_maintenance")]
+    pub last_maintenance_request: u64,
     /// Groups to which an operator has explicitly admitted the member.
     #[serde(with = "Field::<4>")]
     pub admitted_to: BTreeSet<GroupName>,
@@ -61,7 +62,7 @@ impl Member {
     /// production traffic.
     pub fn is_admitted_to(&self, group: &GroupName) -> bool {
         self.admitted_to.contains(group)
-            || matches!(&self.rights.groups, Scope::Only(named) if named.contains(group))
+            || matches!(&self.rights.groups, Scope::Only(groups) if groups.contains(group))
     }
 }
 
@@ -103,7 +104,7 @@ impl ClusterState {
         if self.members.contains_key(&node) {
             return Ok(Vec::new()); // the node asked twice, as the first answer was lost
         }
-        if self.removed.contains_key(&node) {
+        if self.removed_members.contains_key(&node) {
             return Err(CommandRejection::NotMember);
         }
         let grant = chain::verify(mesh, &candidate.certificate)
@@ -119,10 +120,10 @@ impl ClusterState {
             return Err(CommandRejection::NameTaken(candidate.name.to_string()));
         }
         let token = self.get_or_insert_token(&grant, now)?;
-        if let Some(refusal) = token.rejection(now) {
-            return Err(refusal);
+        if let Some(rejection) = token.rejection(now) {
+            return Err(rejection);
         }
-        token.admitted += 1;
+        token.admitted_count += 1;
         self.insert_member(candidate, grant.rights);
         Ok(vec![ClusterEvent::RosterChanged])
     }
@@ -137,7 +138,7 @@ impl ClusterState {
             certificate: candidate.certificate.clone(),
             rights,
             voter: None,
-            last_maintenance: 0,
+            last_maintenance_request: 0,
             admitted_to: BTreeSet::new(),
             has_left: false,
         };
@@ -149,13 +150,13 @@ impl ClusterState {
         node: NodeId,
         rights: &ServerRights,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let admits = self.level >= Level::FOURTH;
+        let records_admission = self.level >= Level::FOURTH;
         let member = self.member_mut(node)?;
-        if let (Scope::Only(named), true) = (&rights.groups, admits) {
-            member.admitted_to.extend(named.iter().cloned());
+        if let (Scope::Only(groups), true) = (&rights.groups, records_admission) {
+            member.admitted_to.extend(groups.iter().cloned());
         }
         member.rights = member.rights.clone().union(rights.clone());
-        Ok(admits.then_some(ClusterEvent::RosterChanged).into_iter().collect())
+        Ok(records_admission.then_some(ClusterEvent::RosterChanged).into_iter().collect())
     }
 
     pub(super) fn set_addresses(
@@ -226,7 +227,7 @@ impl ClusterState {
         node: NodeId,
         token_action: TokenOnRemoval,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        if self.removed.contains_key(&node) {
+        if self.removed_members.contains_key(&node) {
             return Ok(Vec::new()); // the leader may record the order before the person's own request arrives
         }
         self.check_not_voter(node)?;
@@ -237,19 +238,19 @@ impl ClusterState {
         {
             token.is_withdrawn = true;
         }
-        self.removed.insert(node, member);
-        self.waiting.remove(&node);
+        self.removed_members.insert(node, member);
+        self.waiting_maintenance.remove(&node);
         if mutant::active(Mutant::RemovedForgotten) {
             self.permits.retain(|_, permit| permit.node != node);
         }
         Ok([vec![ClusterEvent::RosterChanged], self.leave_all_groups(node)].concat())
     }
 
-    /// Removes `node` from the members and watchers of every group. Its open permits still count
-    /// there.
+    /// Removes `node` from the members and the balancer watchers of every group. Its open permits
+    /// (rights to be out of service) still count there.
     pub(super) fn leave_all_groups(&mut self, node: NodeId) -> Vec<ClusterEvent> {
         let mut events = Vec::new();
-        let member = self.members.get(&node).or_else(|| self.removed.get(&node));
+        let member = self.members.get(&node).or_else(|| self.removed_members.get(&node));
         let node_name = member.map(|it| it.name.clone()).filter(|_| self.level >= Level::FIFTH);
         for (name, group) in &mut self.groups {
             let was_balancer = group.shared_watchers().any(|it| it == node)
@@ -259,14 +260,14 @@ impl ClusterState {
             for permit in
                 self.permits.values_mut().filter(|it| it.node == node && group.counts(node))
             {
-                permit.also_in.insert(name.clone());
+                permit.also_counts_in.insert(name.clone());
             }
             group.settings.remove_server(node);
             group.settings.edits.dismissed.remove(&node);
             group.settings.definition.iter_mut().for_each(|it| _ = it.balancers.remove(&node));
-            let (served, watched) =
+            let (former_member, was_watcher) =
                 (group.members_mut().remove(&node), group.watchers.remove(&node));
-            if served.is_some() || watched {
+            if former_member.is_some() || was_watcher {
                 group.generation = group.generation.next();
                 events.push(ClusterEvent::GroupChanged(name.clone()));
             }
@@ -285,15 +286,15 @@ impl ClusterState {
 
     /// Returns the name of a current or former member, or else the start of its id.
     pub fn node_name(&self, node: NodeId) -> String {
-        let member = self.members.get(&node).or_else(|| self.removed.get(&node));
+        let member = self.members.get(&node).or_else(|| self.removed_members.get(&node));
         member.map_or_else(|| node.short(), |member| member.name.to_string())
     }
 
     /// Returns the version of a release, or the beginning of its id if the log has forgotten the
     /// release.
     pub fn version_of(&self, release: ReleaseId) -> String {
-        let known = self.releases.get(&release);
-        known.map_or_else(|| release.short(), |it| it.header.version.to_string())
+        let registered = self.releases.get(&release);
+        registered.map_or_else(|| release.short(), |it| it.header.version.to_string())
     }
 
     /// Returns whether `node` is a voter or is becoming one.
@@ -304,9 +305,10 @@ impl ClusterState {
     /// Stores the voter set that the consensus has agreed on. A voter id is never reused, so a
     /// member that has stopped voting loses its id, and can get a new one.
     pub(super) fn set_voters(&mut self, membership: &VoterSet) {
-        let left = |id: &VoterId| self.voters.node(*id).is_some() && membership.node(*id).is_none();
+        let has_stopped_voting =
+            |id: &VoterId| self.voters.node(*id).is_some() && membership.node(*id).is_none();
         for member in Arc::make_mut(&mut self.members).values_mut() {
-            member.voter = member.voter.filter(|id| !left(id));
+            member.voter = member.voter.filter(|id| !has_stopped_voting(id));
         }
         self.voters = membership.clone();
     }

@@ -31,10 +31,12 @@ pub struct CommandEnvelope {
     pub by: NodeId,
     /// Number that the node gave to the request. The node finds the result in the log by this
     /// number.
-    pub request: u64,
+    #[serde(rename = "request")]
+    pub request_number: u64,
     /// Last log entry that the node had applied when the command was submitted. Limits how late a
     /// replay is accepted.
-    pub after: LogIndex,
+    #[serde(rename = "after")]
+    pub applied_index: LogIndex,
     pub command: ClusterCommand,
 }
 
@@ -45,9 +47,11 @@ pub struct SignedCommand {
     #[serde(with = "codec::InnerFrame")]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the node.
-    pub by_node: Signature,
+    #[serde(rename = "by_node")]
+    pub node_signature: Signature,
     /// Signature of `bytes` by an operator key, for operator commands.
-    pub by_operator: Option<OperatorSignature>,
+    #[serde(rename = "by_operator")]
+    pub operator_signature: Option<OperatorSignature>,
 }
 
 /// Signature of an operator, with the credential that gives the key its rights.
@@ -64,17 +68,21 @@ pub struct OperatorSignature {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternallySignedCommand {
     /// Encoded [`CommandEnvelope`].
-    #[serde(with = "serde_bytes")]
-    pub statement: Vec<u8>,
+    #[serde(rename = "statement", with = "serde_bytes")]
+    pub envelope_bytes: Vec<u8>,
     /// Signature of the operator.
-    pub by_operator: OperatorSignature,
+    #[serde(rename = "by_operator")]
+    pub operator_signature: OperatorSignature,
 }
 
 impl ExternallySignedCommand {
     /// Signs an encoded [`CommandEnvelope`]. The caller must have checked that it holds the
     /// intended command.
-    pub fn sign(operator: &Signer, statement: Vec<u8>) -> Self {
-        Self { by_operator: OperatorSignature::sign(operator, &statement), statement }
+    pub fn sign(operator: &Signer, envelope_bytes: Vec<u8>) -> Self {
+        Self {
+            operator_signature: OperatorSignature::sign(operator, &envelope_bytes),
+            envelope_bytes,
+        }
     }
 
     /// Checks the operator's signature, and returns the command with the operator's credential.
@@ -82,28 +90,32 @@ impl ExternallySignedCommand {
         &self,
         mesh: MeshId,
     ) -> Result<(CommandEnvelope, Credential), VerifyCommandError> {
-        let credential = self.by_operator.verify(mesh, &self.statement)?;
-        let statement: CommandEnvelope = codec::decode(&self.statement)?;
-        let is_for_mesh = statement.mesh == mesh;
+        let credential = self.operator_signature.verify(mesh, &self.envelope_bytes)?;
+        let envelope: CommandEnvelope = codec::decode(&self.envelope_bytes)?;
+        let is_for_mesh = envelope.mesh == mesh;
         is_for_mesh
-            .then_some((statement, credential))
+            .then_some((envelope, credential))
             .ok_or(VerifyCommandError::Forged(BadSignature))
     }
 }
 
 impl OperatorSignature {
-    fn sign(operator: &Signer, statement: &[u8]) -> Self {
+    fn sign(operator: &Signer, envelope_bytes: &[u8]) -> Self {
         let credential = operator.signed_credential().clone();
-        Self { credential, signature: operator.sign_operator_command(statement) }
+        Self { credential, signature: operator.sign_operator_command(envelope_bytes) }
     }
 
-    /// Checks the signature of a statement, and returns the credential of its key.
-    fn verify(&self, mesh: MeshId, statement: &[u8]) -> Result<Credential, VerifyCommandError> {
+    /// Checks the signature of an encoded envelope, and returns the credential of its key.
+    fn verify(
+        &self,
+        mesh: MeshId,
+        envelope_bytes: &[u8],
+    ) -> Result<Credential, VerifyCommandError> {
         let credential = self.credential.verify(mesh)?;
         key::verify(
             &credential.key.0,
             SignaturePurpose::OperatorCommand,
-            statement,
+            envelope_bytes,
             &self.signature,
         )?;
         Ok(credential)
@@ -128,20 +140,25 @@ impl SignedCommand {
     /// Signs a command. Only an operator command also gets the operator's signature.
     pub fn sign(
         author: CommandAuthor<'_>,
-        request: u64,
-        after: LogIndex,
+        request_number: u64,
+        applied_index: LogIndex,
         command: ClusterCommand,
     ) -> Self {
         let (mesh, by) = (author.mesh, NodeId(author.key.public()));
         let needs_operator = command.needs_operator(by);
-        let bytes = codec::encode(&CommandEnvelope { mesh, by, request, after, command });
+        let bytes =
+            codec::encode(&CommandEnvelope { mesh, by, request_number, applied_index, command });
         let operator = author.operator.filter(|_| needs_operator);
-        let by_operator = operator.map(|signer| OperatorSignature::sign(signer, &bytes));
-        Self { by_node: author.key.sign(SignaturePurpose::Command, &bytes), by_operator, bytes }
+        let operator_signature = operator.map(|signer| OperatorSignature::sign(signer, &bytes));
+        Self {
+            node_signature: author.key.sign(SignaturePurpose::Command, &bytes),
+            operator_signature,
+            bytes,
+        }
     }
 
     /// Decodes the command without checking its signatures.
-    pub fn statement(&self) -> Result<CommandEnvelope, DecodeError> {
+    pub fn envelope(&self) -> Result<CommandEnvelope, DecodeError> {
         codec::decode(&self.bytes)
     }
 
@@ -149,11 +166,11 @@ impl SignedCommand {
     /// [`ClusterState::check_author`](crate::cluster::ClusterState::check_author) checks the
     /// rights.
     pub fn verify(&self) -> Result<(CommandEnvelope, Option<Credential>), VerifyCommandError> {
-        let statement = self.statement()?;
-        key::verify(&statement.by.0, SignaturePurpose::Command, &self.bytes, &self.by_node)?;
-        let Some(operator) = &self.by_operator else { return Ok((statement, None)) };
-        let credential = operator.verify(statement.mesh, &self.bytes)?;
-        Ok((statement, Some(credential)))
+        let envelope = self.envelope()?;
+        key::verify(&envelope.by.0, SignaturePurpose::Command, &self.bytes, &self.node_signature)?;
+        let Some(operator) = &self.operator_signature else { return Ok((envelope, None)) };
+        let credential = operator.verify(envelope.mesh, &self.bytes)?;
+        Ok((envelope, Some(credential)))
     }
 }
 
@@ -166,7 +183,8 @@ pub struct LogCommand {
     pub at: UnixTime,
     /// Why the leader rejects the command, for reasons that the cluster state does not show. The
     /// rejection is in the log so that a request that was sent twice gets only one result.
-    pub refusal: Option<String>,
+    #[serde(rename = "refusal")]
+    pub rejection: Option<String>,
 }
 
 /// Command in the log whose signatures are valid.
@@ -176,27 +194,40 @@ pub struct VerifiedCommand {
     pub mesh: MeshId,
     pub by: NodeId,
     /// Number that the node gave to the request.
-    pub request: u64,
+    pub request_number: u64,
     /// Last log entry that the node had applied when the command was submitted.
-    pub after: LogIndex,
+    pub applied_index: LogIndex,
     /// Credential of the operator key that signed the command.
     pub operator: Option<Credential>,
     pub command: ClusterCommand,
-    /// Hash of the statement that the authors have signed.
+    /// Hash of the encoded envelope that the authors have signed.
     pub hash: [u8; 32],
     /// Time by the leader's wall clock.
     pub at: UnixTime,
-    /// Reason why the leader refuses the command.
-    pub refusal: Option<String>,
+    /// Reason why the leader rejects the command.
+    pub rejection: Option<String>,
 }
 
 impl VerifiedCommand {
     /// Decodes a command from the log, and checks its signatures.
     pub fn read(bytes: &[u8]) -> Result<Self, VerifyCommandError> {
-        let LogCommand { signed, at, refusal } = codec::decode(bytes)?;
+        let LogCommand { signed, at, rejection: refusal } = codec::decode(bytes)?;
         let hash = *blake3::hash(&signed.bytes).as_bytes();
-        let (CommandEnvelope { mesh, by, request, after, command }, operator) = signed.verify()?;
-        Ok(Self { mesh, by, request, after, operator, command, hash, at, refusal })
+        let (
+            CommandEnvelope { mesh, by, request_number: request, applied_index: after, command },
+            operator,
+        ) = signed.verify()?;
+        Ok(Self {
+            mesh,
+            by,
+            request_number: request,
+            applied_index: after,
+            operator,
+            command,
+            hash,
+            at,
+            rejection: refusal,
+        })
     }
 }
 
@@ -225,7 +256,7 @@ mod tests {
     #[test]
     fn verify_returns_the_command_and_its_authors() {
         let (statement, operator) = sign(command()).verify().unwrap();
-        assert_eq!((statement.command, statement.request), (command(), 5));
+        assert_eq!((statement.command, statement.request_number), (command(), 5));
         assert_eq!(operator, None, "only orders have an operator");
         let (statement, operator) = sign(operator_command()).verify().unwrap();
         assert_eq!(statement.by, NodeId(SecretKey::from_seed([1; 32]).public()));
@@ -240,10 +271,10 @@ mod tests {
         assert!(changed.verify().is_err());
         // The signature of a node is not that of an operator, and the other way round.
         let mut swapped = whole.clone();
-        swapped.by_node = whole.by_operator.clone().unwrap().signature;
+        swapped.node_signature = whole.operator_signature.clone().unwrap().signature;
         assert_eq!(swapped.verify(), Err(VerifyCommandError::Forged(BadSignature)));
         let mut stolen = sign(ClusterCommand::Live { incarnation: Incarnation(8) });
-        stolen.by_operator = whole.by_operator;
+        stolen.operator_signature = whole.operator_signature;
         assert_eq!(stolen.verify(), Err(VerifyCommandError::Forged(BadSignature)));
     }
 }

@@ -37,23 +37,24 @@ pub enum LeaseChange {
 impl ClusterState {
     /// Whether a release has a worker with `once`.
     pub fn has_once_worker(&self, release: ReleaseId) -> bool {
-        self.releases.get(&release).is_some_and(|known| known.header.has_once)
+        self.releases.get(&release).is_some_and(|registered| registered.header.has_once_worker)
     }
 
     /// Whether the group runs or rolls out a release with a `once` worker.
     pub fn needs_singleton_lease(&self, group: &Group) -> bool {
-        let next = group.active().map(|rollout| rollout.release);
+        let next_release = group.active_rollout().map(|rollout| rollout.release);
         group
             .release_in_service()
             .into_iter()
-            .chain(next)
+            .chain(next_release)
             .any(|release| self.has_once_worker(release))
     }
 
     /// Returns the removed server of this name that still holds a singleton lease. Its replacement
     /// may have the same name.
     pub fn removed_lease_holder(&self, name: &str) -> Option<NodeId> {
-        let mut holders = self.groups.values().filter_map(|group| Some(group.settings.seat?.node));
+        let mut holders =
+            self.groups.values().filter_map(|group| Some(group.settings.singleton_lease?.node));
         holders.find(|node| !self.members.contains_key(node) && self.node_name(*node) == name)
     }
 
@@ -64,7 +65,7 @@ impl ClusterState {
         change: LeaseChange,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let group = self.group_mut(name)?;
-        group.settings.seat = match (group.settings.seat, change) {
+        group.settings.singleton_lease = match (group.settings.singleton_lease, change) {
             (None, LeaseChange::Give(node)) if group.members.contains_key(&node) => {
                 Some(SingletonLease { id: index, node, is_recalled: false })
             }

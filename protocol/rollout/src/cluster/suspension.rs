@@ -97,11 +97,13 @@ impl ClusterState {
         entry: (LogIndex, UnixTime),
         command: &SuspensionCommand,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let all = &mut self.group_mut(&command.group)?.settings.suspensions;
-        let (id, since) =
-            all.remove(&command.kind).map_or(entry, |earlier| (earlier.id, earlier.since));
+        let suspensions = &mut self.group_mut(&command.group)?.settings.suspensions;
+        // A suspension that is already active keeps its id and its start time.
+        let (id, since) = suspensions
+            .remove(&command.kind)
+            .map_or(entry, |existing| (existing.id, existing.since));
         if let Some(reason) = command.reason.clone() {
-            all.insert(
+            suspensions.insert(
                 command.kind,
                 Suspension { id, since, person: command.person.clone(), reason },
             );

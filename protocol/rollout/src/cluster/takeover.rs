@@ -9,16 +9,17 @@ use baton_mesh::trust::takeover::SignedTakeover;
 
 impl ClusterState {
     /// Returns a copy of this state with other voters, as the start of a log that begins after
-    /// `at`.
+    /// `start_index`.
     #[must_use]
-    pub fn continued_at(&self, at: LogIndex, voters: &VoterSet) -> Self {
+    pub fn continued_at(&self, start_index: LogIndex, voters: &VoterSet) -> Self {
         let mut cluster = self.clone();
         cluster.set_voters(voters);
-        cluster.applied = at;
+        cluster.applied_index = start_index;
         cluster
     }
 
-    /// Removes the lost servers. An admin has declared them off, so their permits are closed.
+    /// Removes the lost servers. An admin has declared them off, so their permits to be out of
+    /// service are closed.
     pub(super) fn record_takeover(
         &mut self,
         signed: &SignedTakeover,
@@ -27,7 +28,7 @@ impl ClusterState {
         let takeover =
             signed.verify(*mesh).map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
         let mut events = vec![ClusterEvent::RosterChanged];
-        for node in takeover.lost {
+        for node in takeover.lost_servers {
             if self.members.contains_key(&node) && !self.is_voter(node) {
                 events.extend(self.remove(node, TokenOnRemoval::Withdrawn)?);
                 while let Some((id, phase)) = self.permit_of(node).map(|it| (it.id, it.phase)) {

@@ -28,15 +28,16 @@ use baton_spec::task::{TaskSummary, TaskTime};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutTask {
     /// The task's name, and when it runs.
-    pub title: TaskSummary,
+    #[serde(rename = "title")]
+    pub summary: TaskSummary,
     /// Result; `None` until the task has ended.
     pub outcome: Option<TaskOutcome>,
     /// Permit under which the task ran last.
     pub permit: Option<PermitId>,
     /// Progress of a task that runs on each server. The task has succeeded once it has succeeded on
     /// all of them.
-    #[serde(with = "Field::<4>")]
-    pub servers: TaskProgress,
+    #[serde(rename = "servers", with = "Field::<4>")]
+    pub progress: TaskProgress,
 }
 
 /// Progress of a task that runs on each server.
@@ -45,7 +46,8 @@ pub struct TaskProgress {
     /// Servers on which its work is done.
     pub done: BTreeSet<NodeId>,
     /// Server on which it ran last.
-    pub last: Option<NodeId>,
+    #[serde(rename = "last")]
+    pub last_server: Option<NodeId>,
 }
 
 /// Result of a task, or of a run of a job.
@@ -102,8 +104,10 @@ impl RolloutTask {
 
     /// Records the result on the server that ran the task last; `None` lets it run there again.
     fn end(&mut self, outcome: Option<TaskOutcome>) {
-        let server = self.servers.last.filter(|_| outcome == Some(TaskOutcome::Succeeded));
-        self.servers.done.extend(server);
+        let server = self.progress.last_server.filter(|_| outcome == Some(TaskOutcome::Succeeded));
+        self.progress.done.extend(server);
+        // Success on one server leaves a per-server task open: `complete_tasks` ends it once all
+        // servers are done.
         self.outcome =
             outcome.filter(|_| server.is_none() || mutant::active(Mutant::TaskServerSkipped));
     }
@@ -117,7 +121,7 @@ impl Rollout {
 
     /// Returns the first task of this time that is not done.
     pub fn next_task(&self, when: TaskTime) -> Option<&RolloutTask> {
-        let mut tasks = self.tasks.iter().filter(|task| task.title.when == when);
+        let mut tasks = self.tasks.iter().filter(|task| task.summary.when == when);
         tasks.find(|task| task.outcome != Some(TaskOutcome::Succeeded))
     }
 
@@ -130,7 +134,7 @@ impl Rollout {
     /// task.
     pub(super) fn pause_for_task(&mut self, server: Option<&str>) {
         let Some(task) = self.tasks.iter().find(|task| task.is_unsettled()) else { return };
-        let (name, group) = (&task.title.name, &self.group);
+        let (name, group) = (&task.summary.name, &self.group);
         let problem = match &task.outcome {
             Some(TaskOutcome::Failed { reason }) => format!("has failed: {reason}"),
             Some(TaskOutcome::Unknown { reason }) => {
@@ -160,11 +164,11 @@ impl Group {
     /// task results no later rollout needs.
     pub(super) fn least_needed_rollout(&self) -> usize {
         let is_needed = |rollout: &Rollout| {
-            let ran = rollout
+            let has_run_task = rollout
                 .tasks
                 .iter()
-                .any(|task| task.outcome.is_some() || !task.servers.done.is_empty());
-            !rollout.phase.is_over() || (ran && !self.completed.contains(&rollout.release))
+                .any(|task| task.outcome.is_some() || !task.progress.done.is_empty());
+            !rollout.phase.is_over() || (has_run_task && !self.completed.contains(&rollout.release))
         };
         self.rollouts.iter().position(|rollout| !is_needed(rollout)).unwrap_or(0)
     }
@@ -174,15 +178,16 @@ impl Group {
     pub fn tasks_for_rollout(
         &self,
         release: ReleaseId,
-        titles: &[TaskSummary],
+        summaries: &[TaskSummary],
     ) -> Vec<RolloutTask> {
         if self.completed.contains(&release) {
             return Vec::new();
         }
-        let mut earlier = self.rollouts.iter().rev().filter(|it| it.release == release);
-        let known = earlier.find(|it| !it.tasks.is_empty()).map(|it| it.tasks.as_slice());
-        let known = |title: &TaskSummary| {
-            let task = known.into_iter().flatten().find(|task| task.title == *title)?;
+        let mut earlier_rollouts = self.rollouts.iter().rev().filter(|it| it.release == release);
+        let earlier_tasks =
+            earlier_rollouts.find(|it| !it.tasks.is_empty()).map(|it| it.tasks.as_slice());
+        let carried_over_task = |summary: &TaskSummary| {
+            let task = earlier_tasks.into_iter().flatten().find(|task| task.summary == *summary)?;
             Some(match task.outcome {
                 Some(TaskOutcome::Failed { .. }) => {
                     RolloutTask { outcome: None, permit: None, ..task.clone() }
@@ -190,13 +195,16 @@ impl Group {
                 _ => task.clone(),
             })
         };
-        let new = |title: &TaskSummary| RolloutTask {
-            title: title.clone(),
+        let new_task = |summary: &TaskSummary| RolloutTask {
+            summary: summary.clone(),
             outcome: None,
             permit: None,
-            servers: TaskProgress::default(),
+            progress: TaskProgress::default(),
         };
-        titles.iter().map(|title| known(title).unwrap_or_else(|| new(title))).collect()
+        summaries
+            .iter()
+            .map(|summary| carried_over_task(summary).unwrap_or_else(|| new_task(summary)))
+            .collect()
     }
 }
 
@@ -204,8 +212,9 @@ impl ClusterState {
     /// Returns the permit under which a task of this group runs, or is about to. The rollout may be
     /// an earlier one.
     pub fn task_permit(&self, group: &GroupName) -> Option<&Permit> {
-        let is_of = |permit: &&Permit| permit.task().is_some_and(|task| task.group == *group);
-        self.permits.values().find(is_of)
+        let is_task_of_group =
+            |permit: &&Permit| permit.task().is_some_and(|task| task.group == *group);
+        self.permits.values().find(is_task_of_group)
     }
 
     /// Returns the permit that keeps `node` from running a task of the group `name`. A server runs
@@ -222,32 +231,40 @@ impl ClusterState {
         decision: &Decision,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let group = self.groups.get(name);
-        let rollout =
-            group.and_then(Group::active).filter(|it| it.may_start() && !it.is_rolling_back());
-        let refused = || CommandRejection::InvalidState("no task can run now".to_owned());
-        let rollout = rollout.ok_or_else(refused)?;
-        let task =
-            rollout.due_task().filter(|it| !it.servers.done.contains(&node)).ok_or_else(refused)?;
+        let rollout = group
+            .and_then(Group::active_rollout)
+            .filter(|it| it.may_start() && !it.is_rolling_back());
+        let no_task_error = || CommandRejection::InvalidState("no task can run now".to_owned());
+        let rollout = rollout.ok_or_else(no_task_error)?;
+        let task = rollout
+            .due_task()
+            .filter(|it| !it.progress.done.contains(&node))
+            .ok_or_else(no_task_error)?;
         let run = TaskRun {
             rollout: rollout.id,
             group: name.clone(),
             release: rollout.release,
-            name: task.title.name.clone(),
+            name: task.summary.name.clone(),
         };
         if !group.is_some_and(|group| group.members.contains_key(&node)) {
             return Err(CommandRejection::Unknown(format!("node {node:?} in {name}")));
         }
-        let of_group = self.task_permit(name).filter(|_| !mutant::active(Mutant::TaskTwice));
-        if let Some(open) = of_group.or_else(|| self.permit_blocking_task(name, node)) {
-            return Err(CommandRejection::Permit(open.id));
+        let group_task_permit =
+            self.task_permit(name).filter(|_| !mutant::active(Mutant::TaskTwice));
+        if let Some(open_permit) =
+            group_task_permit.or_else(|| self.permit_blocking_task(name, node))
+        {
+            return Err(CommandRejection::Permit(open_permit.id));
         }
         // The server's service keeps running, so the task is admitted like a repair, which disrupts
         // nothing.
         self.check_group_caps(node, (Some(name), PermitKind::Repair), &decision.unavailable)?;
         let id = PermitId { granted_at: index, ordinal: 0 };
         let (also_in, phase) = (BTreeSet::new(), PermitPhase::Granted);
-        self.permits
-            .insert(id, Permit { id, node, also_in, purpose: PermitPurpose::Task(run), phase });
+        self.permits.insert(
+            id,
+            Permit { id, node, also_counts_in: also_in, purpose: PermitPurpose::Task(run), phase },
+        );
         Ok(vec![ClusterEvent::PermitChanged(id, node)])
     }
 
@@ -263,9 +280,9 @@ impl ClusterState {
         };
         for rollout in group.rollouts.iter_mut().filter(is_open) {
             let mut tasks = rollout.tasks.iter_mut();
-            if let Some(task) = tasks.find(|task| task.title.name == run.name) {
+            if let Some(task) = tasks.find(|task| task.summary.name == run.name) {
                 task.permit = Some(permit.id);
-                task.servers.last = task.title.each_server.then_some(permit.node);
+                task.progress.last_server = task.summary.each_server.then_some(permit.node);
                 task.end(Some(outcome.clone()));
             }
             if !rollout.phase.is_over() && !rollout.is_rolling_back() {
@@ -285,19 +302,21 @@ impl ClusterState {
     /// for example by quarantining the last remaining server.
     pub(super) fn complete_tasks(&mut self) -> Vec<ClusterEvent> {
         let is_complete = |name: &GroupName, task: &RolloutTask| {
-            let done = &task.servers.done;
+            let done = &task.progress.done;
             task.outcome.is_none()
                 && !done.is_empty()
                 && self.task_servers(name).all(|node| done.contains(&node))
         };
-        let complete = self.groups.iter().filter_map(|(name, group)| {
-            let position = group.active()?.tasks.iter().position(|it| is_complete(name, it))?;
+        let complete_tasks = self.groups.iter().filter_map(|(name, group)| {
+            let position =
+                group.active_rollout()?.tasks.iter().position(|it| is_complete(name, it))?;
             self.task_permit(name).is_none().then(|| (name.clone(), position))
         });
         let mut events = Vec::new();
-        for (name, position) in complete.collect::<Vec<_>>() {
+        for (name, position) in complete_tasks.collect::<Vec<_>>() {
             let Some(group) = self.groups.get_mut(&name) else { continue };
-            if let Some(task) = group.active_mut().and_then(|it| it.tasks.get_mut(position)) {
+            if let Some(task) = group.active_rollout_mut().and_then(|it| it.tasks.get_mut(position))
+            {
                 task.outcome = Some(TaskOutcome::Succeeded);
             }
             group.generation = group.generation.next();
@@ -316,18 +335,18 @@ impl ClusterState {
         is_done: bool,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let group = self.group_mut(name)?;
-        let active = group.active_mut().filter(|active| active.id == rollout);
+        let active = group.active_rollout_mut().filter(|active| active.id == rollout);
         let active = active
             .ok_or_else(|| CommandRejection::Unknown(format!("rollout {rollout} under way")))?;
-        let settled = active.tasks.iter_mut().find(|it| it.title.name == *task);
-        let settled = settled
+        let rollout_task = active.tasks.iter_mut().find(|it| it.summary.name == *task);
+        let rollout_task = rollout_task
             .ok_or_else(|| CommandRejection::Unknown(format!("task {task} in {rollout}")))?;
         // Otherwise a late duplicate of a command to run the task again would run it once more.
-        if !settled.is_unsettled() || settled.permit != permit {
+        if !rollout_task.is_unsettled() || rollout_task.permit != permit {
             return Err(CommandRejection::InvalidState(format!("the task {task} has not failed")));
         }
-        settled.end(is_done.then_some(TaskOutcome::Succeeded));
-        if matches!(active.phase, RolloutPhase::Paused { back: None, .. }) {
+        rollout_task.end(is_done.then_some(TaskOutcome::Succeeded));
+        if matches!(active.phase, RolloutPhase::Paused { rollback_reason: None, .. }) {
             active.phase = RolloutPhase::Forward;
             active.pause_for_task(None); // another one may be left
         }
@@ -361,15 +380,15 @@ mod tests {
         if each_server {
             mesh.raise_level();
         }
-        let title = TaskSummary { name: "migrate".parse().unwrap(), when, each_server };
-        mesh.new_release = mesh.register_with_tasks(&test_signer().1, 3, vec![title]);
+        let summary = TaskSummary { name: "migrate".parse().unwrap(), when, each_server };
+        mesh.new_release = mesh.register_with_tasks(&test_signer().1, 3, vec![summary]);
         mesh.roll_out(mesh.new_release);
         mesh
     }
 
     impl TestCluster {
         fn grant_task(&mut self, number: u8) -> Result<(), CommandRejection> {
-            let decision = Decision { task: Some(node(number)), ..self.decision() };
+            let decision = Decision { task_runner: Some(node(number)), ..self.decision() };
             self.submit(1, ClusterCommand::Decide(decision)).outcome.map(drop)
         }
 
@@ -428,7 +447,9 @@ mod tests {
         let preparing = |mesh: &TestCluster| {
             let desired =
                 [1, 2, 3].map(|number| DesiredState::for_node(&mesh.cluster, node(number)));
-            desired.map(|state| state.assignments[&mesh.group].upcoming == Some(mesh.new_release))
+            desired.map(|state| {
+                state.assignments[&mesh.group].upcoming_release == Some(mesh.new_release)
+            })
         };
         assert_eq!(preparing(&mesh), [false; 3]);
         mesh.run_task(1, TaskOutcome::Succeeded);
@@ -533,13 +554,13 @@ mod tests {
         mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
         mesh.begin(2).unwrap();
         mesh.steer(RolloutOperation::Abort).unwrap();
-        let title = TaskSummary {
+        let summary = TaskSummary {
             name: "migrate".parse().unwrap(),
             when: TaskTime::Before,
             each_server: false,
         };
         let (left, next) =
-            (mesh.rollout, mesh.register_with_tasks(&test_signer().1, 3, vec![title]));
+            (mesh.rollout, mesh.register_with_tasks(&test_signer().1, 3, vec![summary]));
         assert_eq!(mesh.cluster.permit_of(node(2)).unwrap().step().unwrap().release, bad);
         mesh.roll_out(next);
         assert!(mesh.grant_task(1).is_err(), "the cap is used up");
@@ -581,9 +602,9 @@ mod tests {
         let mut mesh = with_task(TaskTime::After);
         mesh.grant_restart().unwrap();
         mesh.close(2, 2, CloseProof::NeverBegan).unwrap();
-        let found_on_target = mesh.cluster.groups()[&mesh.group].counted().collect();
+        let found_on_target = mesh.cluster.groups()[&mesh.group].counted_members().collect();
         let verdict = Some(crate::cluster::command::RolloutVerdict::Done);
-        let done = Decision { verdict, found_on_target, ..mesh.decision() };
+        let done = Decision { verdict, already_updated: found_on_target, ..mesh.decision() };
         assert!(mesh.submit(1, ClusterCommand::Decide(done)).outcome.is_err());
         mesh.run_task(3, TaskOutcome::Succeeded);
         mesh.complete();

@@ -87,7 +87,8 @@ pub(crate) fn test_signer() -> (SecretKey, Signer) {
 /// Returns a join token that expires at time 100.
 pub(crate) fn new_token(number: u8, uses: u32, rights: ServerRights) -> JoinToken {
     let (root, name) = (key(200), "test".parse().unwrap());
-    let terms = TokenTerms { expires: UnixTime(100), uses, role: MemberRole::Member, rights };
+    let terms =
+        TokenTerms { expires: UnixTime(100), uses_max: uses, role: MemberRole::Member, rights };
     JoinToken::issue(&root, name, [number; 32], terms, MeshContacts::default())
 }
 
@@ -209,14 +210,14 @@ impl TestCluster {
             version: format!("v{sequence}").parse().unwrap(),
             sequence: Sequence(sequence),
             expires: None,
-            manifest: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 10 }],
+            manifest_pieces: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 10 }],
             size_bytes: 0,
-            files: 0,
+            file_count: 0,
             ready_path: None,
             is_grpc: false,
-            has_once: false,
-            closed: Vec::new(),
-            intended: Default::default(),
+            has_once_worker: false,
+            blocked_paths: Vec::new(),
+            intended_responses: Default::default(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,
@@ -237,10 +238,10 @@ impl TestCluster {
         let new = NewRollout {
             group,
             release,
-            expected,
+            expected_generation: expected,
             direction: RolloutDirection::Forward,
             person,
-            skips_guard: false,
+            skips_error_guard: false,
             allow_downtime: false,
         };
         let applied = self.submit(1, ClusterCommand::CreateRollout(new));
@@ -255,10 +256,10 @@ impl TestCluster {
         NewRollout {
             group,
             release,
-            expected,
+            expected_generation: expected,
             direction: RolloutDirection::Back,
             person,
-            skips_guard: false,
+            skips_error_guard: false,
             allow_downtime: false,
         }
     }
@@ -287,7 +288,7 @@ impl TestCluster {
 
     /// Applies a command that somebody has signed.
     pub(crate) fn apply_signed(&mut self, signed: SignedCommand) -> AppliedEntry {
-        let command = LogCommand { signed, at: self.now, refusal: None };
+        let command = LogCommand { signed, at: self.now, rejection: None };
         let entry = CommittedEntry::Command(codec::encode(&command));
         self.cluster.apply(self.cluster.applied().next(), &entry)
     }
@@ -301,30 +302,40 @@ impl TestCluster {
     /// allows.
     fn prove_release(&mut self, number: u8) {
         let found_on_target = [node(number)].into();
-        self.submit_ok(1, ClusterCommand::Decide(Decision { found_on_target, ..self.decision() }));
+        self.submit_ok(
+            1,
+            ClusterCommand::Decide(Decision {
+                already_updated: found_on_target,
+                ..self.decision()
+            }),
+        );
     }
 
     pub(crate) fn decision(&self) -> Decision {
         Decision {
             rollout: self.rollout,
-            expected: self.cluster.groups()[&self.group].generation,
+            expected_generation: self.cluster.groups()[&self.group].generation,
             verdict: None,
             judged_at: self.cluster.applied(),
             unavailable: BTreeMap::new(),
-            found_on_target: BTreeSet::new(),
+            already_updated: BTreeSet::new(),
             grants: BTreeMap::new(),
-            task: None,
-            findings: Default::default(),
+            task_runner: None,
+            observations: Default::default(),
         }
     }
 
     /// Reports every member on the new release, and completes the rollout.
     pub(crate) fn complete(&mut self) {
-        let found_on_target = self.cluster.groups()[&self.group].counted().collect();
+        let found_on_target = self.cluster.groups()[&self.group].counted_members().collect();
         let verdict = Some(RolloutVerdict::Done);
         self.submit_ok(
             1,
-            ClusterCommand::Decide(Decision { verdict, found_on_target, ..self.decision() }),
+            ClusterCommand::Decide(Decision {
+                verdict,
+                already_updated: found_on_target,
+                ..self.decision()
+            }),
         );
     }
 
@@ -357,7 +368,7 @@ impl TestCluster {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let (group, person) = (self.group.clone(), String::new());
         let (rollout, stage) = (self.rollout, 0);
-        self.submit(1, ClusterCommand::Steer { group, rollout, stage, order: action, person })
+        self.submit(1, ClusterCommand::Steer { group, rollout, stage, operation: action, person })
             .outcome
     }
 

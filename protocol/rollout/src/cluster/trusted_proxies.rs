@@ -27,9 +27,12 @@ pub enum ProxyRestart {
 
 /// Joins the names of a member's changed settings, as the log stores them. [`TRUSTED_PROXIES_VAR`]
 /// comes first, so that truncation keeps it.
-pub fn join_changed_settings(misses_proxy: bool, others: Option<String>) -> Option<String> {
+pub fn join_changed_settings(
+    is_missing_proxy: bool,
+    other_names: Option<String>,
+) -> Option<String> {
     let names = Vec::from_iter(
-        misses_proxy.then(|| TRUSTED_PROXIES_VAR.to_owned()).into_iter().chain(others),
+        is_missing_proxy.then(|| TRUSTED_PROXIES_VAR.to_owned()).into_iter().chain(other_names),
     );
     (!names.is_empty()).then(|| names.join(", "))
 }
@@ -39,7 +42,7 @@ impl Group {
     fn changed_settings(&self, node: NodeId) -> impl Iterator<Item = &str> {
         let member = self.members.get(&node);
         member
-            .and_then(|member| member.outdated.as_deref())
+            .and_then(|member| member.outdated_settings.as_deref())
             .into_iter()
             .flat_map(|names| names.split(", "))
     }
@@ -47,7 +50,7 @@ impl Group {
     /// Returns the members that take part in rollouts, and whose service does not trust every
     /// balancer yet.
     pub fn members_missing_proxies(&self) -> impl Iterator<Item = NodeId> {
-        self.present()
+        self.present_members()
             .filter(|node| self.changed_settings(*node).any(|name| name == TRUSTED_PROXIES_VAR))
     }
 
@@ -55,17 +58,21 @@ impl Group {
     /// no restart is needed.
     pub fn proxy_restart(&self) -> Option<ProxyRestart> {
         self.members_missing_proxies().next()?;
-        let mut changed = self.members.keys().flat_map(|node| self.changed_settings(*node));
+        let mut changed_names = self.members.keys().flat_map(|node| self.changed_settings(*node));
         let has_one_instance = |node| {
             self.members.get(&node).is_some_and(|member| member.ports.side_by_side.is_none())
         };
-        Some(if self.needs_new_settings() || changed.any(|name| name != TRUSTED_PROXIES_VAR) {
-            ProxyRestart::AppliesOtherSettings
-        } else if self.present().count() < 2 && self.present().any(has_one_instance) {
-            ProxyRestart::CausesDowntime
-        } else {
-            ProxyRestart::Harmless
-        })
+        Some(
+            if self.needs_new_settings() || changed_names.any(|name| name != TRUSTED_PROXIES_VAR) {
+                ProxyRestart::AppliesOtherSettings
+            } else if self.present_members().count() < 2
+                && self.present_members().any(has_one_instance)
+            {
+                ProxyRestart::CausesDowntime
+            } else {
+                ProxyRestart::Harmless
+            },
+        )
     }
 }
 
@@ -76,9 +83,13 @@ impl ClusterState {
     /// restart of the service.
     pub fn trusted_proxies(&self, name: &GroupName, node: NodeId) -> Vec<Vec<String>> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
-        let named = group.settings.definition.iter().flat_map(|definition| &definition.balancers);
-        let balancers =
-            named.chain(&group.balancers.off).copied().chain(group.watchers_of(node)).collect_set();
+        let defined_balancers =
+            group.settings.definition.iter().flat_map(|definition| &definition.balancers);
+        let balancers = defined_balancers
+            .chain(&group.balancers.off)
+            .copied()
+            .chain(group.watchers_of(node))
+            .collect_set();
         let host = |address: &NodeAddress| {
             Some(address.as_str().rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned())
         };
@@ -102,7 +113,14 @@ mod tests {
     ) -> Option<ProxyRestart> {
         let (group, changed) =
             (mesh.group.clone(), join_changed_settings(misses_proxy, others.map(str::to_owned)));
-        mesh.submit_ok(1, ClusterCommand::Outdated { group, changed, incarnation: Incarnation(1) });
+        mesh.submit_ok(
+            1,
+            ClusterCommand::Outdated {
+                group,
+                changed_settings: changed,
+                incarnation: Incarnation(1),
+            },
+        );
         mesh.cluster.groups()[&mesh.group].proxy_restart()
     }
 

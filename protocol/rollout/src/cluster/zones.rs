@@ -35,7 +35,8 @@ impl ClusterState {
     }
 
     /// Returns the zone that would have no server of `group` in service if `node` went down.
-    /// `disrupted` is D, and `unavailable` is U (see [`cap`](super::cap)).
+    /// `disrupted` holds the servers that have a permit to be out of service, and `unavailable`
+    /// those that are not proven to serve.
     pub fn emptied_zone(
         &self,
         (group, is_for_rollout): (&Group, bool),
@@ -45,26 +46,26 @@ impl ClusterState {
         let zone = self.zone_of(node).filter(|_| {
             group.policy.zones != ZonePolicy::Ignore && !mutant::active(Mutant::ZoneEmptied)
         })?;
-        let (same_zone, others): (Vec<_>, Vec<_>) = group
-            .counted()
+        let (same_zone, other_zones): (Vec<_>, Vec<_>) = group
+            .counted_members()
             .filter(|it| *it != node)
             .partition(|it| self.zone_of(*it) == Some(zone));
-        let goes_back = is_for_rollout && self.uses_rollback_rule(group);
+        let is_rollback = is_for_rollout && self.uses_rollback_rule(group);
         let keeps_serving = is_for_rollout
             && group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
-        let has_limit_override =
-            goes_back && group.active().is_some_and(|it| it.limits.max_unavailable.is_some());
+        let has_limit_override = is_rollback
+            && group.active_rollout().is_some_and(|it| it.limits.max_unavailable.is_some());
         // With a single zone, the cap alone is enough.
-        if same_zone.is_empty() || others.is_empty() || keeps_serving || has_limit_override {
+        if same_zone.is_empty() || other_zones.is_empty() || keeps_serving || has_limit_override {
             return None;
         }
-        let is_last = same_zone
+        let is_last_in_zone = same_zone
             .iter()
             .all(|server| disrupted.contains(server) || unavailable.contains(server));
         // Dead servers hold up neither a rollback nor the update of a server that is down itself.
-        let must_wait = !(goes_back || unavailable.contains(&node))
+        let must_wait = !(is_rollback || unavailable.contains(&node))
             || same_zone.iter().any(|it| disrupted.contains(it));
-        (is_last && must_wait).then_some(zone)
+        (is_last_in_zone && must_wait).then_some(zone)
     }
 
     /// Returns the message that explains why `node` must stay in service.
@@ -72,27 +73,30 @@ impl ClusterState {
         format!("{} is the last server of {group} that serves in zone {zone}", self.node_name(node))
     }
 
-    /// Returns the members of `behind` that may be updated next: all of them, or with
+    /// Returns the members of `pending_members` that may be updated next: all of them, or with
     /// [`ZonePolicy::OneByOne`] those in the zone that the rollout has begun. `holders` have a
-    /// permit, and `first` would go next.
+    /// permit, and `default_next` would go next.
     pub fn next_in_zone_order(
         &self,
         group: &Group,
-        behind: &BTreeSet<NodeId>,
+        pending_members: &BTreeSet<NodeId>,
         holders: &BTreeSet<NodeId>,
-        first: NodeId,
+        default_next: NodeId,
     ) -> BTreeSet<NodeId> {
         if group.policy.zones != ZonePolicy::OneByOne || group.is_rolling_back() {
-            return behind.clone();
+            return pending_members.clone();
         }
-        let is_begun = |node: &&NodeId| {
-            group.counted().any(|server| {
-                !behind.contains(&server) && self.zone_of(server) == self.zone_of(**node)
+        let is_in_begun_zone = |node: &&NodeId| {
+            group.counted_members().any(|server| {
+                !pending_members.contains(&server) && self.zone_of(server) == self.zone_of(**node)
             })
         };
-        let next = behind.intersection(holders).next().or_else(|| behind.iter().find(is_begun));
-        let zone = self.zone_of(next.copied().unwrap_or(first));
-        behind.iter().copied().filter(|it| self.zone_of(*it) == zone).collect_set()
+        let next_member = pending_members
+            .intersection(holders)
+            .next()
+            .or_else(|| pending_members.iter().find(is_in_begun_zone));
+        let zone = self.zone_of(next_member.copied().unwrap_or(default_next));
+        pending_members.iter().copied().filter(|it| self.zone_of(*it) == zone).collect_set()
     }
 }
 

@@ -41,7 +41,7 @@ const QUOTE_BYTES_MAX: usize = 200;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AlarmCheck<'a> {
     pub(super) now: Instant,
-    pub(super) wall: UnixTime,
+    pub(super) wall_time: UnixTime,
     pub(super) cluster: &'a ClusterState,
     pub(super) reports: &'a HealthReports,
     pub(super) name: &'a GroupName,
@@ -51,7 +51,7 @@ pub(super) struct AlarmCheck<'a> {
 impl AlarmCheck<'_> {
     /// Returns the health of the service if it differs from the health in the log.
     pub(super) fn health_update(self) -> Option<HealthRecord> {
-        let (health, mut crashes, mut running) =
+        let (health, mut crashes, mut running_releases) =
             (&self.group.health, BTreeMap::new(), BTreeMap::new());
         for (node, report) in
             self.reports.fresh_reports(self.now, self.cluster, self.group.members.keys().copied())
@@ -61,30 +61,31 @@ impl AlarmCheck<'_> {
             else {
                 continue;
             };
-            running.extend(service.release.map(|release| (node, release)));
-            let new = service
-                .crashes
-                .as_ref()
-                .filter(|reported| health.unrecorded(node, report.incarnation, reported) > 0);
-            if let Some(new) = new.filter(|_| crashes.len() < CRASHES_MAX) {
-                crashes.insert(node, (report.incarnation, new.clone()));
+            running_releases.extend(service.release.map(|release| (node, release)));
+            let new_crashes = service.crashes.as_ref().filter(|reported| {
+                health.unrecorded_crash_count(node, report.incarnation, reported) > 0
+            });
+            if let Some(new_crashes) = new_crashes.filter(|_| crashes.len() < CRASHES_MAX) {
+                crashes.insert(node, (report.incarnation, new_crashes.clone()));
             }
         }
         // A shared failure explains the errors, so they raise no alarm of their own.
         let request_alarm = self.shared_failure().or_else(|| {
-            let (kind, message) = self.error_alarm(&running).or_else(|| self.symptom_alarm())?;
+            let (kind, message) =
+                self.error_alarm(&running_releases).or_else(|| self.symptom_alarm())?;
             let routes = &self.reports.requests(self.name)?.routes;
             Some((kind, message + &routes.describe_most_failing(second(self.now), None)))
         });
         let request_alarm = request_alarm.or_else(|| self.broken_route());
-        let alarms = request_alarm.into_iter().chain(self.crash_loop(&running)).collect_map();
+        let alarms =
+            request_alarm.into_iter().chain(self.crash_loop(&running_releases)).collect_map();
         let has_changed = !crashes.is_empty() || !alarms.keys().eq(health.alarms.keys());
         has_changed.then(|| HealthRecord { group: self.name.clone(), alarms, crashes })
     }
 
     fn shared_failure(self) -> Option<(AlarmKind, String)> {
         let outage = self.reports.outage(self.name).filter(|it| it.is_shared)?;
-        let node = *outage.running.first()?;
+        let node = *outage.partly_failing.first()?;
         let reason = quote(&self.reports.describe_service(self.now, self.cluster, self.name, node));
         let message = format!(
             "most servers fail their probe, so baton keeps them in the balancer ({} is {reason})",
@@ -95,59 +96,72 @@ impl AlarmCheck<'_> {
 
     fn crash_loop(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
         let releases = running.values().copied().collect_set();
-        let found = releases.into_iter().find_map(|release| {
+        let crash_loop = releases.into_iter().find_map(|release| {
             // An admin who restarts the service has usually removed the cause.
-            let started = self.group.rollouts.iter().rfind(|it| it.release == release);
+            let last_rollout = self.group.rollouts.iter().rfind(|it| it.release == release);
             self.group.crash_loop(
                 release,
-                started.map_or(LogIndex::default(), Rollout::attempt_began),
-                self.wall,
+                last_rollout.map_or(LogIndex::default(), Rollout::attempt_start_index),
+                self.wall_time,
             )
         })?;
         let message = format!(
             "{} has crashed {} times within {} minutes, last on {} ({})",
-            self.cluster.version_of(found.last.report.release),
-            found.count,
+            self.cluster.version_of(crash_loop.last.report.release),
+            crash_loop.count,
             CRASH_LOOP_WINDOW_SECS / 60,
-            self.cluster.node_name(found.last.node),
-            quote(&found.last.report.reason)
+            self.cluster.node_name(crash_loop.last.node),
+            quote(&crash_loop.last.report.reason)
         );
         Some((AlarmKind::CrashLoop, message))
     }
 
     fn error_alarm(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
-        let is_on = !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut);
-        let history = self.reports.requests(self.name).filter(|_| is_on)?;
-        let from = self
+        let is_guard_on =
+            !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut);
+        let history = self.reports.requests(self.name).filter(|_| is_guard_on)?;
+        // Skip the requests up to the end of the last shared failure, with a margin.
+        let from_second = self
             .reports
             .outage(self.name)
             .and_then(|it| it.shared_at)
             .map_or(0, |at| second(at) + 2);
         let runs = |node, release| running.get(&node) == Some(&release);
-        let (count, worst) = history
-            .totals(from)
+        let (worst_count, worst_instance) = history
+            .totals(from_second)
             .filter(|((node, release), it)| it.failed > 0 && runs(*node, *release))
             .map(|(instance, it)| (it, instance))
             .max_by_key(|(it, _)| it.failed)?;
-        let all = history.series(from, runs);
-        if let Some((rollout, before)) = self.suspect_rollout()
-            && let Some(found) = self.judge(AlarmKind::ErrorRise, all.values().copied(), before)
-            && !is_caused_by_one_server(history, from, count, running.len())
+        let request_series = history.series(from_second, runs);
+        if let Some((rollout, baseline)) = self.suspect_rollout()
+            && let Some(assessment) =
+                self.judge(AlarmKind::ErrorRise, request_series.values().copied(), baseline)
+            && !is_caused_by_one_server(history, from_second, worst_count, running.len())
         {
             let change = self.describe_change(rollout);
-            let message =
-                format!("{} requests have failed with {change}, and {before} before", found.tried);
+            let message = format!(
+                "{} requests have failed with {change}, and {baseline} before",
+                assessment.judged
+            );
             return Some((AlarmKind::ErrorRise, message));
         }
         let kind = AlarmKind::ManyErrors;
-        if let Some(found) = self.judge(kind, all.into_values(), TOLERABLE_BASELINE) {
-            return Some((kind, format!("{} requests have failed", found.tried)));
+        if let Some(assessment) = self.judge(kind, request_series.into_values(), TOLERABLE_BASELINE)
+        {
+            return Some((kind, format!("{} requests have failed", assessment.judged)));
         }
-        let found =
-            self.judge(kind, history.seconds(worst, from).map(|(_, it)| it), TOLERABLE_BASELINE)?;
+        let assessment = self.judge(
+            kind,
+            history.seconds(worst_instance, from_second).map(|(_, it)| it),
+            TOLERABLE_BASELINE,
+        )?;
         Some((
             kind,
-            format!("{} requests have failed on {}", found.tried, self.cluster.node_name(worst.0)),
+            format!(
+                "{} requests have failed on {}",
+                assessment.judged,
+                self.cluster.node_name(worst_instance.0)
+            ),
         ))
     }
 
@@ -156,45 +170,50 @@ impl AlarmCheck<'_> {
     fn symptom_alarm(self) -> Option<(AlarmKind, String)> {
         let history =
             self.reports.requests(self.name).filter(|_| !self.group.policy.error_guard_off)?;
-        let (release, from) =
+        let (release, from_second) =
             (self.group.stable?, second(self.now).saturating_sub(JUDGED_PERIODS as u64));
-        let recent = |symptom: Symptom| {
-            history.total_after_warmup((release, 0), symptom.warmup_seconds(), from)
+        let recent_requests = |symptom: Symptom| {
+            history.total_after_warmup((release, 0), symptom.warmup_seconds(), from_second)
         };
-        let judge = |kind, symptom: Symptom, usual| {
+        let judge = |kind, symptom: Symptom, baseline| {
             let series = history
                 .with_symptom_as_failure(symptom, (release, 0))
-                .series(from, |_, it| it == release);
-            self.judge(kind, series.into_values(), usual)
+                .series(from_second, |_, it| it == release);
+            self.judge(kind, series.into_values(), baseline)
         };
-        let rise = |symptom: Symptom| {
-            let (rollout, before) = self.suspect_rollout()?;
-            let counts = match symptom {
+        let rise_alarm = |symptom: Symptom| {
+            let (rollout, requests_before) = self.suspect_rollout()?;
+            let is_relevant = match symptom {
                 // The history forgets the previous release, and the alarm must outlast that.
                 Symptom::Refused => {
-                    history.has_lost_users((release, from), rollout.previous?)
+                    history.has_lost_users((release, from_second), rollout.previous?)
                         || self.is_raised(AlarmKind::ErrorRise)
                 }
-                Symptom::Redirected => !rollout.findings.redirects_are_meant,
+                Symptom::Redirected => !rollout.observations.are_redirects_intended,
                 Symptom::Unanswered | Symptom::Slow => true,
             };
-            (counts && symptom.dominates(recent(symptom), before)).then_some(())?;
-            let before = symptom.as_failures(before);
-            let found = judge(AlarmKind::ErrorRise, symptom, before)?;
+            (is_relevant && symptom.dominates(recent_requests(symptom), requests_before))
+                .then_some(())?;
+            let failures_before = symptom.as_failures(requests_before);
+            let assessment = judge(AlarmKind::ErrorRise, symptom, failures_before)?;
             let (change, description) = (self.describe_change(rollout), symptom.description());
             let message = format!(
-                "{} requests have failed with {change}, and {before} before, counting {description}",
-                found.tried
+                "{} requests have failed with {change}, and {failures_before} before, counting {description}",
+                assessment.judged
             );
             Some((AlarmKind::ErrorRise, message))
         };
-        Symptom::ALL.into_iter().find_map(rise).or_else(|| {
+        Symptom::ALL.into_iter().find_map(rise_alarm).or_else(|| {
             let (kind, hang) = (AlarmKind::ManyErrors, Symptom::Unanswered);
-            let found = (hang.share(recent(hang)) > HANGING_SHARE)
+            let assessment = (hang.share(recent_requests(hang)) > HANGING_SHARE)
                 .then(|| judge(kind, hang, TOLERABLE_BASELINE))??;
             Some((
                 kind,
-                format!("{} requests have failed, counting {}", found.tried, hang.description()),
+                format!(
+                    "{} requests have failed, counting {}",
+                    assessment.judged,
+                    hang.description()
+                ),
             ))
         })
     }
@@ -205,37 +224,43 @@ impl AlarmCheck<'_> {
         let history = self.reports.requests(self.name).filter(|_| {
             !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut)
         })?;
-        let from = self
+        // Skip the requests up to the end of the last shared failure, with a margin.
+        let from_second = self
             .reports
             .outage(self.name)
             .and_then(|outage| outage.shared_at)
             .map_or(0, |at| second(at) + 2);
         let comparison =
-            RouteComparison { history, release: self.group.stable?, previous: None, from };
-        let lasts = |broken: &BrokenRoute, least| {
-            broken.assessment.certainty >= least
-                && second(self.now) < broken.last_failure.0 + BLAME_WINDOW_SECS
+            RouteComparison { history, release: self.group.stable?, previous: None, from_second };
+        let is_ongoing = |route: &BrokenRoute, min_certainty| {
+            route.assessment.certainty >= min_certainty
+                && second(self.now) < route.last_failure.0 + BLAME_WINDOW_SECS
         };
-        let rise = self.group.last_change().and_then(|rollout| {
+        let route_broken_by_change = self.group.last_change().and_then(|rollout| {
             let previous =
                 if rollout.is_settings_only() { Some(REPLACED_SETTINGS) } else { rollout.previous };
             let is_recent = self.suspect_rollout().is_some();
-            RouteComparison { previous, ..comparison }.worst(|broken| {
-                broken.has_never_worked() || (is_recent && lasts(broken, Certainty::Suspect))
+            RouteComparison { previous, ..comparison }.worst(|route| {
+                route.has_never_worked() || (is_recent && is_ongoing(route, Certainty::Suspect))
             })
         });
-        let kind = if rise.is_some() { AlarmKind::ErrorRise } else { AlarmKind::ManyErrors };
-        let broken = rise.or_else(|| {
-            comparison.worst(|broken| broken.has_never_worked() || lasts(broken, Certainty::Worse))
+        let kind = if route_broken_by_change.is_some() {
+            AlarmKind::ErrorRise
+        } else {
+            AlarmKind::ManyErrors
+        };
+        let route = route_broken_by_change.or_else(|| {
+            comparison
+                .worst(|route| route.has_never_worked() || is_ongoing(route, Certainty::Worse))
         })?;
-        Some((kind, broken.describe(&self.cluster.version_of(comparison.release), None)))
+        Some((kind, route.describe(&self.cluster.version_of(comparison.release), None)))
     }
 
     /// Names the version or the settings that a rollout has deployed.
     fn describe_change(self, rollout: &Rollout) -> String {
         let version = self.cluster.version_of(rollout.release);
         match &rollout.settings {
-            Some(step) if rollout.restart => format!("the new {}", step.names),
+            Some(step) if rollout.is_restart => format!("the new {}", step.names),
             Some(step) => format!("{version} and the new {}", step.names),
             None => version,
         }
@@ -245,13 +270,13 @@ impl AlarmCheck<'_> {
     /// change would be blamed for a rise of errors.
     fn suspect_rollout(&self) -> Option<(&Rollout, RequestCount)> {
         let rollout = self.group.last_change()?;
-        let is_recent = self.wall.0.abs_diff(rollout.ended_at?.0) < BLAME_WINDOW_SECS
-            && self.group.active().is_none();
+        let is_recent = self.wall_time.0.abs_diff(rollout.ended_at?.0) < BLAME_WINDOW_SECS
+            && self.group.active_rollout().is_none();
         let errors = rollout
-            .findings
-            .errors
+            .observations
+            .error_record
             .filter(|_| is_recent || self.is_raised(AlarmKind::ErrorRise))?;
-        Some((rollout, errors.before + errors.previous))
+        Some((rollout, errors.before_rollout + errors.previous_release))
     }
 
     /// Judges the latest of `seconds`. Keeping an alarm on takes less certainty than raising it, so
@@ -260,14 +285,14 @@ impl AlarmCheck<'_> {
         self,
         kind: AlarmKind,
         seconds: impl Iterator<Item = RequestCount>,
-        usual: RequestCount,
+        baseline: RequestCount,
     ) -> Option<Assessment> {
         let periods = to_periods(seconds);
-        let found =
-            assess(periods.rchunks(JUDGED_PERIODS).next()?, ComparisonBaseline::Earlier(usual));
-        (found.certainty
+        let assessment =
+            assess(periods.rchunks(JUDGED_PERIODS).next()?, ComparisonBaseline::Earlier(baseline));
+        (assessment.certainty
             >= if self.is_raised(kind) { Certainty::Suspect } else { Certainty::Worse })
-        .then_some(found)
+        .then_some(assessment)
     }
 
     fn is_raised(self, kind: AlarmKind) -> bool {
@@ -275,16 +300,16 @@ impl AlarmCheck<'_> {
     }
 }
 
-/// Returns whether the `worst` of several servers has nine in ten of the failures, so that the
-/// release is not their cause.
+/// Returns whether one of several servers, whose requests are `worst_count`, has at least 90 % of
+/// the failures, so that the release is not their cause.
 fn is_caused_by_one_server(
     history: &RequestHistory,
-    from: u64,
-    worst: RequestCount,
-    servers: usize,
+    from_second: u64,
+    worst_count: RequestCount,
+    server_count: usize,
 ) -> bool {
-    let all: RequestCount = history.totals(from).map(|(_, count)| count).sum();
-    servers > 1 && worst.failed >= all.failed - all.failed / 10
+    let total: RequestCount = history.totals(from_second).map(|(_, count)| count).sum();
+    server_count > 1 && worst_count.failed >= total.failed - total.failed / 10
 }
 
 fn quote(description: &str) -> String {

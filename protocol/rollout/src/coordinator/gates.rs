@@ -39,16 +39,16 @@ impl HealthReports {
         if self.gate_sources(now, cluster, group, gate).next().is_some() {
             return None;
         }
-        let knows = |(node, _): &(&NodeId, &Member)| {
+        let knows_gate = |(node, _): &(&NodeId, &Member)| {
             self.last_report(**node).is_some_and(|report| report.gates.contains_key(gate))
         };
-        let (allowed, others): (Vec<_>, Vec<_>) = cluster
+        let (allowed_members, forbidden_members): (Vec<_>, Vec<_>) = cluster
             .members()
             .iter()
-            .filter(knows)
+            .filter(knows_gate)
             .map(|(_, member)| member)
             .partition(|member| member.rights.balancers.contains(group));
-        Some(match (allowed.first(), others.first()) {
+        Some(match (allowed_members.first(), forbidden_members.first()) {
             (Some(Member { name, .. }), _) => {
                 format!("{name}, which measures the gate {gate}, is silent")
             }

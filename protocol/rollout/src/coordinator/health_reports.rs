@@ -2,7 +2,8 @@
 //!
 //! The leader requests reports in numbered rounds. A report is fresh, and counts for a decision,
 //! only if its round is recent and it comes from the incarnation (one run of a daemon) that the log
-//! names. Sibling modules add further queries to [`HealthReports`].
+//! names. A watcher is a node that reads the state of a load balancer. Sibling modules add further
+//! queries to [`HealthReports`].
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -39,7 +40,8 @@ const DUPLICATE_TTL: Duration = Duration::from_secs(60);
 pub struct HealthReports {
     round: Round,
     round_starts: VecDeque<(Round, Instant)>,
-    latest: BTreeMap<NodeId, (Instant, HealthReport)>,
+    /// Last report of each member, with the time at which it was requested.
+    latest_reports: BTreeMap<NodeId, (Instant, HealthReport)>,
     /// Incarnation of each member in the log, with the time at which this leader learned of it.
     incarnations: BTreeMap<NodeId, (Incarnation, Instant)>,
     /// Members whose older incarnation has reported beside the current one, with the time of its
@@ -59,7 +61,7 @@ impl HealthReports {
         Self {
             round: Round { term, number: 0 },
             round_starts: VecDeque::new(),
-            latest: BTreeMap::new(),
+            latest_reports: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             duplicates: BTreeMap::new(),
             read_at: BTreeMap::new(),
@@ -92,48 +94,50 @@ impl HealthReports {
     pub fn record(&mut self, now: Instant, node: NodeId, report: HealthReport) -> bool {
         // The round includes the term: this node may have led before, and counted its rounds from 1
         // then too.
-        let asked = self.round_starts.iter().find(|(round, _)| *round == report.round);
-        let Some((_, asked_at)) = asked else {
+        let round_start = self.round_starts.iter().find(|(round, _)| *round == report.round);
+        let Some((_, asked_at)) = round_start else {
             return false;
         };
-        let older = |(present, since): &(Incarnation, Instant)| {
-            report.incarnation < *present && *asked_at > *since
+        let is_from_older_incarnation = |(current_incarnation, since): &(Incarnation, Instant)| {
+            report.incarnation < *current_incarnation && *asked_at > *since
         };
-        if self.incarnations.get(&node).is_some_and(older) {
+        if self.incarnations.get(&node).is_some_and(is_from_older_incarnation) {
             // An old incarnation responds to a request that was sent after the log had a newer one,
             // so both are running. Its report must not replace the report of the newer incarnation,
             // which may be out of service.
             self.duplicates.insert(node, now).is_none()
         } else {
             // After a long silence the old report counted as missing, so any report is a change.
-            let has_changed = self.latest.get(&node).is_none_or(|(at, last)| {
-                asked_at.since(*at) > HEALTH_REPORT_AGE_MAX || !last.is_equivalent(&report)
+            let has_changed = self.latest_reports.get(&node).is_none_or(|(at, last_report)| {
+                asked_at.since(*at) > HEALTH_REPORT_AGE_MAX || !last_report.is_equivalent(&report)
             });
             if !report.balancers.is_empty() {
-                let before = self.read_at.remove(&node).unwrap_or_default();
+                let previous_read_times = self.read_at.remove(&node).unwrap_or_default();
                 let times = report.balancers.iter().map(|(name, reading)| {
-                    let kept = before
+                    let previous_read_at = previous_read_times
                         .get(name)
                         .filter(|_| !matches!(reading.status, BalancerStatus::Seen(_)));
-                    (name.clone(), *kept.unwrap_or(asked_at))
+                    (name.clone(), *previous_read_at.unwrap_or(asked_at))
                 });
                 self.read_at.insert(node, times.collect_map());
             }
-            self.latest.insert(node, (*asked_at, report));
+            self.latest_reports.insert(node, (*asked_at, report));
             has_changed
         }
     }
 
     /// Forgets removed members, and records new incarnations.
     pub fn sync_members(&mut self, now: Instant, cluster: &ClusterState) {
-        self.latest.retain(|node, _| cluster.members().contains_key(node));
+        self.latest_reports.retain(|node, _| cluster.members().contains_key(node));
         self.incarnations.retain(|node, _| cluster.members().contains_key(node));
         self.duplicates.retain(|node, _| cluster.members().contains_key(node));
         self.read_at.retain(|node, _| cluster.members().contains_key(node));
         for (node, member) in cluster.members() {
-            let known =
-                self.incarnations.get(node).is_some_and(|(known, _)| *known == member.incarnation);
-            if !known {
+            let is_known = self
+                .incarnations
+                .get(node)
+                .is_some_and(|(incarnation, _)| *incarnation == member.incarnation);
+            if !is_known {
                 self.incarnations.insert(*node, (member.incarnation, now));
             }
         }
@@ -142,47 +146,47 @@ impl HealthReports {
     /// Whether two incarnations of `node` report at the same time. Its disk was cloned or restored,
     /// and neither copy may change its services.
     pub fn is_duplicated(&self, now: Instant, node: NodeId) -> bool {
-        self.duplicates.get(&node).is_some_and(|heard| now.since(*heard) <= DUPLICATE_TTL)
+        self.duplicates.get(&node).is_some_and(|heard_at| now.since(*heard_at) <= DUPLICATE_TTL)
     }
 
     /// Whether the members have had enough time to report to this leader.
     pub fn has_waited_for_reports(&self, now: Instant) -> bool {
-        self.round_starts
-            .front()
-            .is_some_and(|(_, first)| now.since(*first) > HEALTH_REPORT_AGE_MAX)
+        self.round_starts.front().is_some_and(|(_, first_started_at)| {
+            now.since(*first_started_at) > HEALTH_REPORT_AGE_MAX
+        })
     }
 
     /// Returns the members that have `release` staged, by the last report of each.
     pub fn nodes_with_release(&self, release: ReleaseId) -> impl Iterator<Item = NodeId> {
-        let has = move |(_, (_, report)): &(&NodeId, &(Instant, HealthReport))| {
+        let has_release = move |(_, (_, report)): &(&NodeId, &(Instant, HealthReport))| {
             report.staged.contains(&release)
         };
-        self.latest.iter().filter(has).map(|(node, _)| *node)
+        self.latest_reports.iter().filter(has_release).map(|(node, _)| *node)
     }
 
     /// Returns the members without a fresh report. The silence counts from the last report, or from
     /// the election of this leader.
     pub fn unreachable_members(&self, now: Instant, cluster: &ClusterState) -> Vec<MemberOutage> {
         let reports = self.fresh_reports(now, cluster, cluster.members().keys().copied());
-        let silence = |(node, _)| {
-            let answered = self.latest.get(&node).map(|(at, _)| *at);
-            let known = self.incarnations.get(&node).map(|(_, since)| *since);
-            let since = answered.or(known).unwrap_or(now);
-            MemberOutage { node, occasion: since.as_micros(), length: now.since(since) }
+        let to_outage = |(node, _)| {
+            let reported_at = self.latest_reports.get(&node).map(|(at, _)| *at);
+            let known_since = self.incarnations.get(&node).map(|(_, since)| *since);
+            let since = reported_at.or(known_since).unwrap_or(now);
+            MemberOutage { node, outage_id: since.as_micros(), duration: now.since(since) }
         };
-        reports.filter(|(_, report)| report.is_none()).map(silence).collect()
+        reports.filter(|(_, report)| report.is_none()).map(to_outage).collect()
     }
 
     /// Returns when `node` last read its balancer for a group. The result is never earlier than the
     /// election of this leader.
-    pub(super) fn last_read(&self, node: NodeId, group: &GroupName) -> Option<Instant> {
-        let read = self.read_at.get(&node).and_then(|it| it.get(group));
-        read.or_else(|| self.incarnations.get(&node).map(|(_, since)| since)).copied()
+    pub(super) fn last_read_at(&self, node: NodeId, group: &GroupName) -> Option<Instant> {
+        let read_at = self.read_at.get(&node).and_then(|it| it.get(group));
+        read_at.or_else(|| self.incarnations.get(&node).map(|(_, since)| since)).copied()
     }
 
     /// Returns the last report of `node`, however old.
     pub fn last_report(&self, node: NodeId) -> Option<&HealthReport> {
-        self.latest.get(&node).map(|(_, report)| report)
+        self.latest_reports.get(&node).map(|(_, report)| report)
     }
 
     /// Returns the report of `node`, if it is fresh and from the incarnation in the log.
@@ -192,7 +196,7 @@ impl HealthReports {
         cluster: &ClusterState,
         node: NodeId,
     ) -> Option<&HealthReport> {
-        report_if_fresh(now, cluster.members().get(&node)?, self.latest.get(&node)?)
+        report_if_fresh(now, cluster.members().get(&node)?, self.latest_reports.get(&node)?)
     }
 
     /// Returns the fresh reports of `nodes`, which must be in ascending order. For a whole large
@@ -203,15 +207,19 @@ impl HealthReports {
         cluster: &'a ClusterState,
         nodes: impl Iterator<Item = NodeId>,
     ) -> impl Iterator<Item = (NodeId, Option<&'a HealthReport>)> {
-        let mut reports = self.latest.iter().peekable();
+        let mut reports = self.latest_reports.iter().peekable();
         let mut members = cluster.members().iter().peekable();
         nodes.map(move |node| {
             while reports.next_if(|(other, _)| **other < node).is_some() {}
             while members.next_if(|(other, _)| **other < node).is_some() {}
             let report = reports.peek().filter(|(other, _)| **other == node);
             let member = members.peek().filter(|(other, _)| **other == node);
-            let both = member.zip(report);
-            (node, both.and_then(|((_, member), (_, report))| report_if_fresh(now, member, report)))
+            let member_and_report = member.zip(report);
+            (
+                node,
+                member_and_report
+                    .and_then(|((_, member), (_, report))| report_if_fresh(now, member, report)),
+            )
         })
     }
 
@@ -242,7 +250,7 @@ impl HealthReports {
 
     /// Whether the fresh report of `node` says that it can change to `release` just by switching
     /// files.
-    pub fn switches_to(
+    pub fn can_switch_files_to(
         &self,
         now: Instant,
         cluster: &ClusterState,
@@ -251,7 +259,7 @@ impl HealthReports {
         release: ReleaseId,
     ) -> bool {
         self.service(now, cluster, group, node)
-            .is_some_and(|it| it.files.switches_to == Some(release))
+            .is_some_and(|it| it.files.file_switch_target == Some(release))
     }
 
     /// Whether `node` is proven available: by its own report, and by the balancers if any node
@@ -268,7 +276,8 @@ impl HealthReports {
             && self.receives_traffic(now, cluster, group, node)
     }
 
-    /// Returns the members of `group` that are not proven available. The cap rule calls this set U.
+    /// Returns the members of `group` that are not proven available. The rule that limits how many
+    /// servers may be out of service calls this set U.
     pub fn unavailable(
         &self,
         now: Instant,
@@ -279,7 +288,7 @@ impl HealthReports {
         if mutant::active(Mutant::CapOverLiveOnly) {
             return BTreeSet::new();
         }
-        let proven = |node: NodeId, report: Option<&HealthReport>| match report {
+        let is_proven = |node: NodeId, report: Option<&HealthReport>| match report {
             // A server that does not respond must count as unavailable, because it cannot be told
             // from one that has failed.
             None => mutant::active(Mutant::SilenceIsConsent),
@@ -288,8 +297,11 @@ impl HealthReports {
                     && self.receives_traffic(now, cluster, name, node)
             }
         };
-        let reports = self.fresh_reports(now, cluster, group.counted());
-        reports.filter(|(node, report)| !proven(*node, *report)).map(|(node, _)| node).collect_set()
+        let reports = self.fresh_reports(now, cluster, group.counted_members());
+        reports
+            .filter(|(node, report)| !is_proven(*node, *report))
+            .map(|(node, _)| node)
+            .collect_set()
     }
 
     /// Describes why `node` is not available in `group`.
@@ -334,10 +346,11 @@ impl HealthReports {
         let is_ready = service.is_some_and(|it| it.condition.is_available())
             && !cluster.is_in_maintenance(node);
         let problem = is_ready.then(|| {
-            let unread = || self.read_problem(now, cluster, group, cluster.groups().get(group)?);
+            let read_problem =
+                || self.read_problem(now, cluster, group, cluster.groups().get(group)?);
             self.describe_exclusion(now, cluster, group, node)
                 .or_else(|| self.local_nginx_problem(now, cluster, group, node))
-                .or_else(unread)
+                .or_else(read_problem)
         });
         problem.flatten()
     }
@@ -368,7 +381,7 @@ fn report_if_fresh<'a>(
     // The age counts from the request, because a report may wait in a queue for longer than it
     // travels. A report from another incarnation says nothing about the service, which may have
     // stopped with the old daemon.
-    let young =
+    let is_recent =
         now.since(*asked_at) <= HEALTH_REPORT_AGE_MAX || mutant::active(Mutant::OldEvidence);
-    (young && report.incarnation == member.incarnation).then_some(report)
+    (is_recent && report.incarnation == member.incarnation).then_some(report)
 }

@@ -28,7 +28,7 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const PROCESS_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Seconds for which a run waits for the report that the previous one has ended.
-const PREVIOUS_RUN_TIMEOUT: u64 = 2;
+const PREVIOUS_RUN_TIMEOUT_SECS: u64 = 2;
 
 /// Number of missed runs that are counted at once. A clock that jumps by years must not keep the
 /// leader busy.
@@ -43,14 +43,14 @@ pub(super) struct JobScheduler {
     /// Open runs, each with the time of its last change.
     open_runs: BTreeMap<RunId, (OpenRun, Instant)>,
     /// Runs that are due and cannot be assigned, with the cause.
-    blocked: BTreeMap<RunId, String>,
+    blocked_runs: BTreeMap<RunId, String>,
 }
 
 /// Inputs of one poll of a group's jobs.
 #[derive(Clone, Copy)]
 struct GroupPoll<'a> {
     now: Instant,
-    wall: UnixTime,
+    wall_time: UnixTime,
     cluster: &'a ClusterState,
     reports: &'a HealthReports,
     name: &'a GroupName,
@@ -65,35 +65,45 @@ impl JobScheduler {
         cluster: &ClusterState,
         reports: &HealthReports,
     ) -> Vec<JobCommand> {
-        let since = |id: &RunId, run: OpenRun| {
-            self.open_runs.get(id).filter(|(seen, _)| *seen == run).map_or(now, |(_, since)| *since)
+        let unchanged_since = |id: &RunId, run: OpenRun| {
+            self.open_runs
+                .get(id)
+                .filter(|(known_run, _)| *known_run == run)
+                .map_or(now, |(_, since)| *since)
         };
-        self.open_runs =
-            cluster.open_runs().map(|(id, run)| (id.clone(), (run, since(&id, run)))).collect_map();
-        let blocked = core::mem::take(&mut self.blocked);
+        self.open_runs = cluster
+            .open_runs()
+            .map(|(id, run)| (id.clone(), (run, unchanged_since(&id, run))))
+            .collect_map();
+        let previously_blocked = core::mem::take(&mut self.blocked_runs);
         let mut commands = Vec::new();
         for (name, group) in cluster.groups() {
-            let (poll, desired) = (
-                GroupPoll { now, wall, cluster, reports, name, group },
+            let (poll, desired_jobs) = (
+                GroupPoll { now, wall_time: wall, cluster, reports, name, group },
                 cluster.desired_jobs(group),
             );
             let mut may_plan = true;
-            for job in group.timetable.jobs.values() {
-                let open = job.run.and_then(|run| self.decide_open_run(poll, job, run));
-                let due = group.timetable.next_due(job).filter(|due| *due <= wall);
+            for job in group.job_schedule.jobs.values() {
+                let open_run_command = job.run.and_then(|run| self.decide_open_run(poll, job, run));
+                let due = group.job_schedule.next_due(job).filter(|due| *due <= wall);
                 // A new schedule applies from its log entry on. A run that is due before that entry
                 // would be dropped silently.
-                let is_kept = group.timetable.is_unchanged(job, desired);
-                may_plan &= is_kept || due.is_none();
-                let next = due.and_then(|due| {
+                let is_job_unchanged = group.job_schedule.is_unchanged(job, desired_jobs);
+                may_plan &= is_job_unchanged || due.is_none();
+                let due_run_command = due.and_then(|due| {
                     let id = job.id(name, due);
-                    let decision =
-                        self.decide_due_run(poll, job, &id, blocked.get(&id), is_kept)?;
+                    let decision = self.decide_due_run(
+                        poll,
+                        job,
+                        &id,
+                        previously_blocked.get(&id),
+                        is_job_unchanged,
+                    )?;
                     Some(JobCommand::Decide(id, decision))
                 });
-                commands.extend(open.into_iter().chain(next));
+                commands.extend(open_run_command.into_iter().chain(due_run_command));
             }
-            if may_plan && !group.timetable.is_up_to_date(desired) {
+            if may_plan && !group.job_schedule.is_up_to_date(desired_jobs) {
                 commands.push(JobCommand::Plan(name.clone()));
             }
         }
@@ -111,46 +121,48 @@ impl JobScheduler {
         let id = job.id(poll.name, run.due);
         let waited = poll.now.since(self.open_runs.get(&id)?.1);
         let server = || poll.cluster.node_name(run.node);
-        let decision = if run.begun.is_none() && poll.is_late(run.due) {
+        let decision = if run.begin_nonce.is_none() && poll.is_late(run.due) {
             missed_once(run.due, format!("{} did not begin it in time", server()))
-        } else if run.begun.is_none() || mutant::active(Mutant::JobTwice) {
-            let other = || poll.choose_server(run.release, Some(run.node));
-            RunDecision::Assign((waited >= BEGIN_TIMEOUT).then(other)??)
+        } else if run.begin_nonce.is_none() || mutant::active(Mutant::JobTwice) {
+            let other_server = || poll.choose_server(run.release, Some(run.node));
+            RunDecision::Assign((waited >= BEGIN_TIMEOUT).then(other_server)??)
         } else if poll.cluster.removed().contains_key(&run.node) {
             RunDecision::GiveUp(format!("{} was removed from the mesh", server()))
         } else {
             // An unreachable server may still run the job, until its own timer kills it.
-            let longest = [ECHO_TIMEOUT, PROCESS_START_TIMEOUT, JOB_STOP_TIMEOUT];
-            let longest = longest.into_iter().fold(run.timeout, Duration::saturating_add);
-            let is_over = waited > longest || mutant::active(Mutant::JobBesideItself);
+            let extra_timeouts = [ECHO_TIMEOUT, PROCESS_START_TIMEOUT, JOB_STOP_TIMEOUT];
+            let duration_max =
+                extra_timeouts.into_iter().fold(run.timeout, Duration::saturating_add);
+            let is_over = waited > duration_max || mutant::active(Mutant::JobBesideItself);
             (is_over && poll.is_unreachable(run.node)).then_some(())?;
             RunDecision::GiveUp(format!("{} does not answer, and the timeout has passed", server()))
         };
         Some(JobCommand::Decide(id, decision))
     }
 
-    /// Decides about the first run that is due; `None` if the run should wait. `blocked` is the
-    /// reason why it waited at the last poll.
+    /// Decides about the first run that is due; `None` if the run should wait. `blocked_reason` is
+    /// the reason why it waited at the last poll.
     fn decide_due_run(
         &mut self,
         poll: GroupPoll<'_>,
         job: &ScheduledJob,
         id: &RunId,
-        blocked: Option<&String>,
-        is_kept: bool,
+        blocked_reason: Option<&String>,
+        is_job_unchanged: bool,
     ) -> Option<RunDecision> {
         if poll.is_late(id.due) {
-            let Some(reason) = blocked else { return Some(poll.miss_late_runs(job)) };
-            self.blocked.insert(id.clone(), reason.clone());
+            let Some(reason) = blocked_reason else { return Some(poll.miss_late_runs(job)) };
+            self.blocked_runs.insert(id.clone(), reason.clone());
             return Some(missed_once(id.due, reason.clone()));
         }
-        if !is_kept && (poll.group.policy.jobs_off || poll.group.maintenance().is_some()) {
+        if !is_job_unchanged && (poll.group.policy.jobs_off || poll.group.maintenance().is_some()) {
             return Some(missed_once(id.due, "jobs were turned off at that moment".to_owned()));
         }
-        let release = poll.group.timetable.release?;
+        let release = poll.group.job_schedule.release?;
         let reason = match job.run {
-            Some(run) if run.begun.is_some() && !poll.is_unreachable(run.node) => {
-                let has_waited = poll.wall.0 >= id.due.0.saturating_add(PREVIOUS_RUN_TIMEOUT);
+            Some(run) if run.begin_nonce.is_some() && !poll.is_unreachable(run.node) => {
+                let has_waited =
+                    poll.wall_time.0 >= id.due.0.saturating_add(PREVIOUS_RUN_TIMEOUT_SECS);
                 if has_waited && poll.reports.has_waited_for_reports(poll.now) {
                     return Some(RunDecision::Skip);
                 }
@@ -171,7 +183,7 @@ impl JobScheduler {
                 ),
             },
         };
-        self.blocked.insert(id.clone(), reason);
+        self.blocked_runs.insert(id.clone(), reason);
         None
     }
 }
@@ -182,7 +194,7 @@ fn missed_once(due: UnixTime, reason: String) -> RunDecision {
 
 impl GroupPoll<'_> {
     fn is_late(self, due: UnixTime) -> bool {
-        self.wall.0 > due.0.saturating_add(START_DELAY_SECS_MAX)
+        self.wall_time.0 > due.0.saturating_add(START_DELAY_SECS_MAX)
     }
 
     fn is_unreachable(self, node: NodeId) -> bool {
@@ -191,32 +203,35 @@ impl GroupPoll<'_> {
 
     /// Returns the decision that all runs which are late were missed.
     fn miss_late_runs(self, job: &ScheduledJob) -> RunDecision {
-        let times = job.title.schedule.after(job.until, &self.group.timetable.zone);
-        let late: Vec<_> =
+        let times =
+            job.summary.schedule.times_after(job.decided_until, &self.group.job_schedule.zone);
+        let late_times: Vec<_> =
             times.take_while(|due| self.is_late(*due)).take(MISSED_RUNS_MAX + 1).collect();
-        let count = u32::try_from(late.len()).ok().filter(|_| late.len() <= MISSED_RUNS_MAX);
-        let last = late.last().copied().filter(|_| count.is_some());
-        let until = last.unwrap_or(UnixTime(self.wall.0.saturating_sub(START_DELAY_SECS_MAX + 1)));
+        let count =
+            u32::try_from(late_times.len()).ok().filter(|_| late_times.len() <= MISSED_RUNS_MAX);
+        let last_late_time = late_times.last().copied().filter(|_| count.is_some());
+        let until = last_late_time
+            .unwrap_or(UnixTime(self.wall_time.0.saturating_sub(START_DELAY_SECS_MAX + 1)));
         RunDecision::Miss(MissedRuns { until, count, reason: UNOBSERVED_REASON.to_owned() })
     }
 
     /// Returns the best server for a run, other than `tried`. The choice is stable while nothing
     /// changes, so that a job's output stays in one journal.
     fn choose_server(self, release: ReleaseId, tried: Option<NodeId>) -> Option<NodeId> {
-        let Self { now, cluster, reports: evidence, name, .. } = self;
+        let Self { now, cluster, reports: health_reports, name, .. } = self;
         let rank = |node: NodeId| {
-            let report = evidence.fresh_report(now, cluster, node)?;
+            let report = health_reports.fresh_report(now, cluster, node)?;
             let condition = &report.services.get(name)?.condition;
             let can_run = report.staged.contains(&release)
                 && !matches!(condition, ServiceCondition::SwitchedOff { .. })
                 && cluster.maintenance_of(node).is_none()
-                && !evidence.is_duplicated(now, node);
+                && !health_reports.is_duplicated(now, node);
             // After a failed attempt, the servers are tried round-robin. Otherwise two servers that
             // never begin would pass the run back and forth.
             let was_tried = tried.is_some_and(|tried| node < tried);
             can_run.then_some((was_tried, !condition.is_available(), node))
         };
-        let others = self.group.counted().filter(|node| Some(*node) != tried);
-        others.filter_map(rank).min().map(|(.., node)| node)
+        let other_servers = self.group.counted_members().filter(|node| Some(*node) != tried);
+        other_servers.filter_map(rank).min().map(|(.., node)| node)
     }
 }

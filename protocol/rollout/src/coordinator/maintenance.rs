@@ -1,7 +1,9 @@
-//! Grants permits for maintenance: decides which request is next, and explains why the others wait.
+//! Grants permits (permissions to go out of service) for maintenance: decides which request is
+//! next, and explains why the others wait.
 //!
 //! A server in maintenance is out of service in all its groups, and as a voter. So its permit must
-//! fit the cap of each group and the limit for absent voters at once.
+//! fit both the cap of each group (how many of its servers may be out of service at once) and the
+//! limit for absent voters.
 
 use std::collections::BTreeSet;
 
@@ -51,8 +53,8 @@ pub fn judge(
     node: NodeId,
     request: &Maintenance,
 ) -> Result<MaintenanceGrant, String> {
-    // The API also calls this for a holder that waits to begin, so the holder's own maintenance
-    // permit must not block it.
+    // The API also calls this for a server that has its permit and waits to begin, so that permit
+    // must not block it.
     if let Some(permit) = cluster.permit_of(node).filter(|permit| permit.maintenance().is_none()) {
         return Err(format!(
             "{} holds permit {} for a rollout",
@@ -60,7 +62,7 @@ pub fn judge(
             permit.id
         ));
     }
-    if let Some(rollout) = cluster.groups().values().find_map(Group::active)
+    if let Some(rollout) = cluster.groups().values().find_map(Group::active_rollout)
         && request.is_upgrade()
     {
         return Err(rollout.conflict().to_string());
@@ -76,7 +78,7 @@ pub fn judge(
         maintenance: request.id,
         judged_at: cluster.applied(),
         unavailable: std::collections::BTreeMap::new(),
-        silent_voters: unreachable_voters(now, cluster, reports),
+        unreachable_voters: unreachable_voters(now, cluster, reports),
     };
     for (name, group) in cluster.groups().iter().filter(|(_, group)| group.counts(node)) {
         let limit = group.maintenance_limit().map_err(|error| format!("{name}: {error}"))?;
@@ -84,12 +86,12 @@ pub fn judge(
             return Err(format!("{name} goes back, and one of its balancers cannot be read"));
         }
         let unavailable = reports.unavailable(now, cluster, name, group);
-        let mut out = cluster.disrupted(name, group);
-        out.extend(&unavailable);
-        if !has_room(limit, &out, node) {
-            let out = out.into_iter().filter(|it| *it != node);
-            let out = describe_absences(now, cluster, reports, name, out);
-            return Err(format!("{limit} of {name} may be out of service at once, and {out}"));
+        let mut out_of_service = cluster.disrupted(name, group);
+        out_of_service.extend(&unavailable);
+        if !has_room(limit, &out_of_service, node) {
+            let other_servers = out_of_service.into_iter().filter(|it| *it != node);
+            let absences = describe_absences(now, cluster, reports, name, other_servers);
+            return Err(format!("{limit} of {name} may be out of service at once, and {absences}"));
         }
         if let Some(zone) = cluster.emptied_zone(
             (group, false),
@@ -103,14 +105,14 @@ pub fn judge(
     let is_away = |node: &NodeId| {
         cluster.is_in_maintenance(*node) || reports.fresh_report(now, cluster, *node).is_none()
     };
-    if let Some(other) = cluster.other_watchers(node).into_iter().find(is_away) {
-        let (name, other) = (cluster.node_name(node), cluster.node_name(other));
+    if let Some(other_watcher) = cluster.other_watchers(node).into_iter().find(is_away) {
+        let (name, other) = (cluster.node_name(node), cluster.node_name(other_watcher));
         return Err(format!("{name} and {other} read the same balancers, and {other} is away"));
     }
-    let mut away = cluster.voters_in_maintenance();
-    away.extend(&grant.silent_voters);
-    if !cluster.can_voters_spare(&away, node) {
-        let others = away.into_iter().filter(|it| *it != node);
+    let mut away_voters = cluster.voters_in_maintenance();
+    away_voters.extend(&grant.unreachable_voters);
+    if !cluster.can_voters_spare(&away_voters, node) {
+        let others = away_voters.into_iter().filter(|it| *it != node);
         let others: Vec<_> = others.map(|it| cluster.node_name(it)).collect();
         let limit = cluster.voter_limit();
         return Err(format!(
@@ -118,9 +120,9 @@ pub fn judge(
             others.join(", ")
         ));
     }
-    let hands_over =
+    let must_hand_over_workers =
         |group| SingletonPlanner::new(now, cluster, reports, group).must_hand_over(node);
-    if cluster.permit_of(node).is_none() && cluster.groups().iter().any(hands_over) {
+    if cluster.permit_of(node).is_none() && cluster.groups().iter().any(must_hand_over_workers) {
         return Err(format!("{} first hands over its workers with once", cluster.node_name(node)));
     }
     Ok(grant)
@@ -142,20 +144,22 @@ fn describe_absences(
     cluster: &ClusterState,
     reports: &HealthReports,
     group: &GroupName,
-    out: impl Iterator<Item = NodeId>,
+    out_of_service: impl Iterator<Item = NodeId>,
 ) -> String {
     let is_in_normal_maintenance = |node: &NodeId| {
-        let work = cluster.permit_of(*node).and_then(Permit::maintenance);
-        work.is_some_and(|work| !matches!(work.state, WorkState::Failed { .. }))
+        let maintenance = cluster.permit_of(*node).and_then(Permit::maintenance);
+        maintenance
+            .is_some_and(|maintenance| !matches!(maintenance.state, WorkState::Failed { .. }))
     };
-    let (mut counted, mut named): (Vec<_>, Vec<_>) = out.partition(is_in_normal_maintenance);
-    if counted.len() == 1 {
-        named.append(&mut counted);
+    let (mut nodes_to_count, mut nodes_to_name): (Vec<_>, Vec<_>) =
+        out_of_service.partition(is_in_normal_maintenance);
+    if nodes_to_count.len() == 1 {
+        nodes_to_name.append(&mut nodes_to_count);
     }
-    let count = (!counted.is_empty())
-        .then(|| format!("{} are in maintenance: baton status", counted.len()));
+    let count = (!nodes_to_count.is_empty())
+        .then(|| format!("{} are in maintenance: baton status", nodes_to_count.len()));
     Vec::from_iter(
-        named
+        nodes_to_name
             .into_iter()
             .map(|node| describe_absence(now, cluster, reports, group, node))
             .chain(count),

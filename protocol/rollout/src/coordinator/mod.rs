@@ -95,7 +95,7 @@ pub enum Input {
     /// The cluster state has changed.
     Changed {
         /// Whether the members changed.
-        roster: bool,
+        members_changed: bool,
     },
     /// Report of a member, identified by its connection.
     Report(NodeId, HealthReport),
@@ -120,7 +120,7 @@ pub enum Output {
     /// Tells a node whose service fails its probe whether it stays in the balancers, as it does
     /// when most servers share the failure.
     SharedFailure(NodeId, GroupName, bool),
-    /// Message to a node about the visits of a group.
+    /// Message to a node about the visits (baton's own test requests) of a group.
     Visit(NodeId, GroupName, VisitMessage),
 }
 
@@ -131,10 +131,11 @@ pub struct Coordinator {
     undrained: UndrainedConnections,
     progress: BTreeMap<GroupName, RolloutProgress>,
     /// Time of each group's rollout decision that was proposed and is not in the log yet.
-    in_flight: BTreeMap<GroupName, Instant>,
+    decisions_in_flight: BTreeMap<GroupName, Instant>,
     /// Time at which a permit for maintenance was proposed that is not in the log yet.
     maintenance_proposed_at: Option<Instant>,
-    /// Whether maintenance comes before the rollouts when the cap next has room. The two alternate.
+    /// Whether maintenance comes before the rollouts when the next server may go out of service.
+    /// The two alternate.
     is_maintenance_next: bool,
     /// Last traffic update that was sent, by node and group.
     sent_traffic: BTreeMap<(NodeId, GroupName), (Option<PermitId>, TrafficUpdate)>,
@@ -157,9 +158,9 @@ pub struct Coordinator {
     /// Whether the reports or the cluster state have changed since the last judgment.
     has_changes: bool,
     /// Earliest time of the next judgment if something has changed.
-    judge_from: Instant,
+    earliest_judgment_at: Instant,
     /// Time of the next judgment if nothing changes.
-    judge_by: Instant,
+    latest_judgment_at: Instant,
     outputs: VecDeque<Output>,
 }
 
@@ -170,7 +171,7 @@ impl Coordinator {
             reports: HealthReports::new(term),
             undrained: UndrainedConnections::default(),
             progress: BTreeMap::new(),
-            in_flight: BTreeMap::new(),
+            decisions_in_flight: BTreeMap::new(),
             maintenance_proposed_at: None,
             is_maintenance_next: true,
             sent_traffic: BTreeMap::new(),
@@ -186,8 +187,8 @@ impl Coordinator {
             next_voter_check_at: now,
             rollout_wake_at: None,
             has_changes: false,
-            judge_from: now,
-            judge_by: now,
+            earliest_judgment_at: now,
+            latest_judgment_at: now,
             outputs: VecDeque::new(),
         }
     }
@@ -195,38 +196,38 @@ impl Coordinator {
     /// Handles an input that happened at `now`.
     pub fn handle(&mut self, now: Instant, cluster: &ClusterState, input: Input) {
         let mut has_changes = true;
-        let mut traffic = true;
+        let mut may_affect_traffic = true;
         match input {
             Input::Timeout => has_changes = self.next_wake_at().is_some_and(|at| at <= now),
-            Input::Changed { roster } => {
+            Input::Changed { members_changed: roster } => {
                 if roster {
                     self.reports.sync_members(now, cluster);
                 }
                 self.progress.retain(|name, _| cluster.groups().contains_key(name));
-                self.in_flight.retain(|name, _| cluster.groups().contains_key(name));
+                self.decisions_in_flight.retain(|name, _| cluster.groups().contains_key(name));
             }
             Input::Report(node, report) => {
-                traffic = !report.balancers.is_empty();
+                may_affect_traffic = !report.balancers.is_empty();
                 let is_step = self.reports_holder_step(cluster, node, &report);
                 self.undrained.record(cluster, node, &report);
                 has_changes = self.reports.record(now, node, report);
                 self.needs_early_poll |= is_step && has_changes;
-                if traffic {
+                if may_affect_traffic {
                     self.reports.count_requests(now, cluster, node);
                 }
             }
             Input::Decided => {
-                self.in_flight.clear();
+                self.decisions_in_flight.clear();
                 self.maintenance_proposed_at = None;
             }
-            Input::WallClock(wall) => {
-                self.check_services((now, wall), cluster);
+            Input::WallClock(wall_time) => {
+                self.check_services((now, wall_time), cluster);
                 self.outputs.extend(
                     singleton::lease_commands(now, cluster, &self.reports)
                         .into_iter()
                         .map(Output::Propose),
                 );
-                let commands = self.jobs.poll((now, wall), cluster, &self.reports).into_iter();
+                let commands = self.jobs.poll((now, wall_time), cluster, &self.reports).into_iter();
                 return self.outputs.extend(commands.map(ClusterCommand::Job).map(Output::Propose));
             }
             Input::Voters(progress) => {
@@ -238,11 +239,14 @@ impl Coordinator {
         self.has_changes |= has_changes;
         // An unreadable balancer appears in no report, so no report would trigger the traffic
         // updates that a rollback needs.
-        let is_unread = |name| !self.reports.ignored_watchers(now, cluster, name).is_empty();
-        if has_changes || traffic || cluster.groups().keys().any(is_unread) {
+        let has_unreadable_balancer =
+            |name| !self.reports.ignored_watchers(now, cluster, name).is_empty();
+        if has_changes || may_affect_traffic || cluster.groups().keys().any(has_unreadable_balancer)
+        {
             self.send_traffic_updates(now, cluster);
         }
-        if now >= if self.has_changes { self.judge_from } else { self.judge_by } {
+        if now >= if self.has_changes { self.earliest_judgment_at } else { self.latest_judgment_at }
+        {
             self.judge_all(now, cluster);
         }
         self.manage_voters(now, cluster);
@@ -259,9 +263,9 @@ impl Coordinator {
     /// Returns when to wake the coordinator.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let judgment_at =
-            if self.has_changes { Some(self.judge_from) } else { self.next_wake_at() };
+            if self.has_changes { Some(self.earliest_judgment_at) } else { self.next_wake_at() };
         // Anything that is due before the next judgment waits for it.
-        let judgment_at = judgment_at.map(|at| at.max(self.judge_from));
+        let judgment_at = judgment_at.map(|at| at.max(self.earliest_judgment_at));
         earliest(Some(self.next_poll_at.min(self.next_voter_check_at)), judgment_at)
     }
 
@@ -278,43 +282,44 @@ impl Coordinator {
         node: NodeId,
         permit: PermitId,
     ) -> bool {
-        let held = cluster.permits().get(&permit).filter(|permit| permit.node == node);
-        held.is_some_and(|permit| {
+        let held_permit = cluster.permits().get(&permit).filter(|permit| permit.node == node);
+        held_permit.is_some_and(|permit| {
             let step = permit.step();
             let service =
                 step.and_then(|step| self.reports.service(now, cluster, &step.group, node));
-            let harmless = |service_report: &ServiceReport| match service_report.condition {
-                ServiceCondition::Moving { .. }
-                | ServiceCondition::Undrained { .. }
-                | ServiceCondition::AwaitsBalancer
-                | ServiceCondition::Absent
-                | ServiceCondition::Dead { .. } => true,
-                ServiceCondition::Available
-                | ServiceCondition::Settling
-                | ServiceCondition::Unready { .. }
-                | ServiceCondition::SwitchedOff { .. }
-                | ServiceCondition::Unseen => {
-                    service_report.release == step.map(|step| step.release)
-                        && !cluster.is_restart_permit(permit)
-                }
-            };
-            // Only the balancers can prove that an earlier incarnation has withdrawn the server
-            // from them.
+            let is_harmless_to_continue =
+                |service_report: &ServiceReport| match service_report.condition {
+                    ServiceCondition::Moving { .. }
+                    | ServiceCondition::Undrained { .. }
+                    | ServiceCondition::AwaitsBalancer
+                    | ServiceCondition::Absent
+                    | ServiceCondition::Dead { .. } => true,
+                    ServiceCondition::Available
+                    | ServiceCondition::Settling
+                    | ServiceCondition::Unready { .. }
+                    | ServiceCondition::SwitchedOff { .. }
+                    | ServiceCondition::Unseen => {
+                        service_report.release == step.map(|step| step.release)
+                            && !cluster.is_restart_permit(permit)
+                    }
+                };
+            // Only the balancers can prove that an earlier run of the daemon has withdrawn the
+            // server from them.
             let is_withdrawn = || {
                 let mut groups = affected_groups(cluster, permit).peekable();
                 permit.maintenance().is_some()
                     && groups.peek().is_some()
                     && groups.all(|name| self.reports.is_cut_off(now, cluster, name, node))
             };
-            let may_continue =
-                permit.has_begun() && (service.is_some_and(harmless) || is_withdrawn());
+            let may_continue = permit.has_begun()
+                && (service.is_some_and(is_harmless_to_continue) || is_withdrawn());
             let is_unique = !self.reports.is_duplicated(now, node);
-            let is_listed = step.is_none_or(|step| {
+            let are_ports_current = step.is_none_or(|step| {
                 self.reports.stale_port_blocker(now, cluster, &step.group, node).is_none()
                     && !self.reports.awaits_ports(now, cluster, &step.group)
             });
             is_unique
-                && is_listed
+                && are_ports_current
                 && (may_continue || judge::reports_allow_begin(now, cluster, &self.reports, permit))
         })
     }
@@ -362,7 +367,7 @@ impl Coordinator {
         name: &'a GroupName,
     ) -> Option<(RolloutEvaluation<'a>, &'a RolloutProgress)> {
         let (group, reports) = (cluster.groups().get(name)?, &self.reports);
-        let rollout = group.active()?;
+        let rollout = group.active_rollout()?;
         let evaluation = RolloutEvaluation { now, cluster, reports, name, group, rollout };
         Some((evaluation, self.progress.get(name)?))
     }
@@ -375,25 +380,29 @@ impl Coordinator {
         node: NodeId,
         report: &HealthReport,
     ) -> bool {
-        let held = cluster.permits().values().filter(|it| it.node == node && it.has_begun());
-        held.flat_map(|permit| affected_groups(cluster, permit)).any(|name| {
-            let last = self.reports.last_report(node).and_then(|it| it.services.get(name));
-            let [last, new] = [last, report.services.get(name)].map(|it| Some(&it?.condition));
-            last != new && cluster.groups().get(name).is_some_and(|it| !it.watchers.is_empty())
+        let begun_permits =
+            cluster.permits().values().filter(|it| it.node == node && it.has_begun());
+        begun_permits.flat_map(|permit| affected_groups(cluster, permit)).any(|name| {
+            let last_service = self.reports.last_report(node).and_then(|it| it.services.get(name));
+            let [last_condition, new_condition] =
+                [last_service, report.services.get(name)].map(|it| Some(&it?.condition));
+            last_condition != new_condition
+                && cluster.groups().get(name).is_some_and(|it| !it.watchers.is_empty())
         })
     }
 
     fn poll_members(&mut self, now: Instant, cluster: &ClusterState) {
-        let is_deciding = cluster.groups().values().any(|group| group.active().is_some());
+        let is_deciding = cluster.groups().values().any(|group| group.active_rollout().is_some());
         let is_deciding = is_deciding
             || !cluster.permits().is_empty()
             || !cluster.waiting_maintenance().is_empty();
         let interval = if is_deciding { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
-        let members = u32::try_from(cluster.members().len()).unwrap_or(u32::MAX);
-        let soon =
-            EARLY_POLL_DELAY_PER_MEMBER.saturating_mul(members).clamp(EARLY_POLL_DELAY, interval);
-        let wait = if self.needs_early_poll { soon } else { interval };
-        self.next_poll_at = self.last_poll_at.map_or(now, |asked| asked.after(wait));
+        let member_count = u32::try_from(cluster.members().len()).unwrap_or(u32::MAX);
+        let early_delay = EARLY_POLL_DELAY_PER_MEMBER
+            .saturating_mul(member_count)
+            .clamp(EARLY_POLL_DELAY, interval);
+        let wait = if self.needs_early_poll { early_delay } else { interval };
+        self.next_poll_at = self.last_poll_at.map_or(now, |polled_at| polled_at.after(wait));
         if now >= self.next_poll_at {
             (self.last_poll_at, self.next_poll_at, self.needs_early_poll) =
                 (Some(now), now.after(interval), false);
@@ -405,15 +414,15 @@ impl Coordinator {
     /// Sends a traffic update to each holder, and to each node with two instances, if the update
     /// has changed or comes from a newer round.
     fn send_traffic_updates(&mut self, now: Instant, cluster: &ClusterState) {
-        let before = core::mem::take(&mut self.sent_traffic);
+        let previous_updates = core::mem::take(&mut self.sent_traffic);
         let holders = cluster.permits().values().flat_map(|permit| {
             affected_groups(cluster, permit).map(|name| (permit.node, name, Some(permit.id)))
         });
-        let watched = cluster.groups().iter().filter(|(_, group)| group.is_watched());
-        let members = watched.flat_map(|(name, group)| {
+        let watched_groups = cluster.groups().iter().filter(|(_, group)| group.is_watched());
+        let watched_members = watched_groups.flat_map(|(name, group)| {
             group.members.iter().map(move |(node, it)| (*node, name, it.ports))
         });
-        let with_spare = members.filter_map(|(node, name, ports)| {
+        let members_with_spare = watched_members.filter_map(|(node, name, ports)| {
             ports.side_by_side?;
             self.reports
                 .service(now, cluster, name, node)?
@@ -421,13 +430,13 @@ impl Coordinator {
                 .as_ref()
                 .map(|_| (node, name, None))
         });
-        for (node, name, permit) in holders.chain(with_spare) {
+        for (node, name, permit) in holders.chain(members_with_spare) {
             let key = (node, name.clone());
             let update = self.reports.traffic_to_report(now, cluster, name, node);
             let Some(update) = update.filter(|_| !self.sent_traffic.contains_key(&key)) else {
                 continue;
             };
-            if before.get(&key) != Some(&(permit, update)) {
+            if previous_updates.get(&key) != Some(&(permit, update)) {
                 self.outputs.push_back(Output::SendTraffic(node, permit, name.clone(), update));
             }
             self.sent_traffic.insert(key, (permit, update));
@@ -436,17 +445,17 @@ impl Coordinator {
 
     /// Returns when time alone may change a judgment.
     fn next_wake_at(&self) -> Option<Instant> {
-        let proposed = self.in_flight.values().chain(&self.maintenance_proposed_at);
-        let lost = proposed.map(|since| since.after(PROPOSAL_TIMEOUT)).min();
-        earliest(self.rollout_wake_at, lost)
+        let proposal_times = self.decisions_in_flight.values().chain(&self.maintenance_proposed_at);
+        let proposal_expires_at = proposal_times.map(|since| since.after(PROPOSAL_TIMEOUT)).min();
+        earliest(self.rollout_wake_at, proposal_expires_at)
     }
 
     fn judge_all(&mut self, now: Instant, cluster: &ClusterState) {
-        let members = u32::try_from(cluster.members().len()).unwrap_or(u32::MAX);
+        let member_count = u32::try_from(cluster.members().len()).unwrap_or(u32::MAX);
         self.has_changes = false;
-        self.judge_from = now.after(JUDGE_DELAY_PER_MEMBER.saturating_mul(members));
-        self.judge_by = now.after(JUDGE_INTERVAL).max(self.judge_from);
-        self.in_flight.retain(|_, since| now.since(*since) < PROPOSAL_TIMEOUT);
+        self.earliest_judgment_at = now.after(JUDGE_DELAY_PER_MEMBER.saturating_mul(member_count));
+        self.latest_judgment_at = now.after(JUDGE_INTERVAL).max(self.earliest_judgment_at);
+        self.decisions_in_flight.retain(|_, since| now.since(*since) < PROPOSAL_TIMEOUT);
         self.maintenance_proposed_at =
             self.maintenance_proposed_at.filter(|since| now.since(*since) < PROPOSAL_TIMEOUT);
         self.rollout_wake_at = None;
@@ -454,24 +463,26 @@ impl Coordinator {
         self.update_visit_checks(now, cluster);
         self.update_site_checks(now, cluster);
         // Broken servers go first: a rollback does not wait for maintenance.
-        let is_rolling_back = |group: &Group| group.active().is_some_and(Rollout::is_rolling_back);
-        let first = self.is_maintenance_next && !cluster.groups().values().any(is_rolling_back);
-        if first && self.grant_maintenance(now, cluster) {
+        let is_rolling_back =
+            |group: &Group| group.active_rollout().is_some_and(Rollout::is_rolling_back);
+        let is_maintenance_first =
+            self.is_maintenance_next && !cluster.groups().values().any(is_rolling_back);
+        if is_maintenance_first && self.grant_maintenance(now, cluster) {
             self.is_maintenance_next = false;
             return; // the rollouts are judged when this permit is in the log
         }
-        let granted = self.judge_rollouts(now, cluster);
-        self.is_maintenance_next |= granted;
-        if !first && !granted {
+        let has_granted = self.judge_rollouts(now, cluster);
+        self.is_maintenance_next |= has_granted;
+        if !is_maintenance_first && !has_granted {
             self.grant_maintenance(now, cluster);
         }
     }
 
     /// Judges the rollout of each group, and returns whether that has proposed any permits.
     fn judge_rollouts(&mut self, now: Instant, cluster: &ClusterState) -> bool {
-        let mut granted = false;
+        let mut has_granted = false;
         for (name, group) in cluster.groups() {
-            let Some(rollout) = group.active() else {
+            let Some(rollout) = group.active_rollout() else {
                 self.progress.remove(name);
                 continue;
             };
@@ -480,14 +491,15 @@ impl Coordinator {
                 RolloutEvaluation { now, cluster, reports: &self.reports, name, group, rollout };
             let decision = evaluation.judge(progress);
             self.rollout_wake_at = earliest(self.rollout_wake_at, progress.poll_timeout(now));
-            let Some(decision) = decision.filter(|_| !self.in_flight.contains_key(name)) else {
+            let Some(decision) = decision.filter(|_| !self.decisions_in_flight.contains_key(name))
+            else {
                 continue;
             };
-            granted |= !decision.grants.is_empty() || decision.task.is_some();
-            self.in_flight.insert(name.clone(), now);
+            has_granted |= !decision.grants.is_empty() || decision.task_runner.is_some();
+            self.decisions_in_flight.insert(name.clone(), now);
             self.outputs.push_back(Output::Propose(ClusterCommand::Decide(decision)));
         }
-        granted
+        has_granted
     }
 
     fn manage_voters(&mut self, now: Instant, cluster: &ClusterState) {
@@ -510,10 +522,10 @@ fn affected_groups<'a>(
     cluster: &'a ClusterState,
     permit: &'a Permit,
 ) -> impl Iterator<Item = &'a GroupName> {
-    let holds = move |(name, group): &(&GroupName, &Group)| match &permit.purpose {
+    let is_affected = move |(name, group): &(&GroupName, &Group)| match &permit.purpose {
         PermitPurpose::Rollout(step) => step.group == **name,
         PermitPurpose::Maintenance(_) => group.counts(permit.node),
         PermitPurpose::Task(_) => false,
     };
-    cluster.groups().iter().filter(holds).map(|(name, _)| name)
+    cluster.groups().iter().filter(is_affected).map(|(name, _)| name)
 }

@@ -22,9 +22,9 @@ const AFTERMATH_DURATION: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default)]
 pub struct Outage {
     /// Servers that fail their probe, and since when.
-    pub failing: BTreeMap<NodeId, Instant>,
+    pub failing_since: BTreeMap<NodeId, Instant>,
     /// Failing servers that may still serve some pages.
-    pub running: BTreeSet<NodeId>,
+    pub partly_failing: BTreeSet<NodeId>,
     /// Whether the failure is shared, so that the `running` servers stay in the balancers.
     pub is_shared: bool,
     /// Last time at which a failure was shared.
@@ -43,7 +43,7 @@ impl Outage {
         }
     }
 
-    /// Updates the state from the fresh reports of the counted servers. `is_complete` means that
+    /// Updates the state from the fresh reports of the group's servers. `is_complete` means that
     /// all servers have had time to report.
     pub(super) fn update(
         &mut self,
@@ -52,33 +52,37 @@ impl Outage {
         services: &[(NodeId, &ServiceReport)],
         is_complete: bool,
     ) {
-        let failing = || services.iter().filter(|(_, it)| it.failing.is_some());
-        self.failing = failing()
-            .map(|(node, _)| (*node, self.failing.get(node).copied().unwrap_or(now)))
+        let failing_services = || services.iter().filter(|(_, it)| it.failure_extent.is_some());
+        self.failing_since = failing_services()
+            .map(|(node, _)| (*node, self.failing_since.get(node).copied().unwrap_or(now)))
             .collect_map();
-        self.running = failing()
-            .filter(|(_, it)| it.failing == Some(FailureExtent::Partly))
+        self.partly_failing = failing_services()
+            .filter(|(_, service)| service.failure_extent == Some(FailureExtent::Partly))
             .map(|(node, _)| *node)
             .collect_set();
         self.is_shared = if self.is_shared {
             // The failure stays shared until half of the servers are ready. Otherwise the first
             // server that recovers would get all traffic.
-            let ready = services.iter().filter(|(_, it)| passes_probe(it)).count();
-            !is_complete || (!self.running.is_empty() && 2 * ready < services.len())
+            let ready_count = services.iter().filter(|(_, it)| passes_probe(it)).count();
+            !is_complete || (!self.partly_failing.is_empty() && 2 * ready_count < services.len())
         } else {
             // A restarting server has no probe that could fail. In a group of two, that must not
             // take the other server out of the balancers.
-            let is_away = |service: &ServiceReport| {
+            let is_restarting = |service: &ServiceReport| {
                 matches!(service.condition, ServiceCondition::Moving { .. })
-                    && service.failing.is_none()
+                    && service.failure_extent.is_none()
             };
-            let (counted, away) =
-                (group.counted().count(), services.iter().filter(|(_, it)| is_away(it)).count());
-            let is_last = away > 0
-                && self.failing.len() + away == counted
+            let (server_count, restarting_count) = (
+                group.counted_members().count(),
+                services.iter().filter(|(_, it)| is_restarting(it)).count(),
+            );
+            let are_all_others_failing = restarting_count > 0
+                && self.failing_since.len() + restarting_count == server_count
                 && !mutant::active(Mutant::MovingServerCounted);
-            !self.running.is_empty()
-                && (is_last || (self.failing.len() >= 2 && 2 * self.failing.len() > counted))
+            !self.partly_failing.is_empty()
+                && (are_all_others_failing
+                    || (self.failing_since.len() >= 2
+                        && 2 * self.failing_since.len() > server_count))
                 && !is_proven_release_healthy(group, services)
         };
         if self.is_shared {
@@ -93,7 +97,7 @@ impl Outage {
 
     /// Returns whether a server stays in the balancers although it fails its probe.
     pub fn keeps_in_balancer(&self, node: NodeId) -> bool {
-        self.keeps_failing_servers() && self.running.contains(&node)
+        self.keeps_failing_servers() && self.partly_failing.contains(&node)
     }
 
     /// Returns whether the servers that fail their probe and take connections stay in the
@@ -113,9 +117,10 @@ pub(super) fn passes_probe(service: &ServiceReport) -> bool {
 /// Whether most servers on the proven release pass their probe. In that case the other release
 /// causes the failures. The proven release is the one that the group comes from, or rolls back to.
 fn is_proven_release_healthy(group: &Group, services: &[(NodeId, &ServiceReport)]) -> bool {
-    let proven = group.returns_to().or(group.stable);
-    let on_proven = || services.iter().map(|(_, it)| *it).filter(|it| it.release == proven);
-    on_proven().filter(|it| passes_probe(it)).count()
-        > on_proven().filter(|it| it.failing.is_some()).count()
+    let proven_release = group.active_rollback_target().or(group.stable);
+    let proven_services =
+        || services.iter().map(|(_, it)| *it).filter(|it| it.release == proven_release);
+    proven_services().filter(|it| passes_probe(it)).count()
+        > proven_services().filter(|it| it.failure_extent.is_some()).count()
         && !mutant::active(Mutant::ReleaseFailureShared)
 }

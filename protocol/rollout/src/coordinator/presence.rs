@@ -35,17 +35,19 @@ impl HealthReports {
     ) -> BTreeSet<NodeId> {
         // A rollback has its own rule for leaving dead servers behind.
         let has_consent = group.has_downtime_consent(cluster.level()) && !group.is_rolling_back();
-        let after =
+        let absent_after =
             has_consent.then_some(ABSENT_AFTER_MIN).or(group.policy.absent_after.duration());
-        let Some(after) = after else { return BTreeSet::new() };
-        let unreachable =
-            self.unreachable_members(now, cluster).into_iter().filter(|it| it.length >= after);
+        let Some(absent_after) = absent_after else { return BTreeSet::new() };
+        let outages = self
+            .unreachable_members(now, cluster)
+            .into_iter()
+            .filter(|it| it.duration >= absent_after);
         let is_unused = |node: &NodeId| {
             self.is_cut_off(now, cluster, name, *node)
                 || (has_consent && !group.is_watched())
                 || mutant::active(Mutant::AbsentWhileUsed)
         };
-        unreachable
+        outages
             .map(|it| it.node)
             .filter(|it| group.members.contains_key(it))
             .filter(is_unused)
@@ -69,22 +71,24 @@ impl HealthReports {
         let presence = |node, is_absent| PresenceChange { group: name.clone(), node, is_absent };
         let is_back =
             |node: &NodeId| self.fresh_report(now, cluster, *node).is_some() || has_traffic(*node);
-        if let Some(node) = group.absent().find(is_back) {
+        if let Some(node) = group.absent_members().find(is_back) {
             return Some(presence(node, false));
         }
-        let missing = self.absence_candidates(now, cluster, (name, group)).into_iter();
-        let mut spared = missing.filter(|node| group.counts(*node) && group.can_spare_one());
-        spared.next().map(|node| presence(node, true))
+        let candidates = self.absence_candidates(now, cluster, (name, group)).into_iter();
+        let mut dispensable_servers =
+            candidates.filter(|node| group.counts(*node) && group.can_spare_one());
+        dispensable_servers.next().map(|node| presence(node, true))
     }
 
-    /// Returns the rollout for servers that need a permit to catch up.
+    /// Returns the rollout for outdated servers that need a permit (the permission to go out of
+    /// service) to catch up.
     pub(super) fn next_catch_up(
         &self,
         now: Instant,
         cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> Option<CatchUp> {
-        let stable = group
+        let stable_release = group
             .stable
             .filter(|_| group.is_settled() && group.planned_limit(cluster.level()).is_ok())?;
         let needs_permit = |node: &NodeId| {
@@ -92,9 +96,9 @@ impl HealthReports {
                 (self.fresh_report(now, cluster, *node)?, group.members.get(node)?);
             let service = report.services.get(name)?;
             // With two slots, a server follows its record in the log by itself.
-            let follows = member.ports.side_by_side.is_some()
-                && member.running == Some(stable)
-                && service.release != Some(stable);
+            let switches_by_itself = member.ports.side_by_side.is_some()
+                && member.running == Some(stable_release)
+                && service.release != Some(stable_release);
             let can_move = match service.condition {
                 // The permit would stay open for as long as an admin keeps the server out of the
                 // balancer.
@@ -102,19 +106,26 @@ impl HealthReports {
                 ServiceCondition::Unready { .. } | ServiceCondition::Dead { .. } => true,
                 _ => false,
             };
-            let is_free =
+            let may_get_permit =
                 cluster.permit_in(name, *node).is_none() && !self.is_duplicated(now, *node);
             let lacks_settings = service.settings.revision != group.settings.in_force
                 && group.settings.is_readable_by(*node)
                 && !mutant::active(Mutant::StaleSettingsStay);
             let is_outdated =
-                service.release.is_some_and(|release| release != stable || lacks_settings);
-            Some(is_outdated && !follows && can_move && is_free && report.staged.contains(&stable))
+                service.release.is_some_and(|release| release != stable_release || lacks_settings);
+            Some(
+                is_outdated
+                    && !switches_by_itself
+                    && can_move
+                    && may_get_permit
+                    && report.staged.contains(&stable_release),
+            )
         };
-        let servers = group.counted().filter(|it| needs_permit(it) == Some(true)).collect_set();
+        let servers =
+            group.counted_members().filter(|it| needs_permit(it) == Some(true)).collect_set();
         (!servers.is_empty()).then(|| CatchUp {
             group: name.clone(),
-            expected: group.generation,
+            expected_generation: group.generation,
             servers,
         })
     }

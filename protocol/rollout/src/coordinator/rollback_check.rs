@@ -19,17 +19,18 @@ impl Coordinator {
         cluster: &ClusterState,
         command: &ClusterCommand,
     ) -> Result<Option<String>, String> {
-        let ClusterCommand::CreateRollout(new) = command else { return Ok(None) };
-        let release = cluster.releases().get(&new.release);
+        let ClusterCommand::CreateRollout(new_rollout) = command else { return Ok(None) };
+        let release = cluster.releases().get(&new_rollout.release);
         let Some(release) = release.filter(|_| {
-            new.direction == RolloutDirection::Back && !self.is_staged_anywhere(new.release)
+            new_rollout.direction == RolloutDirection::Back
+                && !self.is_staged_anywhere(new_rollout.release)
         }) else {
             return Ok(None);
         };
         if !self.reports.has_waited_for_reports(now) {
             return Err("the new leader does not know yet who has which release".to_owned());
         }
-        Ok(Some(self.describe_missing_release(cluster, new, release)))
+        Ok(Some(self.describe_missing_release(cluster, new_rollout, release)))
     }
 
     fn is_staged_anywhere(&self, release: ReleaseId) -> bool {
@@ -39,21 +40,22 @@ impl Coordinator {
     fn describe_missing_release(
         &self,
         cluster: &ClusterState,
-        new: &NewRollout,
-        gone: &RegisteredRelease,
+        new_rollout: &NewRollout,
+        missing_release: &RegisteredRelease,
     ) -> String {
-        let group = cluster.groups().get(&new.group);
-        let earlier = group.into_iter().flat_map(|group| group.rollback_candidates());
-        let held = earlier.filter(|release| self.is_staged_anywhere(*release));
-        let names = held.filter_map(|release| cluster.releases().get(&release));
-        let names: Vec<_> = names.map(|release| release.header.version.to_string()).collect();
-        let instead = match names.as_slice() {
-            [] => format!("{} has no other release to go back to", new.group),
-            names => format!("{} can go back to {}", new.group, names.join(", ")),
+        let group = cluster.groups().get(&new_rollout.group);
+        let rollback_candidates = group.into_iter().flat_map(|group| group.rollback_candidates());
+        let staged_candidates =
+            rollback_candidates.filter(|release| self.is_staged_anywhere(*release));
+        let releases = staged_candidates.filter_map(|release| cluster.releases().get(&release));
+        let versions: Vec<_> = releases.map(|release| release.header.version.to_string()).collect();
+        let alternatives = match versions.as_slice() {
+            [] => format!("{} has no other release to go back to", new_rollout.group),
+            names => format!("{} can go back to {}", new_rollout.group, names.join(", ")),
         };
-        let version = &gone.header.version;
+        let version = &missing_release.header.version;
         format!(
-            "no server has {version} any more; {instead}. To bring {version} back, seed its directory \
+            "no server has {version} any more; {alternatives}. To bring {version} back, seed its directory \
              again: baton release seed DIRECTORY --version {version}"
         )
     }

@@ -1,7 +1,8 @@
 //! Monitors the services, with or without a rollout.
 //!
-//! The leader notifies servers of shared failures, records alarms and crashes, and tracks servers
-//! that join, become absent or leave.
+//! The leader notifies servers of shared failures (most servers of a group fail at once), records
+//! alarms and crashes, and tracks servers that join, leave or become absent (unreachable and
+//! without traffic).
 
 use core::time::Duration;
 
@@ -29,7 +30,7 @@ impl Coordinator {
     /// and again in each round because it may be lost.
     pub(super) fn notify_failing_servers(&mut self, now: Instant, cluster: &ClusterState) {
         self.reports.update_outages(now, cluster);
-        let before = core::mem::take(&mut self.sent_shared_failures);
+        let previously_sent = core::mem::take(&mut self.sent_shared_failures);
         for name in cluster.groups().keys() {
             // A new leader that has not heard from most servers yet must not revoke what the
             // previous leader has told them.
@@ -37,11 +38,15 @@ impl Coordinator {
                 outage_state.is_shared || self.reports.has_waited_for_reports(now)
             });
             let Some(outage) = outage else { continue };
-            let stays = outage.keeps_failing_servers();
-            let message = (stays, self.reports.round());
-            for key in outage.running.iter().map(|node| (*node, name.clone())) {
-                if before.get(&key) != Some(&message) {
-                    self.outputs.push_back(Output::SharedFailure(key.0, name.clone(), stays));
+            let stays_in_balancers = outage.keeps_failing_servers();
+            let message = (stays_in_balancers, self.reports.round());
+            for key in outage.partly_failing.iter().map(|node| (*node, name.clone())) {
+                if previously_sent.get(&key) != Some(&message) {
+                    self.outputs.push_back(Output::SharedFailure(
+                        key.0,
+                        name.clone(),
+                        stays_in_balancers,
+                    ));
                 }
                 self.sent_shared_failures.insert(key, message);
             }
@@ -51,7 +56,7 @@ impl Coordinator {
     /// Records crashes and alarms, and tracks the servers that become absent, return or leave.
     pub(super) fn check_services(
         &mut self,
-        (now, wall): (Instant, UnixTime),
+        (now, wall_time): (Instant, UnixTime),
         cluster: &ClusterState,
     ) {
         if cluster.level() < Level::FOURTH
@@ -64,7 +69,7 @@ impl Coordinator {
         self.reports.prune_requests(now, cluster);
         let reports = &self.reports;
         for (name, group) in cluster.groups() {
-            let health_update = AlarmCheck { now, wall, cluster, reports, name, group }
+            let health_update = AlarmCheck { now, wall_time, cluster, reports, name, group }
                 .health_update()
                 .map(ClusterCommand::RecordHealth);
             // Only one of these is proposed: a change of presence raises the group's generation,
@@ -72,10 +77,11 @@ impl Coordinator {
             let presence = reports
                 .next_presence_change(now, cluster, (name, group))
                 .map(ClusterCommand::SetPresence);
-            let step = presence.or_else(|| {
+            let membership_command = presence.or_else(|| {
                 reports.next_catch_up(now, cluster, (name, group)).map(ClusterCommand::CatchUp)
             });
-            self.outputs.extend(health_update.into_iter().chain(step).map(Output::Propose));
+            self.outputs
+                .extend(health_update.into_iter().chain(membership_command).map(Output::Propose));
         }
         self.admit_needed_servers(now, cluster);
         self.remove_departed_members(now, cluster);
@@ -84,12 +90,13 @@ impl Coordinator {
     /// Lets new servers start without the files of a group that no other server has served for a
     /// while.
     fn admit_needed_servers(&mut self, now: Instant, cluster: &ClusterState) {
-        let before = core::mem::take(&mut self.unserved_since);
+        let previous_unserved_since = core::mem::take(&mut self.unserved_since);
         for (name, group) in cluster.groups() {
             let awaits_files = |node: &NodeId| {
                 matches!(cluster.inconsistency(group, *node), Some(Inconsistency::Files(_)))
             };
-            let waiting = Vec::from_iter(group.members.keys().copied().filter(awaits_files));
+            let waiting_servers =
+                Vec::from_iter(group.members.keys().copied().filter(awaits_files));
             // A server that a rollout restarts is back before a new one could start.
             let is_serving = |node| {
                 self.reports.is_serving(now, cluster, name, node)
@@ -99,18 +106,19 @@ impl Coordinator {
                         .is_some_and(|outage| outage.keeps_in_balancer(node))
                     || self.reports.is_restarting(now, cluster, name, node)
             };
-            if waiting.is_empty() || group.counted().any(is_serving) {
+            if waiting_servers.is_empty() || group.counted_members().any(is_serving) {
                 continue;
             }
-            let since = before.get(name).copied().unwrap_or(now);
+            let since = previous_unserved_since.get(name).copied().unwrap_or(now);
             self.unserved_since.insert(name.clone(), since);
-            for node in waiting.into_iter().filter(|_| now.since(since) >= UNSERVED_TIMEOUT) {
+            for node in waiting_servers.into_iter().filter(|_| now.since(since) >= UNSERVED_TIMEOUT)
+            {
                 let (group, person) = (name.clone(), String::new());
                 let report = ConsistencyReport {
                     group,
                     node,
-                    lines: None,
-                    parity: Consistency::Needed(()),
+                    snippets_key: None,
+                    consistency: Consistency::Needed(()),
                     person,
                 };
                 self.outputs.push_back(Output::Propose(ClusterCommand::Settings(

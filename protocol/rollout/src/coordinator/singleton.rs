@@ -65,23 +65,24 @@ impl<'a> SingletonPlanner<'a> {
     }
 
     fn next_change(self) -> Option<LeaseChange> {
-        let Some(seat) = self.group.settings.seat else {
+        let Some(lease) = self.group.settings.singleton_lease else {
             return self
                 .cluster
                 .needs_singleton_lease(self.group)
                 .then(|| self.next_holder())?
                 .map(LeaseChange::Give);
         };
-        let report = self.reports.fresh_report(self.now, self.cluster, seat.node);
+        let report = self.reports.fresh_report(self.now, self.cluster, lease.node);
         let is_given_up = report.is_none() && mutant::active(Mutant::OnceAfterSilence);
-        if !seat.is_recalled {
-            let is_due = report.is_some() && self.must_move(seat.node);
-            return (is_due || is_given_up).then_some(LeaseChange::Recall(seat.id));
+        if !lease.is_recalled {
+            let must_recall = report.is_some() && self.must_move(lease.node);
+            return (must_recall || is_given_up).then_some(LeaseChange::Recall(lease.id));
         }
-        let has_stopped =
-            report.and_then(|report| report.workers.get(self.name)?.seat) == Some(seat);
-        let is_free = has_stopped && !self.reports.is_duplicated(self.now, seat.node);
-        (is_free || is_given_up).then_some(LeaseChange::Free(seat.id))
+        let has_stopped = report
+            .and_then(|report| report.worker_limits.get(self.name)?.singleton_lease)
+            == Some(lease);
+        let is_free = has_stopped && !self.reports.is_duplicated(self.now, lease.node);
+        (is_free || is_given_up).then_some(LeaseChange::Free(lease.id))
     }
 
     /// Whether `node` holds the lease and must give it up. Its maintenance waits for the handover,
@@ -89,23 +90,25 @@ impl<'a> SingletonPlanner<'a> {
     pub(super) fn must_hand_over(self, node: NodeId) -> bool {
         self.group
             .settings
-            .seat
-            .is_some_and(|seat| seat.node == node && (seat.is_recalled || self.must_move(node)))
+            .singleton_lease
+            .is_some_and(|lease| lease.node == node && (lease.is_recalled || self.must_move(node)))
     }
 
     /// Returns where the singleton workers are; `None` if the group has none.
     pub fn placement(self) -> Option<Placement> {
-        self.cluster.needs_singleton_lease(self.group).then(|| match self.group.settings.seat {
-            Some(seat)
-                if self.reports.fresh_report(self.now, self.cluster, seat.node).is_none() =>
-            {
-                Placement::Stranded
+        self.cluster.needs_singleton_lease(self.group).then(|| {
+            match self.group.settings.singleton_lease {
+                Some(lease)
+                    if self.reports.fresh_report(self.now, self.cluster, lease.node).is_none() =>
+                {
+                    Placement::Stranded
+                }
+                Some(lease) if self.must_hand_over(lease.node) => Placement::Moving,
+                Some(lease) if self.is_broken(lease.node) => Placement::Nowhere,
+                Some(_) => Placement::Placed,
+                None if self.next_holder().is_some() => Placement::Moving,
+                None => Placement::Nowhere,
             }
-            Some(seat) if self.must_hand_over(seat.node) => Placement::Moving,
-            Some(seat) if self.is_broken(seat.node) => Placement::Nowhere,
-            Some(_) => Placement::Placed,
-            None if self.next_holder().is_some() => Placement::Moving,
-            None => Placement::Nowhere,
         })
     }
 
@@ -115,8 +118,8 @@ impl<'a> SingletonPlanner<'a> {
             || ((!self.may_stay(node) || self.is_broken(node)) && self.next_holder().is_some())
     }
 
-    /// Whether the service on `node` is down, so that its workers cannot start. Under a permit, the
-    /// rollout deals with that instead.
+    /// Whether the service on `node` is down, so that its workers cannot start. While a rollout is
+    /// updating the server, the rollout deals with that instead.
     fn is_broken(self, node: NodeId) -> bool {
         self.group.stable.is_some()
             && self.cluster.permit_in(self.name, node).is_none()
@@ -135,8 +138,8 @@ impl<'a> SingletonPlanner<'a> {
         let running = group.members.get(&node).and_then(|member| member.running);
         (group.counts(node) || group.stable.is_none())
             && !group.settings.edits.leaving.contains(&node)
-            && cluster.maintenance_of(node).is_none_or(|work| work.is_upgrade())
-            && (group.active().is_some()
+            && cluster.maintenance_of(node).is_none_or(|maintenance| maintenance.is_upgrade())
+            && (group.active_rollout().is_some()
                 || running.is_none_or(|release| cluster.has_once_worker(release)))
     }
 

@@ -2,8 +2,9 @@
 //! balancer and reports its server list.
 //!
 //! If a group has watchers, a missing report proves nothing: a node is available, and its permit
-//! can close, only if fresh reports show that every balancer sends to it. Groups without watchers
-//! are judged without this check. `unreadable_balancers` has the exception for rollbacks.
+//! (the permission to be out of service) can close, only if fresh reports show that every balancer
+//! sends to it. Groups without watchers are judged without this check. `unreadable_balancers` has
+//! the exception for rollbacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +46,7 @@ impl HealthReports {
         watchers.clone().next()?;
         let readings =
             watchers.map(|watcher| self.fresh_report(now, cluster, watcher)?.balancers.get(name));
-        let count = |slot| {
+        let counters_for = |slot| {
             let (server, mut counters) =
                 (server_name(cluster, name, node, slot)?, ServerCounters::default());
             readings
@@ -53,13 +54,20 @@ impl HealthReports {
                 .for_each(|reading| counters.add(reading.map(|it| &it.status), &server));
             Some(counters)
         };
-        let first = count(Slot::First)?;
-        let second =
-            if ports(cluster, name, node).has_second_port() { count(Slot::Second)? } else { first };
+        let first_slot = counters_for(Slot::First)?;
+        let second_slot = if ports(cluster, name, node).has_second_port() {
+            counters_for(Slot::Second)?
+        } else {
+            first_slot
+        };
         let round =
             readings.map(|reading| reading.map_or(Round::default(), |it| it.round)).min()?;
-        let agent = first.agent().max(second.agent());
-        Some(TrafficUpdate { traffic: [first.traffic(), second.traffic()], round, agent })
+        let agent_check = first_slot.agent_check().max(second_slot.agent_check());
+        Some(TrafficUpdate {
+            traffic: [first_slot.traffic(), second_slot.traffic()],
+            round,
+            agent_check,
+        })
     }
 
     /// Returns the slot in which `node` serves, by its last report.
@@ -93,11 +101,11 @@ impl HealthReports {
         name: &GroupName,
         node: NodeId,
     ) -> bool {
-        let cut_off =
+        let is_cut_off =
             self.effective_traffic(now, cluster, name, node).is_some_and(TrafficUpdate::is_cut_off);
         match self.service(now, cluster, name, node).map(|service| &service.condition) {
             Some(ServiceCondition::Dead { .. }) => true,
-            Some(ServiceCondition::Unready { .. }) => cut_off,
+            Some(ServiceCondition::Unready { .. }) => is_cut_off,
             _ => false,
         }
     }
@@ -143,13 +151,13 @@ impl HealthReports {
         node: NodeId,
     ) -> Option<String> {
         let entry_name = &server_name(cluster, name, node, self.active_slot(name, node))?;
-        self.server_lists_for(now, cluster, name, node).find_map(|(lb, servers)| {
+        self.server_lists_for(now, cluster, name, node).find_map(|(watcher_name, servers)| {
             match servers.get(entry_name) {
-                Some(server) if server.sends => None,
+                Some(server) if server.gets_requests => None,
                 Some(server) => {
-                    Some(format!("{lb}'s balancer has {entry_name} in {}", server.state))
+                    Some(format!("{watcher_name}'s balancer has {entry_name} in {}", server.state))
                 }
-                None => Some(format!("{lb}'s balancer has no server {entry_name}")),
+                None => Some(format!("{watcher_name}'s balancer has no server {entry_name}")),
             }
         })
     }
@@ -172,30 +180,30 @@ impl HealthReports {
             return Some(reason);
         }
         let ports = ports(cluster, name, node);
-        let apply = |lb| {
+        let apply_hint = |watcher_name| {
             format!(
-                "on {lb}: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or baton lb nginx -g {name} --apply"
+                "on {watcher_name}: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or baton lb nginx -g {name} --apply"
             )
         };
         let definition = cluster.groups().get(name).and_then(|it| it.settings.definition.as_ref());
-        let is_defined = definition.is_some_and(|defined| {
+        let defines_second_port = definition.is_some_and(|defined| {
             !defined.balancers.is_empty() && defined.layout.second_port.is_some()
         });
         ports.balanced_slots().find_map(|slot| {
             let entry_name = server_name(cluster, name, node, slot)?;
-            self.server_lists_for(now, cluster, name, node).find_map(|(lb, servers)| match servers.get(&entry_name) {
-                None if is_defined && slot == Slot::Second => Some(format!(
-                    "{lb}'s balancer does not have {entry_name} yet. Its node adds a new second port within seconds; if not, on {lb}: baton doctor"
+            self.server_lists_for(now, cluster, name, node).find_map(|(watcher_name, servers)| match servers.get(&entry_name) {
+                None if defines_second_port && slot == Slot::Second => Some(format!(
+                    "{watcher_name}'s balancer does not have {entry_name} yet. Its node adds a new second port within seconds; if not, on {watcher_name}: baton doctor"
                 )),
-                None => Some(format!("{lb}'s balancer has no server {entry_name}; to add it, {}", apply(lb))),
+                None => Some(format!("{watcher_name}'s balancer has no server {entry_name}; to add it, {}", apply_hint(watcher_name))),
                 Some(_) if !ports.has_second_port() => None,
                 // A shift to the other slot would end the maintenance that an admin has set.
                 Some(server) if server.state.starts_with("MAINT") => {
-                    Some(format!("{lb}'s balancer has {entry_name} in {}: set it ready there", server.state))
+                    Some(format!("{watcher_name}'s balancer has {entry_name} in {}: set it ready there", server.state))
                 }
                 // The balancer would send to a new instance as soon as it listens.
-                Some(server) if server.agent != AgentCheckState::Works => Some(format!(
-                    "{lb}'s balancer does not reach the agent-check of {entry_name}{}; to find the cause, on {lb}: baton doctor",
+                Some(server) if server.agent_check != AgentCheckState::Works => Some(format!(
+                    "{watcher_name}'s balancer does not reach the agent-check of {entry_name}{}; to find the cause, on {watcher_name}: baton doctor",
                     server.address_suffix()
                 )),
                 Some(_) => None,
@@ -211,15 +219,15 @@ impl HealthReports {
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
-        let former = Some(&cluster.groups().get(name)?.settings.edits.former_ports)
-            .filter(|all| !all.is_empty())?;
+        let former_ports = Some(&cluster.groups().get(name)?.settings.edits.former_ports)
+            .filter(|port_set| !port_set.is_empty())?;
         let ports = ports(cluster, name, node);
         ports.balanced_slots().find_map(|slot| {
             let entry_name = server_name(cluster, name, node, slot)?;
-            self.server_lists_for(now, cluster, name, node).find_map(|(lb, servers)| {
+            self.server_lists_for(now, cluster, name, node).find_map(|(watcher_name, servers)| {
                 let port = servers.get(&entry_name)?.address?.port();
-                (former.contains(&port) && ports.for_slot(slot) != Some(port)).then(|| {
-                    format!("{lb}'s balancer still has {entry_name} at port {port}. Its node follows within seconds; if not: baton doctor")
+                (former_ports.contains(&port) && ports.for_slot(slot) != Some(port)).then(|| {
+                    format!("{watcher_name}'s balancer still has {entry_name} at port {port}. Its node follows within seconds; if not: baton doctor")
                 })
             })
         })
@@ -235,13 +243,14 @@ impl HealthReports {
     ) -> Option<String> {
         let slot = self.active_slot(name, node).other();
         let entry_name = server_name(cluster, name, node, slot)?;
-        let (lb, server) =
-            self.server_lists_for(now, cluster, name, node).find_map(|(lb, servers)| {
-                Some((lb, servers.get(&entry_name).filter(|entry| entry.fails_check)?))
-            })?;
+        let (watcher_name, server) = self.server_lists_for(now, cluster, name, node).find_map(
+            |(watcher_name, servers)| {
+                Some((watcher_name, servers.get(&entry_name).filter(|entry| entry.fails_check)?))
+            },
+        )?;
         let port = ports(cluster, name, node).for_slot(slot).unwrap_or_default();
         Some(format!(
-            "the health check of {lb}'s balancer fails on {entry_name}{}: open its port {port} to {lb}",
+            "the health check of {watcher_name}'s balancer fails on {entry_name}{}: open its port {port} to {watcher_name}",
             server.address_suffix()
         ))
     }
@@ -374,7 +383,7 @@ mod tests {
 
     fn balancer_with(states: &[(&str, &str)]) -> BalancerStatus {
         let server = |state: &str| BackendServer {
-            sends: state == "UP",
+            gets_requests: state == "UP",
             state: state.to_owned(),
             ..BackendServer::up()
         };

@@ -1,7 +1,8 @@
-//! Handles balancers whose state the leader cannot read (rule Dead balancer of `docs/safety.md`).
+//! Handles balancers whose state the leader cannot read (rule Dead balancer of `docs/safety.md`). A
+//! watcher is a node that reads a balancer for the leader.
 //!
-//! Such a balancer may still send traffic, so a forward rollout waits for it. A rollback ignores it
-//! after a timeout, because users may be getting errors in the meantime.
+//! An unreadable balancer may still send traffic, so a forward rollout waits for it. A rollback
+//! ignores it after a timeout, because users may be getting errors in the meantime.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -42,11 +43,15 @@ impl HealthReports {
         cluster: &ClusterState,
         name: &GroupName,
     ) -> bool {
-        let is_due =
-            |node| self.last_read(node, name).is_some_and(|at| now.since(at) < UNREADABLE_TIMEOUT);
+        let was_read_recently = |node| {
+            self.last_read_at(node, name).is_some_and(|at| now.since(at) < UNREADABLE_TIMEOUT)
+        };
         cluster.groups().get(name).is_some_and(|group| {
             !group.settings.edits.former_ports.is_empty()
-                && self.unreadable_watchers(now, cluster, (name, group)).into_iter().any(is_due)
+                && self
+                    .unreadable_watchers(now, cluster, (name, group))
+                    .into_iter()
+                    .any(was_read_recently)
         })
     }
 
@@ -60,7 +65,7 @@ impl HealthReports {
         node: NodeId,
     ) -> Option<String> {
         let group = cluster.groups().get(name)?;
-        let external = group
+        let external_balancer = group
             .external_balancer()
             .filter(|_| self.server_list(now, cluster, name, node).is_none())?;
         self.fresh_report(now, cluster, node)?;
@@ -69,7 +74,7 @@ impl HealthReports {
             false => format!(
                 "{} has no nginx for {name} yet. To set it up: baton group create {name} --behind {}",
                 cluster.node_name(node),
-                external.to_flag_value()
+                external_balancer.to_flag_value()
             ),
         })
     }
@@ -90,16 +95,16 @@ impl HealthReports {
         let Some(group) = cluster.groups().get(name).filter(is_exempt) else {
             return BTreeSet::new();
         };
-        let mut unread = self.unreadable_watchers(now, cluster, (name, group));
-        unread.extend(
+        let mut unreadable_watchers = self.unreadable_watchers(now, cluster, (name, group));
+        unreadable_watchers.extend(
             group.watchers.iter().filter(|watcher| {
                 self.local_nginx_problem(now, cluster, name, **watcher).is_some()
             }),
         );
-        unread.retain(|node| {
-            self.last_read(*node, name).is_some_and(|at| now.since(at) >= UNREADABLE_TIMEOUT)
+        unreadable_watchers.retain(|node| {
+            self.last_read_at(*node, name).is_some_and(|at| now.since(at) >= UNREADABLE_TIMEOUT)
         });
-        unread
+        unreadable_watchers
     }
 
     /// Returns the traffic to `node` from the balancers that are not ignored; `None` if there are
@@ -123,12 +128,12 @@ impl HealthReports {
         name: &GroupName,
         node: NodeId,
     ) -> Option<TrafficUpdate> {
-        let ignored = self.ignored_watchers(now, cluster, name);
-        let update = self.traffic_without(now, cluster, (name, node), &ignored);
-        if !cluster.groups().get(name)?.watchers_of(node).any(|it| ignored.contains(&it)) {
+        let ignored_watchers = self.ignored_watchers(now, cluster, name);
+        let update = self.traffic_without(now, cluster, (name, node), &ignored_watchers);
+        if !cluster.groups().get(name)?.watchers_of(node).any(|it| ignored_watchers.contains(&it)) {
             return update;
         }
-        let doubt = |traffic| {
+        let nowhere_to_unknown = |traffic| {
             if matches!(traffic, InstanceTraffic::Nowhere { .. }) {
                 InstanceTraffic::Unknown
             } else {
@@ -138,11 +143,11 @@ impl HealthReports {
         let all_unreadable = TrafficUpdate {
             traffic: [InstanceTraffic::Unread(()); 2],
             round: self.round(),
-            agent: Default::default(),
+            agent_check: Default::default(),
         };
-        Some(update.map_or(all_unreadable, |known| TrafficUpdate {
-            traffic: known.traffic.map(doubt),
-            ..known
+        Some(update.map_or(all_unreadable, |readable_update| TrafficUpdate {
+            traffic: readable_update.traffic.map(nowhere_to_unknown),
+            ..readable_update
         }))
     }
 
@@ -157,7 +162,7 @@ impl HealthReports {
     ) -> bool {
         let is_ready =
             || self.service(now, cluster, name, node).is_some_and(|it| it.condition.is_available());
-        let through_others = || {
+        let readable_traffic = || {
             self.traffic_without(
                 now,
                 cluster,
@@ -167,7 +172,7 @@ impl HealthReports {
         };
         self.is_available(now, cluster, name, node)
             || is_ready()
-                && through_others().is_some_and(|update| {
+                && readable_traffic().is_some_and(|update| {
                     update.for_slot(self.active_slot(name, node)) == InstanceTraffic::Everywhere
                 })
     }
@@ -191,9 +196,9 @@ impl HealthReports {
         cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> Option<String> {
-        let blocking = &self.unreadable_watchers(now, cluster, (name, group))
+        let blocking_watchers = &self.unreadable_watchers(now, cluster, (name, group))
             - &self.ignored_watchers(now, cluster, name);
-        Some(self.describe_unreadable(now, cluster, name, *blocking.first()?))
+        Some(self.describe_unreadable(now, cluster, name, *blocking_watchers.first()?))
     }
 
     /// Describes why the leader has no server list from `node`, with the fix.

@@ -1,5 +1,5 @@
 //! What the users of a service experience, derived from the requests that the balancers count and
-//! from failing probes.
+//! from failing probes. A watcher is a node that reads a balancer for the leader.
 
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +52,7 @@ impl HealthReports {
             ),
             (
                 group
-                    .active()
+                    .active_rollout()
                     .is_some_and(|rollout| matches!(rollout.phase, RolloutPhase::Paused { .. })),
                 Trouble::Paused,
             ),
@@ -83,14 +83,14 @@ impl HealthReports {
         name: &GroupName,
         node: NodeId,
     ) -> bool {
-        let may_lose_last = cluster.groups().get(name).is_some_and(|group| {
+        let may_repair_last_server = cluster.groups().get(name).is_some_and(|group| {
             cluster.uses_rollback_rule(group)
                 || group.has_downtime_consent(cluster.level())
-                || group.counted().count() == 1
+                || group.counted_members().count() == 1
         });
         self.serves_nobody(now, cluster, name, node)
             || self.outage(name).is_some_and(|outage| {
-                outage.keeps_in_balancer(node) && (outage.is_shared || may_lose_last)
+                outage.keeps_in_balancer(node) && (outage.is_shared || may_repair_last_server)
             })
     }
 
@@ -146,8 +146,10 @@ impl HealthReports {
         (name, group): (&'a GroupName, &'a Group),
     ) -> impl Iterator<Item = (NodeId, &'a BalancerConfigWarning)> {
         group.watchers.iter().flat_map(move |watcher| {
-            let all = self.fresh_report(now, cluster, *watcher).and_then(|it| it.remarks.get(name));
-            all.into_iter().flatten().filter(|it| it.concerns(group)).map(|it| (*watcher, it))
+            let warnings = self
+                .fresh_report(now, cluster, *watcher)
+                .and_then(|it| it.config_warnings.get(name));
+            warnings.into_iter().flatten().filter(|it| it.concerns(group)).map(|it| (*watcher, it))
         })
     }
 
@@ -159,11 +161,11 @@ impl HealthReports {
         cluster: &ClusterState,
         group: (&GroupName, &Group),
     ) -> Option<String> {
-        let hides = |candidate: &BalancerConfigWarning| {
-            matches!(candidate.effect, ConfigImpact::Unused | ConfigImpact::Uncounted)
+        let hides_requests = |candidate: &BalancerConfigWarning| {
+            matches!(candidate.impact, ConfigImpact::Unused | ConfigImpact::Uncounted)
         };
         let (watcher, warning) =
-            self.config_warnings(now, cluster, group).find(|(_, it)| hides(it))?;
+            self.config_warnings(now, cluster, group).find(|(_, it)| hides_requests(it))?;
         Some(format!("on {}, {}", cluster.node_name(watcher), warning.problem))
     }
 
@@ -180,11 +182,11 @@ impl HealthReports {
             self.service(now, cluster, name, *node).is_some_and(|it| it.release != group.stable)
                 && self.is_available(now, cluster, name, *node)
         };
-        let installed = group
+        let installed_members = group
             .members
             .iter()
-            .filter(|(_, member)| has_ended && member.standing != MemberState::New);
-        installed.map(|(node, _)| *node).filter(is_stale).collect()
+            .filter(|(_, member)| has_ended && member.state != MemberState::New);
+        installed_members.map(|(node, _)| *node).filter(is_stale).collect()
     }
 
     /// Returns the group's servers in the balancer of `watcher`, each with the fresh report of its
@@ -220,25 +222,28 @@ impl HealthReports {
             cluster.groups().iter().filter(|(_, it)| it.watchers.contains(&watcher))
         {
             let mut history = self.requests.remove(name).unwrap_or_default();
-            history.timeline.track_rollout(second(now), group.active().map(|it| it.id));
+            history.timeline.track_rollout(second(now), group.active_rollout().map(|it| it.id));
             // Requests under replaced settings say nothing about the current settings.
-            if let Some(done) = group.rollouts.last().filter(|it| it.phase == RolloutPhase::Done) {
-                history.replace_release(done.release, done.error_guard_id());
+            if let Some(finished_rollout) =
+                group.rollouts.last().filter(|it| it.phase == RolloutPhase::Done)
+            {
+                history
+                    .replace_release(finished_rollout.release, finished_rollout.error_guard_id());
             }
             for (id, server, service) in self.balancer_entries(now, cluster, (name, group), watcher)
             {
-                let updated = service
+                let updated_report = service
                     .zip(group.unsettled_rollout())
                     .and_then(|((it, _), rollout)| with_settings_as_release(it, rollout));
-                let service = service.map(|(it, ports)| (updated.as_ref().unwrap_or(it), ports));
-                history.record_sample(second(now), id, server, service, |counted| {
-                    let active = group
+                let service =
+                    service.map(|(it, ports)| (updated_report.as_ref().unwrap_or(it), ports));
+                history.record_sample(second(now), id, server, service, |counted_release| {
+                    let matching_rollout = group
                         .unsettled_rollout()
-                        .filter(|rollout| rollout.error_guard_id() == counted);
-                    Some(
-                        cluster
-                            .intended_responses(active.map_or(counted, |rollout| rollout.release)),
-                    )
+                        .filter(|rollout| rollout.error_guard_id() == counted_release);
+                    Some(cluster.intended_responses(
+                        matching_rollout.map_or(counted_release, |rollout| rollout.release),
+                    ))
                 });
             }
             self.requests.insert(name.clone(), history);
@@ -252,14 +257,15 @@ impl HealthReports {
     }
 
     pub(super) fn update_outages(&mut self, now: Instant, cluster: &ClusterState) {
-        let mut before = core::mem::take(&mut self.outages);
+        let mut previous_outages = core::mem::take(&mut self.outages);
         for (name, group) in cluster.groups() {
-            let mut outage = before.remove(name).unwrap_or_else(|| Outage::from_log(group));
-            let reports = self.fresh_reports(now, cluster, group.counted());
+            let mut outage =
+                previous_outages.remove(name).unwrap_or_else(|| Outage::from_log(group));
+            let reports = self.fresh_reports(now, cluster, group.counted_members());
             let services: Vec<_> =
                 reports.filter_map(|(node, it)| Some((node, it?.services.get(name)?))).collect();
             outage.update(now, group, &services, self.has_waited_for_reports(now));
-            outage.is_last_resort = !outage.running.is_empty()
+            outage.is_last_resort = !outage.partly_failing.is_empty()
                 && self.has_waited_for_reports(now)
                 && !group.members.keys().any(|node| self.is_serving(now, cluster, name, *node))
                 && !mutant::active(Mutant::LastServerLeaves);
@@ -274,7 +280,7 @@ pub fn with_settings_as_release(
     service: &ServiceReport,
     rollout: &Rollout,
 ) -> Option<ServiceReport> {
-    let is_updated =
-        rollout.is_settings_only() && rollout.settings.as_ref()?.to == service.settings.revision;
+    let is_updated = rollout.is_settings_only()
+        && rollout.settings.as_ref()?.revision == service.settings.revision;
     is_updated.then(|| ServiceReport { release: Some(rollout.error_guard_id()), ..service.clone() })
 }

@@ -1,8 +1,9 @@
 //! Cross-checks failed visits of new instances (rules Visit and Reach of `docs/safety.md`).
 //!
-//! In a visit, a server requests pages from an instance as a user would. If a page fails on a new
-//! instance, the leader has other servers request it too. If it fails there as well, the release is
-//! not to blame. The leader also checks that the balancers can connect to each new instance.
+//! In a visit, a server requests pages from an instance as a user would. If a page fails on the new
+//! instance of a holder (a server that is being updated), the leader has reference servers request
+//! it too. If it fails there as well, the release is not to blame. The leader also checks that the
+//! balancers can connect to each new instance.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -31,11 +32,11 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, Default)]
 pub struct VisitChecks {
     /// Round in which each server was first seen to fail its visit.
-    failing: BTreeMap<NodeId, Round>,
+    failing_since: BTreeMap<NodeId, Round>,
     /// Time since which no balancer can connect to each instance that listens only locally.
-    unreached: BTreeMap<NodeId, Instant>,
+    unreached_since: BTreeMap<NodeId, Instant>,
     /// Failure that all reference servers have too.
-    pub shared: Option<SharedPageFailure>,
+    pub shared_failure: Option<SharedPageFailure>,
     /// Last time at which `shared` was set.
     pub shared_at: Option<Instant>,
     /// Last round in which the servers were notified.
@@ -75,11 +76,11 @@ impl HealthReports {
         node: NodeId,
     ) -> Option<(&'a NodeName, &'a BackendServer)> {
         let service = self.service(now, cluster, name, node)?;
-        let target = cluster.groups().get(name)?.active().and_then(|it| it.target());
-        let next =
+        let target = cluster.groups().get(name)?.active_rollout().and_then(|it| it.target());
+        let spare_condition =
             target.filter(|it| service.release != Some(*it)).and_then(|it| service.spare_on(it));
-        let (slot, condition) =
-            next.map_or((service.slot, &service.condition), |it| (service.slot.other(), it));
+        let (slot, condition) = spare_condition
+            .map_or((service.slot, &service.condition), |it| (service.slot.other(), it));
         let display_name =
             server_name(cluster, name, node, slot).filter(|_| is_ready(condition))?;
         self.server_lists_for(now, cluster, name, node).find_map(|(balancer, servers)| {
@@ -100,9 +101,9 @@ impl HealthReports {
         let (balancer, server) = self.failed_check(now, cluster, name, node)?;
         let (display_name, address) =
             (cluster.node_name(node), server.address.map(|it| format!(" at {it}")));
-        let next = match self.service(now, cluster, name, node)?.visit.local_address {
-            Some(local) if balancer.as_str() != display_name => {
-                format!("It listens on {local} only")
+        let advice = match self.service(now, cluster, name, node)?.visit.local_address {
+            Some(local_address) if balancer.as_str() != display_name => {
+                format!("It listens on {local_address} only")
             }
             _ if server.has_http_check => format!("Its own health check says: {}", server.state),
             _ => format!(
@@ -110,7 +111,7 @@ impl HealthReports {
             ),
         };
         Some(format!(
-            "{display_name} is ready, but the balancer on {balancer} does not reach it{}. {next}",
+            "{display_name} is ready, but the balancer on {balancer} does not reach it{}. {advice}",
             address.unwrap_or_default()
         ))
     }
@@ -123,17 +124,17 @@ impl HealthReports {
         cluster: &'a ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> Vec<(NodeId, &'a ServiceReport)> {
-        let release = group.active().map(|it| it.release);
-        let behind =
+        let release = group.active_rollout().map(|it| it.release);
+        let pending_members =
             Vec::from_iter(release.into_iter().flat_map(|it| cluster.pending_members(group, it)));
         let services = group
-            .counted()
+            .counted_members()
             .filter_map(|node| Some((node, self.service(now, cluster, name, node)?)));
-        let (old, updated): (Vec<_>, Vec<_>) = services
+        let (old_servers, updated_servers): (Vec<_>, Vec<_>) = services
             .filter(|(_, it)| is_ready(&it.condition))
-            .partition(|(node, _)| behind.binary_search(node).is_ok());
-        let chosen = if old.is_empty() { updated } else { old };
-        chosen.into_iter().take(REFERENCE_SERVERS_MAX).collect()
+            .partition(|(node, _)| pending_members.binary_search(node).is_ok());
+        let references = if old_servers.is_empty() { updated_servers } else { old_servers };
+        references.into_iter().take(REFERENCE_SERVERS_MAX).collect()
     }
 }
 
@@ -155,16 +156,16 @@ impl Coordinator {
     ) -> bool {
         let member = cluster.groups().get(name).and_then(|it| it.members.get(&node));
         cluster.level() < Level::FIFTH
-            || member.is_none_or(|it| it.standing != MemberState::New)
+            || member.is_none_or(|it| it.state != MemberState::New)
             || self.reports.failed_check(now, cluster, name, node).is_none()
     }
 
     /// Updates the cross-checks of all groups. The servers are notified in each round, because a
     /// message may be lost.
     pub(super) fn update_visit_checks(&mut self, now: Instant, cluster: &ClusterState) {
-        let mut before = core::mem::take(&mut self.reports.visit_checks);
+        let mut previous_checks = core::mem::take(&mut self.reports.visit_checks);
         for (name, group) in cluster.groups().iter().filter(|_| cluster.level() >= Level::FIFTH) {
-            let mut checks = before.remove(name).unwrap_or_default();
+            let mut checks = previous_checks.remove(name).unwrap_or_default();
             let (reports, group) = (&self.reports, (name, group));
             let messages = [
                 checks.check_pages(now, cluster, reports, group),
@@ -191,11 +192,11 @@ impl VisitChecks {
         (name, group): (&GroupName, &Group),
     ) -> Vec<(NodeId, VisitMessage)> {
         let holders = Vec::from_iter(cluster.permits_in(name).filter_map(|permit| {
-            let pages = &reports.service(now, cluster, name, permit.node)?.visit.doubted;
+            let pages = &reports.service(now, cluster, name, permit.node)?.visit.failing_pages;
             (!pages.is_empty()).then_some((permit.node, pages))
         }));
-        self.failing.retain(|node, _| holders.iter().any(|(it, _)| it == node));
-        self.shared = None;
+        self.failing_since.retain(|node, _| holders.iter().any(|(it, _)| it == node));
+        self.shared_failure = None;
         // A new leader that has not heard from the other servers yet would conclude that only the
         // holder fails.
         if holders.is_empty() || !reports.has_waited_for_reports(now) {
@@ -205,19 +206,19 @@ impl VisitChecks {
         let mut messages =
             Vec::from_iter(references.iter().map(|(it, _)| (*it, VisitMessage::LookAgain)));
         for (holder, pages) in holders {
-            let since = *self.failing.entry(holder).or_insert(reports.round());
-            let shares = Vec::from_iter(references.iter().map(|(_, service)| {
-                let (_, broken) =
-                    service.visit.second_look.as_ref().filter(|(round, _)| *round >= since)?;
-                Some(pages.iter().all(|page| broken.contains(page)))
+            let since = *self.failing_since.entry(holder).or_insert(reports.round());
+            let reference_fails_too = Vec::from_iter(references.iter().map(|(_, service)| {
+                let (_, broken_pages) =
+                    service.visit.recheck.as_ref().filter(|(round, _)| *round >= since)?;
+                Some(pages.iter().all(|page| broken_pages.contains(page)))
             }));
-            let fails_only_on_holder =
-                shares.contains(&Some(false)) || mutant::active(Mutant::SharedPageBlamed);
+            let fails_only_on_holder = reference_fails_too.contains(&Some(false))
+                || mutant::active(Mutant::SharedPageBlamed);
             match references.first().zip(pages.first()).filter(|_| !fails_only_on_holder) {
                 None => messages.push((holder, VisitMessage::Own)),
-                Some(_) if shares.contains(&None) => {}
+                Some(_) if reference_fails_too.contains(&None) => {}
                 Some(((reference, _), path)) => {
-                    self.shared = Some(SharedPageFailure {
+                    self.shared_failure = Some(SharedPageFailure {
                         path: path.clone(),
                         holder,
                         reference: *reference,
@@ -239,7 +240,8 @@ impl VisitChecks {
         reports: &HealthReports,
         (name, group): (&GroupName, &Group),
     ) -> Vec<(NodeId, VisitMessage)> {
-        let (before, mut messages) = (core::mem::take(&mut self.unreached), Vec::new());
+        let (previous_unreached, mut messages) =
+            (core::mem::take(&mut self.unreached_since), Vec::new());
         if group.watchers.is_empty() || group.is_rolling_back() {
             return messages;
         }
@@ -250,7 +252,10 @@ impl VisitChecks {
             let balancer =
                 check.map(|(it, _)| it.to_string()).filter(|it| *it != cluster.node_name(node));
             let Some(balancer) = balancer else { continue };
-            let since = *self.unreached.entry(node).or_insert(*before.get(&node).unwrap_or(&now));
+            let since = *self
+                .unreached_since
+                .entry(node)
+                .or_insert(*previous_unreached.get(&node).unwrap_or(&now));
             if now.since(since) >= UNREACHABLE_TIMEOUT {
                 messages.push((node, VisitMessage::Unreached(balancer)));
             }

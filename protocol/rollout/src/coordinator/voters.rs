@@ -48,7 +48,7 @@ pub struct VoterManager {
     progress: BTreeMap<VoterId, ReplicationProgress>,
     last_active_at: BTreeMap<VoterId, Instant>,
     /// Members that an admin is removing, with the time of the last request.
-    leaving: BTreeMap<NodeId, Instant>,
+    removal_requests: BTreeMap<NodeId, Instant>,
     replacement_backoff: Backoff,
     next_replacement_at: Instant,
 }
@@ -67,7 +67,7 @@ impl VoterManager {
         Self {
             progress: BTreeMap::new(),
             last_active_at: BTreeMap::new(),
-            leaving: BTreeMap::new(),
+            removal_requests: BTreeMap::new(),
             replacement_backoff: REPLACEMENT_BACKOFF,
             next_replacement_at: now,
         }
@@ -80,9 +80,9 @@ impl VoterManager {
     ) {
         self.last_active_at.retain(|voter, _| progress.contains_key(voter));
         for (voter, replication) in &progress {
-            let heard = self.last_active_at.entry(*voter).or_insert(now);
+            let last_active = self.last_active_at.entry(*voter).or_insert(now);
             if replication.recently_active {
-                *heard = now;
+                *last_active = now;
             }
         }
         self.progress = progress;
@@ -99,14 +99,15 @@ impl VoterManager {
         cluster: &ClusterState,
         node: NodeId,
     ) -> Result<(), String> {
-        let staying = cluster.voters().voters.iter().filter(|(_, voter)| **voter != node);
-        let (here, away): (Vec<_>, Vec<_>) = staying.partition(|(id, _)| self.is_active(**id));
-        if here.len() > away.len() {
-            self.leaving.insert(node, now);
+        let remaining_voters = cluster.voters().voters.iter().filter(|(_, voter)| **voter != node);
+        let (active_voters, inactive_voters): (Vec<_>, Vec<_>) =
+            remaining_voters.partition(|(id, _)| self.is_active(**id));
+        if active_voters.len() > inactive_voters.len() {
+            self.removal_requests.insert(node, now);
             return Ok(());
         }
         let name = |node| cluster.members().get(node).map(|member| member.name.to_string());
-        let away: Vec<_> = away.into_iter().filter_map(|(_, node)| name(node)).collect();
+        let away: Vec<_> = inactive_voters.into_iter().filter_map(|(_, node)| name(node)).collect();
         Err(format!(
             "the server is a voter, and the others have no majority without it while {away} is away; bring {away} back \
              first",
@@ -129,9 +130,10 @@ impl VoterManager {
         if voters.is_joint() || self.progress.is_empty() {
             return None;
         }
-        self.leaving.retain(|_, asked| now.since(*asked) <= REMOVAL_REQUEST_TTL);
-        let leaves = |(_, node): &(VoterId, NodeId)| self.leaving.contains_key(node);
-        if let Some((voter, _)) = voters.all().find(leaves) {
+        self.removal_requests
+            .retain(|_, requested_at| now.since(*requested_at) <= REMOVAL_REQUEST_TTL);
+        let is_leaving = |(_, node): &(VoterId, NodeId)| self.removal_requests.contains_key(node);
+        if let Some((voter, _)) = voters.all().find(is_leaving) {
             let remove = [voter].into_iter().chain(self.surplus_voter(cluster, voter)).collect();
             return Some(VoterStep::Replace { promote: Vec::new(), remove });
         }
@@ -139,19 +141,19 @@ impl VoterManager {
         if let Some(learner) = lost_learner {
             return Some(VoterStep::Replace { promote: Vec::new(), remove: vec![*learner] });
         }
-        let gone: Vec<_> =
+        let lost_voters: Vec<_> =
             voters.voters.keys().copied().filter(|voter| self.is_gone(now, *voter)).collect();
         // A voter that is gone is replaced, even if the remaining members need fewer.
-        let desired = desired_voter_count(self.candidates(now, cluster, reports).count())
+        let desired_count = desired_voter_count(self.candidates(now, cluster, reports).count())
             .max(voters.voters.len());
-        let staying = voters.voters.len() - gone.len();
-        let missing = desired.saturating_sub(staying);
-        if missing == 0 || (!gone.is_empty() && now < self.next_replacement_at) {
+        let remaining_count = voters.voters.len() - lost_voters.len();
+        let missing_count = desired_count.saturating_sub(remaining_count);
+        if missing_count == 0 || (!lost_voters.is_empty() && now < self.next_replacement_at) {
             return None;
         }
-        self.promote_learners(now, cluster, &gone, missing)
-            .or_else(|| self.add_learner(cluster, missing))
-            .or_else(|| self.nominate(now, cluster, reports, missing))
+        self.promote_learners(now, cluster, &lost_voters, missing_count)
+            .or_else(|| self.add_learner(cluster, missing_count))
+            .or_else(|| self.nominate(now, cluster, reports, missing_count))
     }
 
     /// Returns a second voter to remove with `leaving`, if an even number of voters would remain.
@@ -159,20 +161,24 @@ impl VoterManager {
     /// machine that must not fail. A voter that is inactive or in maintenance is removed first.
     fn surplus_voter(&self, cluster: &ClusterState, leaving: VoterId) -> Option<VoterId> {
         let voters = &cluster.voters().voters;
-        let staying = voters.keys().copied().filter(|voter| *voter != leaving);
-        let staying: Vec<_> = staying.collect();
-        if staying.is_empty() || !staying.len().is_multiple_of(2) {
+        let remaining_voters = voters.keys().copied().filter(|voter| *voter != leaving);
+        let remaining_voters: Vec<_> = remaining_voters.collect();
+        if remaining_voters.is_empty() || !remaining_voters.len().is_multiple_of(2) {
             return None;
         }
-        let leads = |voter: &VoterId| self.progress.get(voter).is_some_and(|it| it.is_leader);
-        let followers = staying.into_iter().filter(|voter| !leads(voter));
-        let away = cluster.voters_in_maintenance();
-        let is_away = |voter: &VoterId| voters.get(voter).is_some_and(|node| away.contains(node));
+        let is_leader = |voter: &VoterId| self.progress.get(voter).is_some_and(|it| it.is_leader);
+        let followers = remaining_voters.into_iter().filter(|voter| !is_leader(voter));
+        let nodes_in_maintenance = cluster.voters_in_maintenance();
+        let is_away = |voter: &VoterId| {
+            voters.get(voter).is_some_and(|node| nodes_in_maintenance.contains(node))
+        };
         followers.min_by_key(|voter| self.is_active(*voter) && !is_away(voter))
     }
 
     fn is_gone(&self, now: Instant, voter: VoterId) -> bool {
-        self.last_active_at.get(&voter).is_some_and(|heard| now.since(*heard) > VOTER_TIMEOUT)
+        self.last_active_at
+            .get(&voter)
+            .is_some_and(|last_active| now.since(*last_active) > VOTER_TIMEOUT)
     }
 
     /// Promotes learners that have caught up, once there are enough for an odd number of voters.
@@ -180,23 +186,23 @@ impl VoterManager {
         &mut self,
         now: Instant,
         cluster: &ClusterState,
-        gone: &[VoterId],
-        missing: usize,
+        lost_voters: &[VoterId],
+        missing_count: usize,
     ) -> Option<VoterStep> {
         let caught_up =
             cluster.voters().learners.keys().filter(|it| self.has_caught_up(cluster, **it));
-        let mut promote: Vec<_> = caught_up.copied().take(missing).collect();
-        let staying = cluster.voters().voters.len() - gone.len();
-        if (staying + promote.len()).is_multiple_of(2) {
+        let mut promote: Vec<_> = caught_up.copied().take(missing_count).collect();
+        let remaining_count = cluster.voters().voters.len() - lost_voters.len();
+        if (remaining_count + promote.len()).is_multiple_of(2) {
             promote.pop(); // this learner waits for another one
         }
         if promote.is_empty() {
             return None;
         }
-        if !gone.is_empty() {
+        if !lost_voters.is_empty() {
             self.next_replacement_at = now.after(self.replacement_backoff.fail());
         }
-        Some(VoterStep::Replace { promote, remove: gone.to_vec() })
+        Some(VoterStep::Replace { promote, remove: lost_voters.to_vec() })
     }
 
     fn has_caught_up(&self, cluster: &ClusterState, voter: VoterId) -> bool {
@@ -207,47 +213,49 @@ impl VoterManager {
     }
 
     /// Starts to send the log to a member that was chosen.
-    fn add_learner(&self, cluster: &ClusterState, missing: usize) -> Option<VoterStep> {
+    fn add_learner(&self, cluster: &ClusterState, missing_count: usize) -> Option<VoterStep> {
         let voters = cluster.voters();
-        if voters.learners.len() >= missing {
+        if voters.learners.len() >= missing_count {
             return None;
         }
-        let allotted = cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
-        let stays = |node: &NodeId| !self.leaving.contains_key(node);
-        let mut fresh =
-            allotted.filter(|(voter, node)| voters.node(*voter).is_none() && stays(node));
-        fresh.next().map(|(voter, node)| VoterStep::AddLearner(voter, node))
+        let nominees = cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
+        let stays = |node: &NodeId| !self.removal_requests.contains_key(node);
+        let mut new_nominees =
+            nominees.filter(|(voter, node)| voters.node(*voter).is_none() && stays(node));
+        new_nominees.next().map(|(voter, node)| VoterStep::AddLearner(voter, node))
     }
 
     /// Chooses one more member to become a voter. It comes from a zone with the fewest voters, and
-    /// a witness is preferred.
+    /// a member with the witness role is preferred.
     fn nominate(
         &self,
         now: Instant,
         cluster: &ClusterState,
         reports: &HealthReports,
-        missing: usize,
+        missing_count: usize,
     ) -> Option<VoterStep> {
         let voters = cluster.voters();
-        if voters.learners.len() >= missing {
+        if voters.learners.len() >= missing_count {
             return None;
         }
-        let mut in_zone: BTreeMap<Option<&ZoneName>, usize> = BTreeMap::new();
+        let mut voters_per_zone: BTreeMap<Option<&ZoneName>, usize> = BTreeMap::new();
         let zone = |node: &NodeId| cluster.members().get(node).and_then(|it| it.zone.as_ref());
         for node in voters.voters.values().chain(voters.learners.values()) {
-            *in_zone.entry(zone(node)).or_default() += 1;
+            *voters_per_zone.entry(zone(node)).or_default() += 1;
         }
-        let taken = voters.voters.values().chain(voters.learners.values()).collect_set();
+        let voters_and_learners =
+            voters.voters.values().chain(voters.learners.values()).collect_set();
         let in_maintenance =
             |node: &NodeId| cluster.permit_of(*node).is_some_and(|it| it.maintenance().is_some());
-        let free = self.candidates(now, cluster, reports);
-        let free = free.filter(|node| !taken.contains(node) && !in_maintenance(node));
+        let eligible_members = self.candidates(now, cluster, reports);
+        let eligible_members = eligible_members
+            .filter(|node| !voters_and_learners.contains(node) && !in_maintenance(node));
         let rank = |node: &NodeId| {
-            let witness =
+            let is_witness =
                 cluster.members().get(node).is_some_and(|it| it.role == MemberRole::Witness);
-            (in_zone.get(&zone(node)).copied().unwrap_or_default(), !witness, *node)
+            (voters_per_zone.get(&zone(node)).copied().unwrap_or_default(), !is_witness, *node)
         };
-        free.min_by_key(rank).map(VoterStep::Nominate)
+        eligible_members.min_by_key(rank).map(VoterStep::Nominate)
     }
 
     /// Returns the members that could vote: their reports are fresh, and they are not leaving.
@@ -258,9 +266,9 @@ impl VoterManager {
         reports: &'a HealthReports,
     ) -> impl Iterator<Item = NodeId> + 'a {
         let members = cluster.members().keys().copied();
-        let stays =
-            members.filter(|node| !self.leaving.contains_key(node) && !cluster.has_left(*node));
-        stays.filter(move |node| reports.fresh_report(now, cluster, *node).is_some())
+        let remaining_members = members
+            .filter(|node| !self.removal_requests.contains_key(node) && !cluster.has_left(*node));
+        remaining_members.filter(move |node| reports.fresh_report(now, cluster, *node).is_some())
     }
 }
 

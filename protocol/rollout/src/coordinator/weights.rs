@@ -32,15 +32,18 @@ impl HealthReports {
                  run: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or: baton lb nginx -g {name} --apply"
             )
         } else {
-            let (lb, change) =
-                self.server_lists(now, cluster, name).find_map(|(lb, servers)| {
+            let (watcher_name, change) =
+                self.server_lists(now, cluster, name).find_map(|(watcher_name, servers)| {
                     let names =
                         |node| Slot::BOTH.map(|slot| server_name(cluster, name, node, slot));
-                    let mut names = group.counted().flat_map(names).flatten();
-                    Some((lb, names.find_map(|it| needed_change(&it, servers.get(&it)?))?))
+                    let mut names = group.counted_members().flat_map(names).flatten();
+                    Some((
+                        watcher_name,
+                        names.find_map(|it| needed_change(&it, servers.get(&it)?))?,
+                    ))
                 })?;
             format!(
-                "the balancer on {lb} cannot send a share of the users to a canary of {name}. In its configuration, {change}, \
+                "the balancer on {watcher_name} cannot send a share of the users to a canary of {name}. In its configuration, {change}, \
                  and reload it"
             )
         };
@@ -59,13 +62,14 @@ impl HealthReports {
         weight: Weight,
     ) -> Option<String> {
         let entry_name = &server_name(cluster, name, node, self.active_slot(name, node))?;
-        let is_right =
-            |server: &BackendServer| server.sends && server.weighting == Weighting::Exact(weight);
-        let mut readings = self.server_lists_for(now, cluster, name, node);
-        let (lb, _) =
-            readings.find(|(_, servers)| !servers.get(entry_name).is_some_and(is_right))?;
+        let has_expected_weight = |server: &BackendServer| {
+            server.gets_requests && server.weighting == Weighting::Exact(weight)
+        };
+        let mut server_lists = self.server_lists_for(now, cluster, name, node);
+        let (watcher_name, _) = server_lists
+            .find(|(_, servers)| !servers.get(entry_name).is_some_and(has_expected_weight))?;
         Some(format!(
-            "{lb}'s balancer does not send to the canary {entry_name} with the weight {weight}. To find the cause, on {lb}: \
+            "{watcher_name}'s balancer does not send to the canary {entry_name} with the weight {weight}. To find the cause, on {watcher_name}: \
              baton doctor"
         ))
     }
@@ -77,15 +81,17 @@ impl HealthReports {
         cluster: &'a ClusterState,
         name: &'a GroupName,
     ) -> Option<&'a NodeName> {
-        let mut readings = self.server_lists(now, cluster, name);
-        readings.find(|(_, servers)| servers.values().any(|it| it.sticky)).map(|(lb, _)| lb)
+        let mut server_lists = self.server_lists(now, cluster, name);
+        server_lists
+            .find(|(_, servers)| servers.values().any(|it| it.sticky))
+            .map(|(watcher_name, _)| watcher_name)
     }
 }
 
 /// Returns the change in the balancer's configuration without which a server cannot get an exact
 /// weight.
 fn needed_change(name: &ServerName, server: &BackendServer) -> Option<String> {
-    match (&server.weighting, server.agent) {
+    match (&server.weighting, server.agent_check) {
         (Weighting::Ignored { algorithm }, _) if algorithm.is_empty() => {
             Some("give the line `stats socket` the option `level operator`, so that baton sees the algorithm".to_owned())
         }

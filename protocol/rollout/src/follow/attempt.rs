@@ -1,5 +1,5 @@
-//! An attempt to deploy a target: which release it uses, and how it detects that another follower
-//! was faster.
+//! An attempt to deploy a target (a push or a GitHub release): which release it uses, and how it
+//! detects that another follower (a server that runs `baton follow`) was faster.
 
 use core::time::Duration;
 
@@ -15,9 +15,9 @@ pub struct Attempt {
     pub(super) target: FollowTarget,
     /// Delay before this attempt, if the previous attempt was rejected.
     pub(super) backoff: Option<Duration>,
-    pub(super) after: RolloutId,
+    pub(super) preceding_rollout: RolloutId,
     /// Versions that the group has had on all servers.
-    pub(super) completed: Vec<String>,
+    pub(super) completed_versions: Vec<String>,
     /// Whether the follower has seen the source replace what the group runs by the target.
     pub(super) replaces_current: bool,
 }
@@ -66,24 +66,24 @@ impl Attempt {
     /// Returns the group's last rollout before the source was read. The deploy command is valid
     /// only while that rollout is still the last one, because another follower may deploy a later
     /// push during a slow build.
-    pub fn after(&self) -> RolloutId {
-        self.after
+    pub fn preceding_rollout(&self) -> RolloutId {
+        self.preceding_rollout
     }
 
     /// Returns whether another follower has started a rollout or published the release since
-    /// `supply` was chosen. A failure of this attempt then does not count as a rejection of the
+    /// `choice` was chosen. A failure of this attempt then does not count as a rejection of the
     /// target.
     pub fn is_overtaken(
         &self,
-        supply: &ReleaseChoice,
+        choice: &ReleaseChoice,
         last_rollout: RolloutId,
         releases: &[KnownRelease],
     ) -> bool {
-        last_rollout != self.after || self.choose_release(releases) != *supply
+        last_rollout != self.preceding_rollout || self.choose_release(releases) != *choice
     }
 
     pub fn choose_release(&self, releases: &[KnownRelease]) -> ReleaseChoice {
-        let is_completed = |it: &&KnownRelease| self.completed.contains(&it.version);
+        let is_completed = |it: &&KnownRelease| self.completed_versions.contains(&it.version);
         // A build for staging may have staging's variables baked into its files. This group then
         // needs its own build.
         let usable = || releases.iter().filter(|it| !it.has_different_variables);
@@ -93,9 +93,9 @@ impl Attempt {
         };
         // A group can roll back only to its last few releases. If it has rejected the rollback, the
         // target is built again.
-        let earlier = matching().filter(is_completed).max_by_key(|it| it.sequence);
-        if let Some(earlier) = earlier.filter(|_| self.backoff.is_none()) {
-            return ReleaseChoice::Known(earlier.id, RolloutDirection::Back);
+        let rollback_target = matching().filter(is_completed).max_by_key(|it| it.sequence);
+        if let Some(rollback_target) = rollback_target.filter(|_| self.backoff.is_none()) {
+            return ReleaseChoice::Known(rollback_target.id, RolloutDirection::Back);
         }
         let Some(latest) = matching().max_by_key(|it| it.sequence) else {
             return ReleaseChoice::New(None);
@@ -103,9 +103,11 @@ impl Attempt {
         // If two followers pack two pushes at once, the later push may not get a higher sequence
         // number, and the group rejects its release. Only that case is built again: otherwise the
         // higher number may belong to an admin's hotfix.
-        let highest = releases.iter().filter(is_completed).map(|it| it.sequence).max();
-        let again = format!("{}{AGAIN_SUFFIX}", latest.version).parse().ok();
-        match again.filter(|_| self.replaces_current && Some(latest.sequence) <= highest) {
+        let highest_sequence = releases.iter().filter(is_completed).map(|it| it.sequence).max();
+        let rebuild_version = format!("{}{AGAIN_SUFFIX}", latest.version).parse().ok();
+        match rebuild_version
+            .filter(|_| self.replaces_current && Some(latest.sequence) <= highest_sequence)
+        {
             Some(version) => ReleaseChoice::New(Some(version)),
             None => ReleaseChoice::Known(latest.id, RolloutDirection::Once),
         }

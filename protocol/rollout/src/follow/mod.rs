@@ -35,23 +35,23 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug)]
 pub struct FollowFacts {
     /// Last rollouts of the group, the latest first.
-    pub past: Vec<RolloutSummary>,
+    pub past_rollouts: Vec<RolloutSummary>,
     /// Latest push or release, after [`FollowStep::ReadSource`].
-    pub latest: Option<FollowTarget>,
+    pub latest_target: Option<FollowTarget>,
     /// Last rollouts of the group that gets each target first, the latest first. Set after
     /// [`FollowStep::ReadPredecessor`].
-    pub past_of_predecessor: Option<Vec<RolloutSummary>>,
+    pub predecessor_rollouts: Option<Vec<RolloutSummary>>,
 }
 
 impl FollowFacts {
     /// Begins a check with the last rollouts of the group, the latest first.
     pub fn new(past: Vec<RolloutSummary>) -> Self {
-        Self { past, latest: None, past_of_predecessor: None }
+        Self { past_rollouts: past, latest_target: None, predecessor_rollouts: None }
     }
 
     /// Returns the group's last rollout; the lowest id if it has had none.
     pub fn last_rollout(&self) -> RolloutId {
-        self.past.first().map(|it| it.id).unwrap_or_default()
+        self.past_rollouts.first().map(|it| it.id).unwrap_or_default()
     }
 }
 
@@ -65,9 +65,9 @@ pub enum FollowStep {
     },
     /// The deployment that was under way is over. Report its result, if it has had a rollout.
     Conclude(Option<TargetReport>),
-    /// Set [`FollowFacts::latest`].
+    /// Set [`FollowFacts::latest_target`].
     ReadSource,
-    /// Set [`FollowFacts::past_of_predecessor`] to the rollouts of this group.
+    /// Set [`FollowFacts::predecessor_rollouts`] to the rollouts of this group.
     ReadPredecessor(GroupName),
     /// Report the result of a deployment whose start this follower has not seen.
     Report(TargetReport),
@@ -94,7 +94,7 @@ struct Rejection {
 struct SourceChange {
     from: FollowTarget,
     /// Last rollout that is known to be older than the change.
-    after: RolloutId,
+    preceding_rollout: RolloutId,
 }
 
 /// Follower of one source for one group.
@@ -104,9 +104,9 @@ pub struct Follower {
     /// Group that gets each target first.
     predecessor: Option<GroupName>,
     /// Target that the source returned at the last read.
-    latest: Option<FollowTarget>,
+    latest_target: Option<FollowTarget>,
     /// Last rollout of the group when the source was read.
-    read_after: RolloutId,
+    last_rollout_at_read: RolloutId,
     /// Change of the source to `latest`. Cleared when that target has a result.
     source_change: Option<SourceChange>,
     /// Attempt whose target is being deployed, by this server or another one.
@@ -117,14 +117,14 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Creates a follower that deploys to `group`. With `after`, it deploys a target only when that
-    /// group runs it.
-    pub fn new(group: GroupName, after: Option<GroupName>) -> Self {
+    /// Creates a follower that deploys to `group`. With `predecessor`, it deploys a target only
+    /// when that group runs it.
+    pub fn new(group: GroupName, predecessor: Option<GroupName>) -> Self {
         Self {
             group,
-            predecessor: after,
-            latest: None,
-            read_after: RolloutId::default(),
+            predecessor,
+            latest_target: None,
+            last_rollout_at_read: RolloutId::default(),
             source_change: None,
             in_progress: None,
             reported: None,
@@ -134,41 +134,44 @@ impl Follower {
 
     /// Returns the next step of a check. Each result is returned once.
     pub fn next(&mut self, now: Instant, facts: &FollowFacts) -> FollowStep {
-        if let Some(open) = facts.past.iter().find(|rollout| rollout.is_open()) {
-            return FollowStep::AwaitRollout { reason: self.wait_reason(open) };
+        if let Some(open_rollout) = facts.past_rollouts.iter().find(|rollout| rollout.is_open()) {
+            return FollowStep::AwaitRollout { reason: self.wait_reason(open_rollout) };
         }
         // The result comes before the source is read, so that it is reported even if the source
         // cannot be reached.
-        if let Some(Attempt { target, after, .. }) = self.in_progress.take() {
+        if let Some(Attempt { target, preceding_rollout: after, .. }) = self.in_progress.take() {
             // A later rollout does not change the result of this attempt.
-            let position = facts.past.iter().position(|it| it.id > after && it.is_for(&target));
-            let past = position.and_then(|at| facts.past.get(at..));
+            let position =
+                facts.past_rollouts.iter().position(|it| it.id > after && it.is_for(&target));
+            let past = position.and_then(|at| facts.past_rollouts.get(at..));
             return FollowStep::Conclude(past.and_then(|past| self.record_result(&target, past)));
         }
-        let Some(target) = &facts.latest else { return FollowStep::ReadSource };
-        if let Some(from) = self.latest.replace(target.clone()).filter(|last| last != target) {
-            self.source_change = Some(SourceChange { from, after: self.read_after });
+        let Some(target) = &facts.latest_target else { return FollowStep::ReadSource };
+        if let Some(from) = self.latest_target.replace(target.clone()).filter(|last| last != target)
+        {
+            self.source_change =
+                Some(SourceChange { from, preceding_rollout: self.last_rollout_at_read });
         }
-        self.read_after = facts.last_rollout();
-        if !self.has_moved_back(target, &facts.past) {
-            if self.is_reported(&facts.past) {
+        self.last_rollout_at_read = facts.last_rollout();
+        if !self.has_moved_back(target, &facts.past_rollouts) {
+            if self.is_reported(&facts.past_rollouts) {
                 self.source_change = None;
                 return FollowStep::Wait { reason: None };
             }
             // A follower that has just started does not know whether the result was reported.
-            if let Some(report) = self.record_result(target, &facts.past) {
+            if let Some(report) = self.record_result(target, &facts.past_rollouts) {
                 return FollowStep::Report(report);
             }
         }
-        if let Some(first) =
+        if let Some(predecessor) =
             self.predecessor.as_ref().filter(|_| !mutant::active(Mutant::AfterIgnored))
         {
-            let Some(past) = &facts.past_of_predecessor else {
-                return FollowStep::ReadPredecessor(first.clone());
+            let Some(past) = &facts.predecessor_rollouts else {
+                return FollowStep::ReadPredecessor(predecessor.clone());
             };
             if !target.is_running(past) {
                 return FollowStep::Wait {
-                    reason: Some(format!("{target} waits until {first} runs it")),
+                    reason: Some(format!("{target} waits until {predecessor} runs it")),
                 };
             }
         }
@@ -184,16 +187,19 @@ impl Follower {
     /// Starts an attempt, and forgets the last rejection. The driver starts no attempt during a
     /// freeze window.
     pub fn begin_attempt(&mut self, target: FollowTarget, facts: &FollowFacts) -> Attempt {
-        let last = self.rejection.take().filter(|it| it.target == target);
-        let completed = facts.past.iter().filter(|it| it.phase == PastPhase::Done);
-        let replaces_present = self.has_moved_back(&target, &facts.past)
-            || self.source_change.as_ref().is_some_and(|it| it.from.is_running(&facts.past));
+        let last_rejection = self.rejection.take().filter(|it| it.target == target);
+        let completed = facts.past_rollouts.iter().filter(|it| it.phase == PastPhase::Done);
+        let replaces_running = self.has_moved_back(&target, &facts.past_rollouts)
+            || self
+                .source_change
+                .as_ref()
+                .is_some_and(|it| it.from.is_running(&facts.past_rollouts));
         Attempt {
             target,
-            backoff: last.map(|it| it.backoff),
-            after: facts.last_rollout(),
-            completed: completed.map(|it| it.version.clone()).collect(),
-            replaces_current: replaces_present,
+            backoff: last_rejection.map(|it| it.backoff),
+            preceding_rollout: facts.last_rollout(),
+            completed_versions: completed.map(|it| it.version.clone()).collect(),
+            replaces_current: replaces_running,
         }
     }
 
@@ -208,15 +214,18 @@ impl Follower {
             self.in_progress = Some(attempt);
             return None;
         };
-        let Attempt { target, backoff: last, .. } = attempt;
-        let report = last.is_none().then(|| TargetReport {
+        let Attempt { target, backoff: last_backoff, .. } = attempt;
+        let report = last_backoff.is_none().then(|| TargetReport {
             target: target.clone(),
-            verdict: DeploymentStatus::Error,
+            status: DeploymentStatus::Error,
             description: reason.clone(),
         });
         // Wait at least as long as the attempt took, so that a slow build that fails does not run
         // all the time.
-        let pause = last.map_or(CHECK_INTERVAL_MIN, |last| last * 2).max(took).min(RETRY_DELAY_MAX);
+        let pause = last_backoff
+            .map_or(CHECK_INTERVAL_MIN, |previous| previous * 2)
+            .max(took)
+            .min(RETRY_DELAY_MAX);
         self.rejection =
             Some(Rejection { target, reason, backoff: pause, retry_at: now.after(pause) });
         report
@@ -224,7 +233,7 @@ impl Follower {
 
     /// Returns the target that the source returned at the last read.
     pub fn latest(&self) -> Option<&FollowTarget> {
-        self.latest.as_ref()
+        self.latest_target.as_ref()
     }
 
     /// Describes why the latest target is refused, unless it has had a rollout since.
@@ -239,17 +248,18 @@ impl Follower {
     /// Returns whether the source has moved back to a target that the group has left, as by a force
     /// push, and no rollout has followed that move yet.
     fn has_moved_back(&self, target: &FollowTarget, past: &[RolloutSummary]) -> bool {
-        let is_unanswered =
-            |moved: &SourceChange| !past.iter().any(|it| it.id > moved.after && it.is_for(target));
+        let is_unanswered = |change: &SourceChange| {
+            !past.iter().any(|it| it.id > change.preceding_rollout && it.is_for(target))
+        };
         self.source_change.as_ref().is_some_and(is_unanswered) && target.was_superseded(past)
     }
 
     /// Returns whether the result of the latest target has been reported. A failed rollout that
     /// continues after all gets a second report.
     fn is_reported(&self, past: &[RolloutSummary]) -> bool {
-        self.reported.as_ref().is_some_and(|(target, verdict)| {
+        self.reported.as_ref().is_some_and(|(target, status)| {
             Some(target) == self.latest()
-                && target.result(&self.group, past).is_none_or(|it| it.verdict == *verdict)
+                && target.result(&self.group, past).is_none_or(|it| it.status == *status)
         })
     }
 
@@ -260,15 +270,15 @@ impl Follower {
         past: &[RolloutSummary],
     ) -> Option<TargetReport> {
         let report = target.result(&self.group, past)?;
-        self.reported = Some((target.clone(), report.verdict));
+        self.reported = Some((target.clone(), report.status));
         self.source_change = None;
         Some(report)
     }
 
-    fn wait_reason(&self, open: &RolloutSummary) -> Option<String> {
-        let PastPhase::Paused { back } = open.phase else { return None };
-        let reason = open.reason.as_ref()?.lines().next().unwrap_or_default();
-        let (version, group) = (&open.version, &self.group);
+    fn wait_reason(&self, open_rollout: &RolloutSummary) -> Option<String> {
+        let PastPhase::Paused { is_rolling_back: back } = open_rollout.phase else { return None };
+        let reason = open_rollout.reason.as_ref()?.lines().next().unwrap_or_default();
+        let (version, group) = (&open_rollout.version, &self.group);
         // An aborted rollback would leave the bad release on some servers.
         let subcommand = if back { "resume" } else { "abort" };
         Some(format!(

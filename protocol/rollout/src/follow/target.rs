@@ -46,7 +46,7 @@ pub enum PastPhase {
     /// The rollout waits for an admin.
     Paused {
         /// Whether it is rolling back to the previous release.
-        back: bool,
+        is_rolling_back: bool,
     },
     /// The rollout has failed and has stopped, so that a fix may replace it.
     Failed,
@@ -62,7 +62,7 @@ pub enum PastPhase {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetReport {
     pub target: FollowTarget,
-    pub verdict: DeploymentStatus,
+    pub status: DeploymentStatus,
     pub description: String,
 }
 
@@ -96,11 +96,15 @@ impl FollowTarget {
     /// Returns whether a release of the mesh was made from this target.
     pub fn matches(&self, version: &str, commit: Option<&str>) -> bool {
         match self {
-            Self::Push { commit: this } => commit == Some(this),
+            Self::Push { commit: target_commit } => commit == Some(target_commit),
             // Two releases may have the same commit, and other assets.
-            Self::Release { version: this, .. } => {
-                let plain = |version: &str| version.replace(AGAIN_SUFFIX, "");
-                build::build_number(&plain(version), &plain(this.as_str())).is_some()
+            Self::Release { version: target_version, .. } => {
+                let without_suffix = |version: &str| version.replace(AGAIN_SUFFIX, "");
+                build::build_number(
+                    &without_suffix(version),
+                    &without_suffix(target_version.as_str()),
+                )
+                .is_some()
             }
         }
     }
@@ -120,19 +124,21 @@ impl FollowTarget {
         let Some((later, earlier)) = position.and_then(|at| past.split_at_checked(at)) else {
             return false;
         };
-        let next = later
+        let next_rollout = later
             .iter()
             .rev()
             .find(|rollout| rollout.phase != PastPhase::RolledBack && !rollout.is_for(self));
-        next.is_some_and(|next| {
-            !earlier.iter().any(|rollout| is_done(rollout) && rollout.version == next.version)
+        next_rollout.is_some_and(|next_rollout| {
+            !earlier
+                .iter()
+                .any(|rollout| is_done(rollout) && rollout.version == next_rollout.version)
         })
     }
 
     /// Describes why the group does not run the target, if an admin has stopped or replaced it.
     pub fn skip_reason(&self, group: &GroupName, past: &[RolloutSummary]) -> Option<String> {
         let report =
-            self.result(group, past).filter(|report| report.verdict == DeploymentStatus::Error)?;
+            self.result(group, past).filter(|report| report.status == DeploymentStatus::Error)?;
         Some(format!("{self} is not deployed again: {}", report.description))
     }
 
@@ -145,14 +151,14 @@ impl FollowTarget {
     ) -> Option<TargetReport> {
         let rollout = past.iter().find(|it| it.is_for(self))?;
         let (version, reason) = (&rollout.version, rollout.reason.as_deref().unwrap_or_default());
-        let (verdict, description) = match rollout.phase {
+        let (status, description) = match rollout.phase {
             PastPhase::Done if self.is_running(past) => {
                 (DeploymentStatus::Success, format!("{group} runs {version}"))
             }
             PastPhase::Done => {
-                let other = &latest_not_rolled_back(past)?.version;
+                let current_version = &latest_not_rolled_back(past)?.version;
                 let text = format!(
-                    "{group} has gone on to {other}; to return: baton rollback -g {group} --to {version}"
+                    "{group} has gone on to {current_version}; to return: baton rollback -g {group} --to {version}"
                 );
                 (DeploymentStatus::Error, text)
             }
@@ -163,7 +169,7 @@ impl FollowTarget {
             PastPhase::Failed => (DeploymentStatus::Failure, format!("failed: {reason}")),
             PastPhase::UnderWay | PastPhase::Paused { .. } => return None,
         };
-        Some(TargetReport { target: self.clone(), verdict, description })
+        Some(TargetReport { target: self.clone(), status, description })
     }
 }
 

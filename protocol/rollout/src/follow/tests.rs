@@ -27,7 +27,7 @@ fn rollout(commit: &str, phase: PastPhase) -> RolloutSummary {
 fn facts(latest: &str, past: &[RolloutSummary]) -> FollowFacts {
     let mut past = past.to_vec();
     (1..).zip(past.iter_mut().rev()).for_each(|(id, it)| it.id = RolloutId(LogIndex(id)));
-    FollowFacts { latest: Some(push(latest)), ..FollowFacts::new(past) }
+    FollowFacts { latest_target: Some(push(latest)), ..FollowFacts::new(past) }
 }
 
 fn done(commits: &str) -> Vec<RolloutSummary> {
@@ -55,7 +55,7 @@ fn known(commit: &str, sequence: u8) -> KnownRelease {
 }
 
 fn report(commit: &str, verdict: DeploymentStatus, description: &str) -> TargetReport {
-    TargetReport { target: push(commit), verdict, description: description.to_owned() }
+    TargetReport { target: push(commit), status: verdict, description: description.to_owned() }
 }
 
 /// Lets the follower deploy a commit that it must consider due.
@@ -89,8 +89,11 @@ fn result_of_a_push_is_reported_once_before_the_source_is_read() {
     let success = report("a", DeploymentStatus::Success, "web runs a");
     assert_eq!(follower.next(at(4), &done), FollowStep::Conclude(Some(success)));
     assert_eq!(follower.next(at(4), &done), FollowStep::ReadSource);
-    assert_eq!(follower.next(at(4), &facts("a", &done.past)), IDLE);
-    assert_eq!(follower.next(at(6), &facts("b", &done.past)), FollowStep::Deploy(push("b")));
+    assert_eq!(follower.next(at(4), &facts("a", &done.past_rollouts)), IDLE);
+    assert_eq!(
+        follower.next(at(6), &facts("b", &done.past_rollouts)),
+        FollowStep::Deploy(push("b"))
+    );
 }
 
 #[test]
@@ -124,7 +127,8 @@ fn a_restarted_follower_reports_a_past_rollout_and_does_not_repeat_it() {
 fn paused_rollout_suggests_the_command_that_unblocks_later_pushes() {
     for (back, subcommand) in [(false, "abort"), (true, "resume")] {
         let reason = Some("web1 has failed\nits last lines".to_owned());
-        let paused = RolloutSummary { reason, ..rollout("a", PastPhase::Paused { back }) };
+        let paused =
+            RolloutSummary { reason, ..rollout("a", PastPhase::Paused { is_rolling_back: back }) };
         let reason = Some(format!(
             "later pushes wait, because the rollout of a is paused: web1 has failed. To let them through: baton rollout {subcommand} -g web"
         ));
@@ -143,7 +147,7 @@ fn push_waits_until_the_predecessor_group_runs_it() {
     let mut next = |past: &[RolloutSummary]| {
         follower.next(
             at(0),
-            &FollowFacts { past_of_predecessor: Some(past.to_vec()), ..facts("a", &[]) },
+            &FollowFacts { predecessor_rollouts: Some(past.to_vec()), ..facts("a", &[]) },
         )
     };
     let waits =
@@ -236,7 +240,7 @@ fn a_force_push_to_an_earlier_commit_returns_to_its_release_once() {
         attempt.choose_release(&releases),
         ReleaseChoice::Known(releases[0].id, RolloutDirection::Back)
     );
-    assert_eq!(attempt.after(), moved.past[0].id);
+    assert_eq!(attempt.preceding_rollout(), moved.past_rollouts[0].id);
     follower.end_attempt(at(1), attempt, AttemptOutcome::UnderWay);
     let success = report("a", DeploymentStatus::Success, "web runs a");
     assert_eq!(
@@ -246,7 +250,7 @@ fn a_force_push_to_an_earlier_commit_returns_to_its_release_once() {
     // An admin deploys b again.
     let left = facts("a", &done("b a b a"));
     assert!(
-        matches!(follower.next(at(3), &left), FollowStep::Report(it) if it.verdict == DeploymentStatus::Error)
+        matches!(follower.next(at(3), &left), FollowStep::Report(it) if it.status == DeploymentStatus::Error)
     );
     assert_eq!(follower.next(at(3), &left), IDLE);
 }
@@ -269,7 +273,7 @@ fn rolled_back_commit_is_not_redeployed_when_its_fix_is_withdrawn() {
     for fix in [PastPhase::RolledBack, PastPhase::Done] {
         let past = [vec![rollout("c", fix)], done("a b a")].concat();
         let step = follower_after_report(&facts("c", &past)).next(at(1), &facts("b", &past));
-        assert!(matches!(step, FollowStep::Report(it) if it.verdict == DeploymentStatus::Error));
+        assert!(matches!(step, FollowStep::Report(it) if it.status == DeploymentStatus::Error));
     }
 }
 
@@ -296,7 +300,7 @@ fn force_push_to_the_running_or_a_failed_commit_starts_no_rollout() {
     let success = report("a", DeploymentStatus::Success, "web runs a");
     assert_eq!(follower.next(at(1), &facts("a", &past)), FollowStep::Report(success));
     let step = follower.next(at(2), &facts("b", &past));
-    assert!(matches!(step, FollowStep::Report(it) if it.verdict == DeploymentStatus::Failure));
+    assert!(matches!(step, FollowStep::Report(it) if it.status == DeploymentStatus::Failure));
 }
 
 #[test]

@@ -35,7 +35,7 @@ struct SignedHeaderV1 {
 }
 
 impl From<SignedHeaderV1> for SignedHeader {
-    fn from(first: SignedHeaderV1) -> Self {
-        Self { bytes: first.bytes, signatures: Vec::new() }
+    fn from(old_header: SignedHeaderV1) -> Self {
+        Self { bytes: old_header.bytes, signatures: Vec::new() }
     }
 }

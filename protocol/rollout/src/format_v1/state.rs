@@ -70,19 +70,19 @@ impl ClusterStateV1 {
     /// with `signer`.
     pub fn for_founder(self, signer: &Signer) -> ClusterState {
         let mut cluster = ClusterState::from(self.convert());
-        let all = cluster.releases().keys().copied().collect_set();
-        cluster.sign_again(signer, &all);
+        let release_ids = cluster.releases().keys().copied().collect_set();
+        cluster.sign_again(signer, &release_ids);
         cluster
     }
 
     /// Returns the state with which any other member runs its services, until the founder's state
     /// replaces it.
     pub fn for_member(self) -> ClusterState {
-        InheritedState { applied: LogIndex(0), ..self.convert() }.into()
+        InheritedState { applied_index: LogIndex(0), ..self.convert() }.into()
     }
 
     fn convert(self) -> InheritedState {
-        let release =
+        let convert_release =
             |(id, (signed, header, registered_at)): (_, (SignedHeaderV1, HeaderV1, _))| {
                 let (signed, header, publisher) = (signed.into(), header.into(), KeyId([0; 32]));
                 (
@@ -96,14 +96,14 @@ impl ClusterStateV1 {
                     },
                 )
             };
-        let releases = self.releases.into_iter().map(release).collect_map();
-        let members = |all: BTreeMap<_, MemberV1>| {
-            all.into_iter().map(|(id, it)| (id, it.into())).collect_map()
+        let releases = self.releases.into_iter().map(convert_release).collect_map();
+        let convert_members = |old_members: BTreeMap<_, MemberV1>| {
+            old_members.into_iter().map(|(id, it)| (id, it.into())).collect_map()
         };
         InheritedState {
-            applied: self.applied,
-            members: members(self.members),
-            removed: members(self.removed),
+            applied_index: self.applied,
+            members: convert_members(self.members),
+            removed_members: convert_members(self.removed),
             groups: self
                 .groups
                 .into_iter()
@@ -116,6 +116,8 @@ impl ClusterStateV1 {
     }
 }
 
+/// Fields in the order in which the conversion to [`Member`] names them. Field 5 is the
+/// certificate.
 #[derive(Deserialize)]
 struct MemberV1(
     NodeName,
@@ -142,7 +144,7 @@ impl From<MemberV1> for Member {
             certificate,
             rights: ServerRights::all(),
             voter,
-            last_maintenance,
+            last_maintenance_request: last_maintenance,
             admitted_to: Default::default(),
             has_left: false,
         }
@@ -190,10 +192,10 @@ impl GroupV1 {
         let rollouts: Vec<Rollout> = rollouts.into_iter().map(Into::into).collect();
         // Format 1 keeps the completed releases in the order of their ids.
         completed.sort_by_key(|id| {
-            let done = rollouts
+            let completion_position = rollouts
                 .iter()
                 .rposition(|rollout| rollout.release == *id && rollout.phase == RolloutPhase::Done);
-            (done, releases.get(id).map(|it| it.header.sequence))
+            (completion_position, releases.get(id).map(|it| it.header.sequence))
         });
         Group {
             policy,
@@ -204,11 +206,11 @@ impl GroupV1 {
             completed,
             sequence,
             rollouts,
-            followed: None,
-            timetable: JobSchedule::default(),
+            last_followed_release: None,
+            job_schedule: JobSchedule::default(),
             watchers,
             health: Default::default(),
-            switches_files: false,
+            can_switch_files: false,
             protects_databases: false,
             balancers: Default::default(),
             settings: ReplicatedSettings::default(),
@@ -222,22 +224,31 @@ struct GroupMemberV1(MemberState, Option<ReleaseId>, Option<u16>, Option<u16>);
 impl From<GroupMemberV1> for GroupMember {
     fn from(GroupMemberV1(standing, running, service, agent_check): GroupMemberV1) -> Self {
         let ports = Ports { service, agent_check, side_by_side: None };
-        Self { standing, running, prepared: false, green_slot: Slot::First, ports, outdated: None }
+        Self {
+            state: standing,
+            running,
+            prepared: false,
+            green_slot: Slot::First,
+            ports,
+            outdated_settings: None,
+        }
     }
 }
 
 #[derive(Deserialize)]
 struct RolloutV1 {
-    what: (RolloutId, GroupName, ReleaseId, Option<ReleaseId>),
+    #[serde(rename = "what")]
+    identity: (RolloutId, GroupName, ReleaseId, Option<ReleaseId>),
     progress: (RolloutPhase, usize, bool, BTreeMap<NodeId, String>, u32),
-    order: (String, (NodeId, u64), UnixTime, Option<UnixTime>),
+    #[serde(rename = "order")]
+    request: (String, (NodeId, u64), UnixTime, Option<UnixTime>),
 }
 
 impl From<RolloutV1> for Rollout {
-    fn from(first: RolloutV1) -> Self {
-        let (id, group, release, previous) = first.what;
-        let (phase, stage, promoted, failed, resumed) = first.progress;
-        let (person, origin, created_at, ended_at) = first.order;
+    fn from(old_rollout: RolloutV1) -> Self {
+        let (id, group, release, previous) = old_rollout.identity;
+        let (phase, stage, promoted, failed, resumed) = old_rollout.progress;
+        let (person, origin, created_at, ended_at) = old_rollout.request;
         let (switch, restart, urgent, tasks) = Default::default();
         Self {
             id,
@@ -248,25 +259,25 @@ impl From<RolloutV1> for Rollout {
             stage,
             switch,
             promoted,
-            failed,
-            resumed,
+            failed_members: failed,
+            resume_count: resumed,
             person,
             origin,
             created_at,
             ended_at,
-            restart,
-            urgent,
+            is_restart: restart,
+            is_urgent: urgent,
             tasks,
-            skips_guard: false,
-            only: None,
+            skips_error_guard: false,
+            only_node: None,
             owner: None,
             approved: false,
-            last_hold: None,
-            controls: 0,
-            catches_up: false,
+            last_hold_reason: None,
+            comparison_count: 0,
+            is_catch_up: false,
             settings: None,
             resumed_at: Default::default(),
-            findings: Default::default(),
+            observations: Default::default(),
             limits: Default::default(),
             replaced_by: None,
         }
@@ -290,8 +301,8 @@ impl From<PermitV1> for Permit {
     fn from(
         PermitV1(id, node, group, also_in, rollout, release, kind, phase, failure): PermitV1,
     ) -> Self {
-        let step = RolloutStep { rollout, group, release, kind, prepares: false, failure };
-        Self { id, node, also_in, purpose: PermitPurpose::Rollout(step), phase }
+        let step = RolloutStep { rollout, group, release, kind, only_prepares: false, failure };
+        Self { id, node, also_counts_in: also_in, purpose: PermitPurpose::Rollout(step), phase }
     }
 }
 
@@ -300,6 +311,6 @@ struct AuditEntryV1(LogIndex, UnixTime, NodeId, Option<String>, String, Option<S
 
 impl From<AuditEntryV1> for AuditEntry {
     fn from(AuditEntryV1(index, at, by, person, what, refused, hash): AuditEntryV1) -> Self {
-        Self { index, at, by, person, key: None, what, refused, hash }
+        Self { index, at, by, person, key: None, description: what, rejection: refused, hash }
     }
 }

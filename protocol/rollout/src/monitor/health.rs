@@ -6,16 +6,17 @@ use crate::cluster::group::Group;
 use crate::cluster::health::{AlarmKind, Crash};
 use baton_base::id::{GroupName, LogIndex};
 
-/// Returns the events that the log has recorded after the entry `seen`.
-pub(super) fn observe(cluster: &ClusterState, seen: LogIndex) -> Vec<MonitorEvent> {
+/// Returns the events that the log has recorded after the entry `last_seen_index`.
+pub(super) fn observe(cluster: &ClusterState, last_seen_index: LogIndex) -> Vec<MonitorEvent> {
     let mut events = Vec::new();
     for (name, group) in cluster.groups() {
-        let crashes = group.health.crashes.iter().filter(|it| it.index > seen);
+        let crashes = group.health.crashes.iter().filter(|it| it.index > last_seen_index);
         events.extend(crashes.map(|crash| crash_event(cluster, name, crash)));
-        events.extend(certificate_events(cluster, (name, group), seen));
-        for (kind, alarm) in group.health.alarms.iter().filter(|(_, it)| it.index > seen) {
+        events.extend(certificate_events(cluster, (name, group), last_seen_index));
+        for (kind, alarm) in group.health.alarms.iter().filter(|(_, it)| it.index > last_seen_index)
+        {
             let detail = Some(cluster.describe_alarm(name, group, (kind, alarm)));
-            let (kind, what) = match kind {
+            let (kind, description) = match kind {
                 AlarmKind::SharedFailure => {
                     (EventKind::SharedFailure, "most servers fail their probe")
                 }
@@ -30,7 +31,7 @@ pub(super) fn observe(cluster: &ClusterState, seen: LogIndex) -> Vec<MonitorEven
                 kind,
                 &alarm.index.to_string(),
                 alarm.at,
-                format!("{name}: {what}"),
+                format!("{name}: {description}"),
             );
             events.push(MonitorEvent { detail, group: Some(name.to_string()), ..event });
         }
@@ -63,12 +64,15 @@ fn crash_event(
 fn certificate_events(
     cluster: &ClusterState,
     (name, group): (&GroupName, &Group),
-    seen: LogIndex,
+    last_seen_index: LogIndex,
 ) -> Vec<MonitorEvent> {
     let mut events = Vec::new();
-    for (node, known) in &group.balancers.certificates {
-        for (domain, (index, at)) in known.raised.iter().filter(|(_, (index, _))| *index > seen) {
-            let trouble = known.report.domains.get(domain).and_then(|it| it.trouble.as_ref());
+    for (node, certificates) in &group.balancers.certificates {
+        for (domain, (index, at)) in
+            certificates.escalated_at.iter().filter(|(_, (index, _))| *index > last_seen_index)
+        {
+            let trouble =
+                certificates.report.domains.get(domain).and_then(|it| it.problem.as_ref());
             let (Some((_, message)), server) = (trouble, cluster.node_name(*node)) else {
                 continue;
             };

@@ -7,13 +7,15 @@ use crate::cluster::job::{MissedRuns, PastRun, RunResult, ScheduledJob};
 use crate::cluster::task::TaskOutcome;
 use baton_base::id::{GroupName, LogIndex};
 
-/// Returns the events of the results that the log has recorded after the entry `seen`.
-pub(super) fn observe(cluster: &ClusterState, seen: LogIndex) -> Vec<MonitorEvent> {
+/// Returns the events of the results that the log has recorded after the entry `last_seen_index`.
+pub(super) fn observe(cluster: &ClusterState, last_seen_index: LogIndex) -> Vec<MonitorEvent> {
     let mut events = Vec::new();
     for (name, group) in cluster.groups() {
-        for job in group.timetable.jobs.values() {
-            let new = job.past.iter().filter(|past| past.index > seen);
-            events.extend(new.filter_map(|past| run_event(cluster, (name, group), job, past)));
+        for job in group.job_schedule.jobs.values() {
+            let new_runs = job.past_runs.iter().filter(|past_run| past_run.index > last_seen_index);
+            events.extend(
+                new_runs.filter_map(|past_run| run_event(cluster, (name, group), job, past_run)),
+            );
         }
     }
     events
@@ -23,12 +25,12 @@ fn run_event(
     cluster: &ClusterState,
     (name, group): (&GroupName, &Group),
     job: &ScheduledJob,
-    past: &PastRun,
+    past_run: &PastRun,
 ) -> Option<MonitorEvent> {
-    let (job, zone) = (&job.title.name, &group.timetable.zone);
-    let time = zone.describe(past.due);
+    let (job, zone) = (&job.summary.name, &group.job_schedule.zone);
+    let time = zone.describe(past_run.due);
     let (mut server, mut version) = (None, None);
-    let (kind, what, detail) = match &past.result {
+    let (kind, description, detail) = match &past_run.result {
         RunResult::Ended(run, outcome) => {
             let (verb, reason) = match outcome {
                 TaskOutcome::Succeeded => return None,
@@ -44,21 +46,23 @@ fn run_event(
             )
         }
         RunResult::Skipped => {
-            let what = format!("has skipped its run of {time}");
-            (EventKind::JobSkipped, what, "the previous run had not ended")
+            let description = format!("has skipped its run of {time}");
+            (EventKind::JobSkipped, description, "the previous run had not ended")
         }
         RunResult::Missed(MissedRuns { until, count, reason }) => {
             let span = format!("from {time} to {}", zone.describe(*until));
-            let what = match count {
+            let description = match count {
                 Some(1) => format!("has missed its run of {time}"),
                 Some(count) => format!("has missed {count} runs, {span}"),
                 None => format!("has missed all runs {span}"),
             };
-            (EventKind::JobMissed, what, reason.as_str())
+            (EventKind::JobMissed, description, reason.as_str())
         }
     };
-    let (occasion, summary) =
-        (format!("{name}/{job}/{}", past.due.0), format!("{name}: the job {job} {what}"));
+    let (occasion, summary) = (
+        format!("{name}/{job}/{}", past_run.due.0),
+        format!("{name}: the job {job} {description}"),
+    );
     let detail = Some(format!("{detail}\nFor its last runs: baton job show {job} -g {name}"));
     let group = Some(name.to_string());
     Some(MonitorEvent {
@@ -66,6 +70,6 @@ fn run_event(
         group,
         server,
         version,
-        ..MonitorEvent::new(kind, &occasion, past.at, summary)
+        ..MonitorEvent::new(kind, &occasion, past_run.at, summary)
     })
 }

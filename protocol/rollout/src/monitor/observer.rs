@@ -20,9 +20,11 @@ use baton_base::time::UnixTime;
 pub struct MemberOutage {
     pub node: NodeId,
     /// Id of the outage. It stays the same for as long as the outage lasts under this leader.
-    pub occasion: u64,
+    #[serde(rename = "occasion")]
+    pub outage_id: u64,
     /// How long the member has been unreachable.
-    pub length: Duration,
+    #[serde(rename = "length")]
+    pub duration: Duration,
 }
 
 /// What a node knows about which members are reachable.
@@ -35,14 +37,15 @@ pub enum MemberReachability {
         /// Time since the last response.
         duration: Duration,
         /// Voters to which this node has no connection.
-        missing: Vec<NodeId>,
+        missing_voters: Vec<NodeId>,
     },
 }
 
 /// State of the mesh as one node saw it last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observer {
-    applied: LogIndex,
+    #[serde(rename = "applied")]
+    applied_index: LogIndex,
     rollouts: ObservedRollouts,
     servers: ObservedServers,
 }
@@ -51,7 +54,7 @@ impl Observer {
     /// Creates an observer that reports no events for the current state.
     pub fn new(cluster: &ClusterState, now: UnixTime) -> Self {
         let (applied, rollouts, servers) = Default::default();
-        let mut observer = Self { applied, rollouts, servers };
+        let mut observer = Self { applied_index: applied, rollouts, servers };
         observer.observe_log(cluster, now);
         observer
     }
@@ -61,10 +64,10 @@ impl Observer {
         let mut events = Vec::new();
         // After a restart, a node may have less of the log than it has already seen. That older
         // state must produce no events.
-        if cluster.applied() > self.applied {
-            events.extend(jobs::observe(cluster, self.applied));
-            events.extend(health::observe(cluster, self.applied));
-            self.applied = cluster.applied();
+        if cluster.applied() > self.applied_index {
+            events.extend(jobs::observe(cluster, self.applied_index));
+            events.extend(health::observe(cluster, self.applied_index));
+            self.applied_index = cluster.applied();
             events.extend(self.servers.observe_members(cluster, now));
             events.extend(self.servers.observe_maintenance(cluster, now));
             events.extend(self.rollouts.observe(cluster, now));
@@ -73,17 +76,18 @@ impl Observer {
         events
     }
 
-    /// Returns the events about servers that have become unreachable, or reachable again. `this` is
-    /// the observing node.
+    /// Returns the events about servers that have become unreachable, or reachable again.
+    /// `local_node` is the observing node.
     pub fn observe_reachability(
         &mut self,
-        (cluster, this): (&ClusterState, NodeId),
+        (cluster, local_node): (&ClusterState, NodeId),
         reachability: &MemberReachability,
         lost_timeout: Duration,
         now: UnixTime,
     ) -> Vec<MonitorEvent> {
-        let leader = self.servers.observe_leader((cluster, this), reachability, lost_timeout, now);
-        let mut events = Vec::from_iter(leader);
+        let leader_event =
+            self.servers.observe_leader((cluster, local_node), reachability, lost_timeout, now);
+        let mut events = Vec::from_iter(leader_event);
         if let MemberReachability::Known(outages) = reachability {
             events.extend(self.servers.observe_outages(cluster, outages, lost_timeout, now));
         }

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use baton_base::time::UnixTime;
 
 /// Seconds after which a problem that is still present counts as confirmed.
-pub const CONFIRM_DELAY: u64 = 8;
+pub const CONFIRM_DELAY_SECS: u64 = 8;
 
 /// Seconds for which a problem, or its absence, must last before admins are notified.
-const NOTIFY_DELAY: u64 = 28;
+const NOTIFY_DELAY_SECS: u64 = 28;
 
 /// Maximum number of tracked problems. Any others have no start time, and cause no notification.
 const TRACKED_MAX: usize = 256;
@@ -24,13 +24,17 @@ pub struct ProblemTracker<P>(BTreeMap<String, TrackedProblem<P>>);
 struct TrackedProblem<P> {
     problem: P,
     since: UnixTime,
-    stage: ProblemState,
+    #[serde(rename = "stage")]
+    state: ProblemState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum ProblemState {
+    /// One poll has found the problem.
     Sighted,
+    /// The problem was still there after `CONFIRM_DELAY_SECS`.
     Confirmed,
+    /// The problem has lasted for `NOTIFY_DELAY_SECS`, and was reported.
     Lasting,
     /// The problem has lasted, and has not been seen since this time.
     Gone(UnixTime),
@@ -63,32 +67,34 @@ impl<P: Clone> ProblemTracker<P> {
         let mut changes = ProblemChanges { started: Vec::new(), ended: Vec::new() };
         // The clock of a new leader may be behind.
         let has_passed = |seconds: u64, since: UnixTime| now.0.abs_diff(since.0) >= seconds;
-        self.0.retain(|id, TrackedProblem { problem, since, stage }| {
-            let seen = current.remove(id);
-            *stage = match (*stage, seen) {
+        self.0.retain(|id, TrackedProblem { problem, since, state: stage }| {
+            let current_problem = current.remove(id);
+            *stage = match (*stage, current_problem) {
                 (ProblemState::Sighted | ProblemState::Confirmed, None) => return false,
                 (ProblemState::Lasting | ProblemState::Gone(_), Some(_)) => ProblemState::Lasting,
                 (_, None) if is_obscured(problem) => ProblemState::Lasting,
                 (ProblemState::Lasting, None) => ProblemState::Gone(now),
-                (ProblemState::Gone(at), None) if has_passed(NOTIFY_DELAY, at) => {
+                (ProblemState::Gone(at), None) if has_passed(NOTIFY_DELAY_SECS, at) => {
                     changes.ended.push((problem.clone(), *since));
                     return false;
                 }
-                (_, Some(seen)) if has_passed(NOTIFY_DELAY, *since) && !is_obscured(&seen) => {
-                    changes.started.push((seen.clone(), *since));
-                    *problem = seen;
+                (_, Some(current_problem))
+                    if has_passed(NOTIFY_DELAY_SECS, *since) && !is_obscured(&current_problem) =>
+                {
+                    changes.started.push((current_problem.clone(), *since));
+                    *problem = current_problem;
                     ProblemState::Lasting
                 }
-                (_, Some(_)) if has_passed(CONFIRM_DELAY, *since) => ProblemState::Confirmed,
-                (same, _) => same,
+                (_, Some(_)) if has_passed(CONFIRM_DELAY_SECS, *since) => ProblemState::Confirmed,
+                (unchanged, _) => unchanged,
             };
             true
         });
-        let room = TRACKED_MAX.saturating_sub(self.0.len());
-        let sighted = |(id, problem)| {
-            (id, TrackedProblem { problem, since: now, stage: ProblemState::Sighted })
+        let free_capacity = TRACKED_MAX.saturating_sub(self.0.len());
+        let start_tracking = |(id, problem)| {
+            (id, TrackedProblem { problem, since: now, state: ProblemState::Sighted })
         };
-        self.0.extend(current.into_iter().take(room).map(sighted));
+        self.0.extend(current.into_iter().take(free_capacity).map(start_tracking));
         changes
     }
 
@@ -99,7 +105,7 @@ impl<P: Clone> ProblemTracker<P> {
 
     /// Returns whether a later poll has found the problem again.
     pub fn is_confirmed(&self, id: &str) -> bool {
-        self.0.get(id).is_some_and(|tracked| tracked.stage != ProblemState::Sighted)
+        self.0.get(id).is_some_and(|tracked| tracked.state != ProblemState::Sighted)
     }
 }
 

@@ -24,7 +24,8 @@ pub(super) struct ObservedRollouts(BTreeMap<GroupName, ObservedRollout>);
 struct ObservedRollout {
     id: RolloutId,
     stage: usize,
-    is_back: bool,
+    #[serde(rename = "is_back")]
+    is_rolling_back: bool,
     is_over: bool,
     wait: Option<Wait>,
 }
@@ -46,20 +47,20 @@ impl ObservedRollouts {
         self.0.retain(|name, _| cluster.groups().contains_key(name));
         let mut events = Vec::new();
         for (name, group) in cluster.groups() {
-            let seen = self.0.entry(name.clone()).or_default();
+            let observed = self.0.entry(name.clone()).or_default();
             // Several rollouts may have ended since the last call.
             for rollout in &group.rollouts {
                 let context = RolloutContext { cluster, group, rollout, now };
-                if rollout.id > seen.id {
-                    *seen = ObservedRollout {
+                if rollout.id > observed.id {
+                    *observed = ObservedRollout {
                         id: rollout.id,
                         stage: rollout.stage,
                         ..ObservedRollout::default()
                     };
                     events.push(context.start_event());
                 }
-                if rollout.id == seen.id && !seen.is_over {
-                    seen.update(context, &mut events);
+                if rollout.id == observed.id && !observed.is_over {
+                    observed.update(context, &mut events);
                 }
             }
         }
@@ -68,18 +69,18 @@ impl ObservedRollouts {
 
     /// Returns a reminder for each waiting rollout for which one is due.
     pub(super) fn remind(&mut self, cluster: &ClusterState, now: UnixTime) -> Vec<MonitorEvent> {
-        let remind = |(name, seen): (&GroupName, &mut ObservedRollout)| {
-            let (wait, group) = (seen.wait.as_mut()?, cluster.groups().get(name)?);
-            let rollout = group.active().filter(|it| it.id == seen.id)?;
+        let remind = |(name, observed): (&GroupName, &mut ObservedRollout)| {
+            let (wait, group) = (observed.wait.as_mut()?, cluster.groups().get(name)?);
+            let rollout = group.active_rollout().filter(|it| it.id == observed.id)?;
             let waited = now.0.saturating_sub(wait.since.0);
-            let due = waited.checked_sub(FIRST_REMINDER_DELAY)? / REMINDER_INTERVAL + 1;
-            if due <= wait.reminders {
+            let reminders_due = waited.checked_sub(FIRST_REMINDER_DELAY)? / REMINDER_INTERVAL + 1;
+            if reminders_due <= wait.reminders {
                 return None;
             }
-            wait.reminders = due;
+            wait.reminders = reminders_due;
             let message = format!("still waits for you, after {} h", waited / 3_600);
             let context = RolloutContext { cluster, group, rollout, now };
-            Some(context.wait_event(&format!("{}/{due}", wait.occasion), &message))
+            Some(context.wait_event(&format!("{}/{reminders_due}", wait.occasion), &message))
         };
         self.0.iter_mut().filter_map(remind).collect()
     }
@@ -93,8 +94,8 @@ impl ObservedRollout {
             return events.push(end);
         }
         let state = context.wait_state();
-        let turns_back = rollout.is_rolling_back() && !self.is_back;
-        if let Some(wait) = self.wait.take_if(|_| state.is_none()).filter(|_| !turns_back) {
+        let starts_rollback = rollout.is_rolling_back() && !self.is_rolling_back;
+        if let Some(wait) = self.wait.take_if(|_| state.is_none()).filter(|_| !starts_rollback) {
             events.push(context.event(EventKind::RolloutResumed, &wait.occasion, "goes on"));
         }
         if rollout.stage > self.stage {
@@ -102,12 +103,12 @@ impl ObservedRollout {
             let message = format!("is in stage {stage} of {stages}");
             events.push(context.event(EventKind::RolloutAdvanced, &stage.to_string(), &message));
         }
-        if turns_back {
+        if starts_rollback {
             let message = format!("turns back to {}", context.previous_version());
             let event = context.event(EventKind::RollingBack, "", &message);
             events.push(MonitorEvent { detail: rollout.rollback_reason().cloned(), ..event });
         }
-        (self.stage, self.is_back) = (rollout.stage, rollout.is_rolling_back());
+        (self.stage, self.is_rolling_back) = (rollout.stage, rollout.is_rolling_back());
         let is_new =
             |candidate: &String| self.wait.as_ref().is_none_or(|wait| wait.state != *candidate);
         if let Some(state) = state.filter(is_new) {
@@ -117,8 +118,9 @@ impl ObservedRollout {
                 RolloutPhase::Blocked { .. } => format!("{state}/{}", context.group.generation),
                 _ => state.clone(),
             };
-            let is_ordered = matches!(rollout.phase, RolloutPhase::Paused { ordered: true, .. });
-            let message = if is_ordered { "is paused" } else { "waits for you" };
+            let is_paused_by_admin =
+                matches!(rollout.phase, RolloutPhase::Paused { is_manual: true, .. });
+            let message = if is_paused_by_admin { "is paused" } else { "waits for you" };
             events.push(context.wait_event(&occasion, message));
             self.wait = Some(Wait { state, occasion, since: now, reminders: 0 });
         }
@@ -136,7 +138,8 @@ struct RolloutContext<'a> {
 
 impl RolloutContext<'_> {
     fn start_event(self) -> MonitorEvent {
-        let Rollout { release, previous, person, restart, created_at, .. } = self.rollout;
+        let Rollout { release, previous, person, is_restart: restart, created_at, .. } =
+            self.rollout;
         let header = |release| self.cluster.releases().get(release).map(|it| &it.header);
         let sequence = |release| header(release).map(|it| it.sequence);
         let message = match previous.as_ref().and_then(sequence) > sequence(release) && !restart {
@@ -177,7 +180,7 @@ impl RolloutContext<'_> {
     }
 
     fn wait_state(self) -> Option<String> {
-        let Rollout { phase, stage, resumed, .. } = self.rollout;
+        let Rollout { phase, stage, resume_count: resumed, .. } = self.rollout;
         let position = format!("{stage}/{resumed}/{}", self.rollout.is_rolling_back());
         match phase {
             RolloutPhase::Paused { .. } => Some(format!("paused/{position}")),
@@ -196,18 +199,19 @@ impl RolloutContext<'_> {
         MonitorEvent { detail, ..self.event(EventKind::RolloutWaiting, occasion, message) }
     }
 
-    /// Creates an event. `message` completes the sentence "The rollout of v2".
+    /// Creates an event. `occasion` distinguishes it from the rollout's other events of this kind.
+    /// `message` completes the sentence "The rollout of v2".
     fn event(self, kind: EventKind, occasion: &str, message: &str) -> MonitorEvent {
-        let Rollout { id, group, release, restart, .. } = self.rollout;
+        let Rollout { id, group, release, is_restart: restart, .. } = self.rollout;
         let version = self.version(*release);
-        let what = if *restart { "restart" } else { "rollout" };
+        let noun = if *restart { "restart" } else { "rollout" };
         let settings = self
             .rollout
             .settings
             .as_ref()
             .map(|change| format!(" with a change of {}", change.names));
         let summary =
-            format!("{group}: the {what} of {version}{} {message}", settings.unwrap_or_default());
+            format!("{group}: the {noun} of {version}{} {message}", settings.unwrap_or_default());
         MonitorEvent {
             group: Some(group.to_string()),
             rollout: Some(id.to_string()),

@@ -33,7 +33,8 @@ struct ObservedMaintenance {
     has_failed: bool,
 }
 
-/// Creates an event about a server. `message` follows the server's name.
+/// Creates an event about a server. `occasion` distinguishes it from the server's other events of
+/// this kind. `message` follows the server's name.
 fn server_event(
     (cluster, node): (&ClusterState, NodeId),
     (kind, occasion): (EventKind, u64),
@@ -54,10 +55,10 @@ impl ObservedServers {
         if self.members.iter().eq(cluster.members().keys()) {
             return Vec::new();
         }
-        let before =
+        let previous_members =
             core::mem::replace(&mut self.members, cluster.members().keys().copied().collect_set());
         self.lost.retain(|node, _| cluster.members().contains_key(node));
-        let removed = before.difference(&self.members).map(|node| {
+        let removed = previous_members.difference(&self.members).map(|node| {
             server_event(
                 (cluster, *node),
                 (EventKind::ServerRemoved, 0),
@@ -65,7 +66,7 @@ impl ObservedServers {
                 "was removed from the mesh",
             )
         });
-        let joined = self.members.difference(&before).map(|node| {
+        let joined = self.members.difference(&previous_members).map(|node| {
             server_event((cluster, *node), (EventKind::ServerJoined, 0), now, "has joined the mesh")
         });
         removed.chain(joined).collect()
@@ -76,31 +77,40 @@ impl ObservedServers {
         cluster: &ClusterState,
         now: UnixTime,
     ) -> Vec<MonitorEvent> {
-        let about = |node, kind, id: MaintenanceId, message: &str| {
+        let maintenance_event = |node, kind, id: MaintenanceId, message: &str| {
             server_event((cluster, node), (kind, id.0.0), now, message)
         };
         let mut events = Vec::new();
         self.maintenance.retain(|id, ObservedMaintenance { node, .. }| {
-            let goes_on = cluster.maintenance_of(*node).is_some_and(|it| it.id == *id);
-            if !goes_on {
+            let is_ongoing = cluster.maintenance_of(*node).is_some_and(|it| it.id == *id);
+            if !is_ongoing {
                 let message = "is no longer in maintenance";
-                events.push(about(*node, EventKind::MaintenanceEnded, *id, message));
+                events.push(maintenance_event(*node, EventKind::MaintenanceEnded, *id, message));
             }
-            goes_on
+            is_ongoing
         });
         for permit in cluster.permits().values() {
             let (node, Some(maintenance)) = (permit.node, permit.maintenance()) else { continue };
-            let seen = self.maintenance.entry(maintenance.id).or_insert_with(|| {
+            let observed = self.maintenance.entry(maintenance.id).or_insert_with(|| {
                 let message =
                     format!("is in maintenance for {} ({})", maintenance.person, maintenance.work);
-                events.push(about(node, EventKind::MaintenanceStarted, maintenance.id, &message));
+                events.push(maintenance_event(
+                    node,
+                    EventKind::MaintenanceStarted,
+                    maintenance.id,
+                    &message,
+                ));
                 ObservedMaintenance { node, has_failed: false }
             });
-            if matches!(maintenance.state, WorkState::Failed { .. }) && !seen.has_failed {
-                seen.has_failed = true;
+            if matches!(maintenance.state, WorkState::Failed { .. }) && !observed.has_failed {
+                observed.has_failed = true;
                 let message = "stays out of service, as its maintenance has failed";
-                let failed = about(node, EventKind::MaintenanceFailed, maintenance.id, message);
-                events.push(MonitorEvent { detail: cluster.describe_maintenance(node), ..failed });
+                let failure_event =
+                    maintenance_event(node, EventKind::MaintenanceFailed, maintenance.id, message);
+                events.push(MonitorEvent {
+                    detail: cluster.describe_maintenance(node),
+                    ..failure_event
+                });
             }
         }
         events
@@ -116,15 +126,15 @@ impl ObservedServers {
         let mut events = Vec::new();
         // A new leader measures every outage from its election. So a lost server stays lost,
         // however short its outage seems.
-        let still = outages.iter().map(|it| it.node).collect_set();
+        let still_unreachable = outages.iter().map(|it| it.node).collect_set();
         self.lost.retain(|node, occasion| {
-            let back = (EventKind::ServerBack, *occasion);
-            if !still.contains(node) {
-                events.push(server_event((cluster, *node), back, now, "answers again"));
+            let back_event = (EventKind::ServerBack, *occasion);
+            if !still_unreachable.contains(node) {
+                events.push(server_event((cluster, *node), back_event, now, "answers again"));
             }
-            still.contains(node)
+            still_unreachable.contains(node)
         });
-        for MemberOutage { node, occasion, length } in outages {
+        for MemberOutage { node, outage_id: occasion, duration: length } in outages {
             let limit = match cluster.is_in_maintenance(*node) {
                 true => lost_timeout.max(MAINTENANCE_LOST_TIMEOUT),
                 false => lost_timeout,
@@ -133,13 +143,13 @@ impl ObservedServers {
                 continue;
             }
             self.lost.insert(*node, *occasion);
-            let lost =
+            let lost_event =
                 server_event((cluster, *node), (EventKind::ServerLost, *occasion), now, "is lost");
             let detail = format!(
                 "it has not answered for {} s. Its services may still run. To find the cause: baton doctor",
                 length.as_secs()
             );
-            events.push(MonitorEvent { detail: Some(detail), ..lost });
+            events.push(MonitorEvent { detail: Some(detail), ..lost_event });
         }
         events
     }
@@ -152,25 +162,28 @@ impl ObservedServers {
         now: UnixTime,
     ) -> Option<MonitorEvent> {
         match reachability {
-            MemberReachability::NoLeader { duration: length, missing }
+            MemberReachability::NoLeader { duration: length, missing_voters: missing }
                 if !self.is_leaderless && *length >= lost_timeout =>
             {
                 self.is_leaderless = true;
-                let lost = server_event(
+                let lost_event = server_event(
                     observer,
                     (EventKind::QuorumLost, now.0),
                     now,
                     "reaches no leader",
                 );
-                let missing: Vec<_> =
+                let missing_names: Vec<_> =
                     missing.iter().map(|node| observer.0.node_name(*node)).collect();
-                let missing =
-                    if missing.is_empty() { "none".to_owned() } else { missing.join(", ") };
+                let missing_list = if missing_names.is_empty() {
+                    "none".to_owned()
+                } else {
+                    missing_names.join(", ")
+                };
                 let detail = format!(
                     "services keep running, but nothing can be deployed or rolled back from there. Voters without a connection: \
-                     {missing}. To find the cause: baton doctor"
+                     {missing_list}. To find the cause: baton doctor"
                 );
-                Some(MonitorEvent { detail: Some(detail), ..lost })
+                Some(MonitorEvent { detail: Some(detail), ..lost_event })
             }
             MemberReachability::Known(_) if self.is_leaderless => {
                 self.is_leaderless = false;

@@ -119,9 +119,14 @@ fn lost_server_is_reported_once_across_leaders_and_not_during_a_reboot() {
             observer.observe_reachability((&mesh.cluster, node(1)), &presence, MINUTE, NOW);
         events.into_iter().map(|event| event.summary).collect::<Vec<_>>().join("; ")
     };
-    let no_leader = |length| MemberReachability::NoLeader { duration: length, missing: Vec::new() };
+    let no_leader =
+        |length| MemberReachability::NoLeader { duration: length, missing_voters: Vec::new() };
     let silent = |number, occasion, length| {
-        MemberReachability::Known(vec![MemberOutage { node: node(number), occasion, length }])
+        MemberReachability::Known(vec![MemberOutage {
+            node: node(number),
+            outage_id: occasion,
+            duration: length,
+        }])
     };
     assert_eq!(reported(silent(2, 1, MINUTE / 2)), "");
     assert_eq!(reported(silent(2, 1, MINUTE)), "n2 is lost");

@@ -10,10 +10,10 @@ use super::SpecError;
 pub(super) fn check_http(address: &str, has_tls: bool) -> Result<(), SpecError> {
     let wanted =
         "a URI that starts with http:// or https://, without spaces, line breaks, quotes, \\ and #";
-    let fits = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\'' | '\\' | '#');
+    let is_allowed_char = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\'' | '\\' | '#');
     let scheme = if has_tls { "https://" } else { "http://" };
-    let starts = address.starts_with(scheme) || address.starts_with("${");
-    if starts && address.chars().all(fits) {
+    let has_valid_start = address.starts_with(scheme) || address.starts_with("${");
+    if has_valid_start && address.chars().all(is_allowed_char) {
         return Ok(());
     }
     Err(SpecError::InvalidValue { key: "ready.http", value: address.to_owned(), wanted })
@@ -60,14 +60,15 @@ pub(super) fn check_host_port(key: &'static str, value: String) -> Result<String
 /// host name. Variables are checked after they are filled in.
 pub(super) fn check_ip_port(value: String) -> Result<String, SpecError> {
     let has_variable = |text: &str| text.contains("${");
-    let fits = match value.rsplit_once(':') {
+    let is_valid = match value.rsplit_once(':') {
         None => has_variable(&value),
         Some((host, port)) => {
-            let host_fits = has_variable(host) || format!("{host}:0").parse::<SocketAddr>().is_ok();
-            host_fits && (has_variable(port) || port.parse::<u16>().is_ok())
+            let is_valid_host =
+                has_variable(host) || format!("{host}:0").parse::<SocketAddr>().is_ok();
+            is_valid_host && (has_variable(port) || port.parse::<u16>().is_ok())
         }
     };
-    if fits { Ok(value) } else { Err(invalid_ip_port(value)) }
+    if is_valid { Ok(value) } else { Err(invalid_ip_port(value)) }
 }
 
 pub(super) fn invalid_ip_port(value: String) -> SpecError {

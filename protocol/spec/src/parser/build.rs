@@ -22,7 +22,7 @@ pub struct BuildSpec {
     /// System packages that the building server needs.
     pub packages: BTreeSet<String>,
     /// Number of directory levels from `baton.toml` up to the project's root, as in a workspace.
-    pub root: usize,
+    pub levels_to_root: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct InstallStep {
     /// Executable and its arguments.
     pub command: Vec<String>,
     /// Files and directories that the command gets, if the project has them.
-    pub from: BTreeSet<SafePath>,
+    pub input_paths: BTreeSet<SafePath>,
 }
 
 /// Build of an image.
@@ -123,6 +123,8 @@ impl RawBuild {
         } = self;
         let root = root.map_or(Ok(0), levels_up)?;
         let install = parse_install(install, install_from)?;
+        // A build without a command of its own still installs runtimes and dependencies, so it gets
+        // the no-op `true`.
         let command = command.or_else(|| {
             (dockerfile.is_none() && (has_runtime || root > 0 || install.is_some()))
                 .then(|| vec!["true".to_owned()])
@@ -131,20 +133,20 @@ impl RawBuild {
         if timeout > DURATION_MAX {
             return Err(SpecError::TooLong("build.timeout"));
         }
-        let refused = |problem| Err(SpecError::Build(problem));
+        let build_error = |problem| Err(SpecError::Build(problem));
         let recipe = match dockerfile {
             Some(_) if command.is_some() || output.is_some() => {
-                return refused("a dockerfile has all steps: remove command and output");
+                return build_error("a dockerfile has all steps: remove command and output");
             }
             Some(_) if install.is_some() => {
-                return refused("a dockerfile has all steps: remove install and install_from");
+                return build_error("a dockerfile has all steps: remove install and install_from");
             }
             Some(_) if !has_container => {
-                return refused("a dockerfile makes an image: add [container], with its port");
+                return build_error("a dockerfile makes an image: add [container], with its port");
             }
             Some(dockerfile) => BuildRecipe::Image(parse_image(dockerfile, context, target, args)?),
             None if context.is_some() || target.is_some() || args.is_some() => {
-                return refused("context, target and args need: dockerfile = \"Dockerfile\"");
+                return build_error("context, target and args need: dockerfile = \"Dockerfile\"");
             }
             None => BuildRecipe::Command {
                 command: command
@@ -158,27 +160,30 @@ impl RawBuild {
             recipe,
             timeout,
             packages: runtime::parse_packages("build.packages", packages)?,
-            root,
+            levels_to_root: root,
         })
     }
 }
 
 fn parse_install(
     command: Option<Vec<String>>,
-    from: Vec<String>,
+    input_paths: Vec<String>,
 ) -> Result<Option<InstallStep>, SpecError> {
-    let path = |text: String| {
+    let parse_input_path = |text: String| {
         let path = if text.contains('*') { Err(text) } else { parse_directory(text) };
         let wanted =
             "a file or a directory inside the project, without a *, such as package-lock.json";
         path.map_err(|value| SpecError::InvalidValue { key: "build.install_from", value, wanted })
     };
-    match (command, from.is_empty()) {
+    match (command, input_paths.is_empty()) {
         (None, true) => Ok(None),
         (Some(command), false) if command.first().is_some_and(|it| !it.is_empty()) => {
             Ok(Some(InstallStep {
                 command,
-                from: from.into_iter().map(path).collect::<Result<_, _>>()?,
+                input_paths: input_paths
+                    .into_iter()
+                    .map(parse_input_path)
+                    .collect::<Result<_, _>>()?,
             }))
         }
         _ => Err(SpecError::Build(
@@ -206,38 +211,45 @@ fn parse_image(
     target: Option<String>,
     args: Option<RawArgs>,
 ) -> Result<ImageRecipe, SpecError> {
-    let wrong = |key, wanted| move |value| SpecError::InvalidValue { key, value, wanted };
+    let invalid_value = |key, wanted| move |value| SpecError::InvalidValue { key, value, wanted };
     let is_name = |text: &str| {
         !text.is_empty()
             && text
                 .chars()
                 .all(|character| character.is_ascii_alphanumeric() || "_.-".contains(character))
     };
-    let pair = |text: String| match text.split_once('=') {
+    let parse_arg = |text: String| match text.split_once('=') {
         Some((name, value)) => (name.trim().to_owned(), Some(value.to_owned())),
         None => (text.trim().to_owned(), None),
     };
     let args: BTreeMap<_, _> = match args {
-        Some(RawArgs::List(all)) => all.into_iter().map(pair).collect_map(),
-        Some(RawArgs::Table(all)) => {
-            all.into_iter().map(|(name, it)| (name, Some(it))).collect_map()
+        Some(RawArgs::List(entries)) => entries.into_iter().map(parse_arg).collect_map(),
+        Some(RawArgs::Table(entries)) => {
+            entries.into_iter().map(|(name, it)| (name, Some(it))).collect_map()
         }
         None => BTreeMap::new(),
     };
     let has_nul = |value: &Option<String>| value.as_ref().is_some_and(|it| it.contains('\0'));
     if let Some((name, _)) = args.iter().find(|(name, value)| !is_name(name) || has_nul(value)) {
-        return Err(wrong("build.args", "NAME=text, or the NAME of a variable")(name.clone()));
+        return Err(invalid_value("build.args", "NAME=text, or the NAME of a variable")(
+            name.clone(),
+        ));
     }
     if let Some(target) = target.clone().filter(|it| !is_name(it)) {
-        return Err(wrong("build.target", "the name of a stage, such as production")(target));
+        return Err(invalid_value("build.target", "the name of a stage, such as production")(
+            target,
+        ));
     }
     let context = context.filter(|it| !matches!(it.as_str(), "." | "./")).map(parse_directory);
     Ok(ImageRecipe {
-        dockerfile: parse_directory(dockerfile)
-            .map_err(wrong("build.dockerfile", "a file inside the project, such as Dockerfile"))?,
-        context: context
-            .transpose()
-            .map_err(wrong("build.context", "a directory inside the project, such as backend"))?,
+        dockerfile: parse_directory(dockerfile).map_err(invalid_value(
+            "build.dockerfile",
+            "a file inside the project, such as Dockerfile",
+        ))?,
+        context: context.transpose().map_err(invalid_value(
+            "build.context",
+            "a directory inside the project, such as backend",
+        ))?,
         target,
         args,
     })

@@ -28,7 +28,7 @@ impl ServiceSpec {
             ("drain.balancer_delay", self.drain.balancer_delay),
             ("drain.return_delay", self.drain.return_delay.unwrap_or_default()),
         ];
-        let tasks = self.tasks.iter().map(|task| ("task.timeout", task.timeout));
+        let task_timeouts = self.tasks.iter().map(|task| ("task.timeout", task.timeout));
         if self.tasks.len() > TASKS_MAX {
             return Err(SpecError::TooManyTasks(self.tasks.len()));
         }
@@ -40,20 +40,24 @@ impl ServiceSpec {
         self.check_jobs()?;
         self.check_writable()?;
         self.site.check(&self.writable)?;
-        self.ready.question.check()?;
+        self.ready.http_options.check()?;
         self.check_pages()?;
-        let workers = self.workers.values().map(|run| ("worker.stop_timeout", run.stop_timeout));
-        if let Some((key, _)) =
-            durations.into_iter().chain(tasks).chain(workers).find(|(_, span)| *span > DURATION_MAX)
+        let worker_timeouts =
+            self.workers.values().map(|run| ("worker.stop_timeout", run.stop_timeout));
+        if let Some((key, _)) = durations
+            .into_iter()
+            .chain(task_timeouts)
+            .chain(worker_timeouts)
+            .find(|(_, duration)| *duration > DURATION_MAX)
         {
             return Err(SpecError::TooLong(key));
         }
         match &self.ready.probe {
-            ReadinessProbe::Http(address) => check_http(address, self.ready.question.has_tls),
-            _ if self.ready.question != HttpProbeOptions::default() => {
+            ReadinessProbe::Http(address) => check_http(address, self.ready.http_options.has_tls),
+            _ if self.ready.http_options != HttpProbeOptions::default() => {
                 Err(HttpProbeError::NotHttp.into())
             }
-            ReadinessProbe::Nothing(()) if !self.is_files => Err(SpecError::OneProbe),
+            ReadinessProbe::Nothing(()) if !self.is_files_only => Err(SpecError::OneProbe),
             ReadinessProbe::Tcp(_)
             | ReadinessProbe::Grpc(_)
             | ReadinessProbe::Command(_)
@@ -88,7 +92,7 @@ impl ServiceSpec {
             return Err(SpecError::TooManyJobs(self.jobs.len()));
         }
         let mut names = BTreeSet::new();
-        for JobSpec { title, command } in &self.jobs {
+        for JobSpec { summary: title, command } in &self.jobs {
             let problem = if !names.insert(&title.name) {
                 "another job has this name"
             } else if title.name.as_str().contains('.') {
@@ -142,8 +146,9 @@ impl ServiceSpec {
             ("[[worker]]", !self.workers.is_empty() && !self.has_workers_beside_files),
             ("[container]", self.container.is_some()),
         ];
-        let found = sections.into_iter().find(|(_, is_given)| self.is_files && *is_given);
-        found.map_or(Ok(()), |(section, _)| Err(SpecError::NoProcess(section)))
+        let conflicting_section =
+            sections.into_iter().find(|(_, is_given)| self.is_files_only && *is_given);
+        conflicting_section.map_or(Ok(()), |(section, _)| Err(SpecError::NoProcess(section)))
     }
 
     fn check_container(&self) -> Result<(), ContainerError> {

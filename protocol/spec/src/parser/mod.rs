@@ -79,7 +79,7 @@ impl ServiceFile {
     /// Returns whether a build puts runtimes into the release. A files-only release gets none,
     /// because the web server would publish them.
     pub fn ships_runtime(&self) -> bool {
-        self.runtime.is_shipped() && self.spec.as_ref().is_some_and(|it| !it.is_files)
+        self.runtime.is_shipped() && self.spec.as_ref().is_some_and(|it| !it.is_files_only)
     }
 }
 
@@ -277,10 +277,10 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     if text.len() > SERVICE_FILE_BYTES_MAX {
         return Err(SpecError::TooLarge(text.len()));
     }
-    let malformed = |error: toml::de::Error| SpecError::Toml(error.to_string());
-    check_keys(&text.parse().map_err(malformed)?)?;
-    values::check_numbers(text)?;
-    let mut raw: RawFile = toml::from_str(text).map_err(malformed)?;
+    let toml_error = |error: toml::de::Error| SpecError::Toml(error.to_string());
+    check_keys(&text.parse().map_err(toml_error)?)?;
+    values::check_env_numbers(text)?;
+    let mut raw: RawFile = toml::from_str(text).map_err(toml_error)?;
     let service =
         raw.service.take().map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
     let runtime = RuntimeSpec::from_table(core::mem::take(&mut raw.runtime))?;
@@ -308,14 +308,14 @@ impl RawFile {
             self.drain.is_some(),
             self.container.is_some(),
         ];
-        let lists = [
+        let list_lengths = [
             self.task.len(),
             self.job.len(),
             self.worker.len(),
             self.assets.len(),
             self.writable.len(),
         ];
-        sections.contains(&true) || lists != [0; 5]
+        sections.contains(&true) || list_lengths != [0; 5]
     }
 }
 
@@ -324,14 +324,16 @@ fn check_keys(file: &toml::Table) -> Result<(), SpecError> {
     if let Some(key) = SERVER_KEYS.into_iter().find(is_given) {
         return Err(SpecError::ServerKey(key));
     }
-    for (section, known) in SECTIONS {
+    for (section, known_keys) in SECTIONS {
         let tables = match file.get(section) {
             _ if section.is_empty() => vec![file],
             Some(toml::Value::Table(table)) => vec![table],
-            Some(toml::Value::Array(all)) => all.iter().filter_map(toml::Value::as_table).collect(),
+            Some(toml::Value::Array(items)) => {
+                items.iter().filter_map(toml::Value::as_table).collect()
+            }
             _ => Vec::new(),
         };
-        tables.into_iter().try_for_each(|table| keys::check(table, section, known))?;
+        tables.into_iter().try_for_each(|table| keys::check(table, section, known_keys))?;
     }
     Ok(())
 }
@@ -339,33 +341,35 @@ fn check_keys(file: &toml::Table) -> Result<(), SpecError> {
 fn parse_tasks(raw: Vec<RawTask>) -> Result<Vec<TaskSpec>, SpecError> {
     let mut tasks: Vec<TaskSpec> = Vec::new();
     for RawTask { name, command, when, each_server, timeout } in raw {
-        let refused = |problem: String| SpecError::Task { name: name.clone(), problem };
-        let title = TaskSummary {
-            name: name.parse().map_err(|error: IdError| refused(error.to_string()))?,
+        let task_error = |problem: String| SpecError::Task { name: name.clone(), problem };
+        let summary = TaskSummary {
+            name: name.parse().map_err(|error: IdError| task_error(error.to_string()))?,
             when: when.unwrap_or(TaskTime::Before),
             each_server,
         };
-        if tasks.iter().any(|earlier| earlier.title.name == title.name) {
-            return Err(refused("another task has this name".to_owned()));
+        if tasks.iter().any(|earlier| earlier.summary.name == summary.name) {
+            return Err(task_error("another task has this name".to_owned()));
         }
         if command.first().is_none_or(String::is_empty) {
-            return Err(refused("command: name a program, such as [\"bin/migrate\"]".to_owned()));
+            return Err(task_error(
+                "command: name a program, such as [\"bin/migrate\"]".to_owned(),
+            ));
         }
         let timeout = parse_nonzero_duration("task.timeout", timeout, TASK_TIMEOUT)?;
-        tasks.push(TaskSpec { title, command, timeout });
+        tasks.push(TaskSpec { summary, command, timeout });
     }
     Ok(tasks)
 }
 
 fn parse_jobs(raw: Vec<RawJob>) -> Result<Vec<JobSpec>, SpecError> {
     let parse_job = |RawJob { name, schedule, command, timeout }| {
-        let refused = |problem: String| SpecError::Job { name: name.clone(), problem };
-        let title = JobSummary {
-            name: name.parse().map_err(|error: IdError| refused(error.to_string()))?,
-            schedule: schedule.parse().map_err(|error| refused(format!("schedule: {error}")))?,
+        let job_error = |problem: String| SpecError::Job { name: name.clone(), problem };
+        let summary = JobSummary {
+            name: name.parse().map_err(|error: IdError| job_error(error.to_string()))?,
+            schedule: schedule.parse().map_err(|error| job_error(format!("schedule: {error}")))?,
             timeout: parse_nonzero_duration("job.timeout", timeout, TASK_TIMEOUT)?,
         };
-        Ok(JobSpec { title, command })
+        Ok(JobSpec { summary, command })
     };
     raw.into_iter().map(parse_job).collect()
 }
@@ -373,18 +377,18 @@ fn parse_jobs(raw: Vec<RawJob>) -> Result<Vec<JobSpec>, SpecError> {
 /// Parses the path of a directory, which users also write as `./dist/`. On failure, returns the
 /// original text.
 fn parse_directory(text: String) -> Result<SafePath, String> {
-    let inside = text.strip_prefix("./").unwrap_or(&text).trim_end_matches('/');
-    inside.parse().map_err(|_| text)
+    let relative_path = text.strip_prefix("./").unwrap_or(&text).trim_end_matches('/');
+    relative_path.parse().map_err(|_| text)
 }
 
 fn parse_workers(
     raw: Vec<RawWorker>,
-    main: &ProcessSpec,
+    main_process: &ProcessSpec,
 ) -> Result<BTreeMap<WorkerName, ProcessSpec>, SpecError> {
     let mut workers = BTreeMap::new();
     for RawWorker { name, run, .. } in raw {
         let mut run = parse_run(run)?;
-        run.env = main.env.clone().into_iter().chain(run.env).collect_map();
+        run.env = main_process.env.clone().into_iter().chain(run.env).collect_map();
         if run.command.first().is_none_or(String::is_empty)
             || workers.insert(name.clone(), run).is_some()
         {
@@ -417,13 +421,14 @@ fn parse_spec(raw: RawFile) -> Result<ServiceSpec, SpecError> {
     run.env.extend(raw.files.into_iter().flat_map(|files| files.env));
     let assets =
         raw.assets.into_iter().map(|text| parse_directory(text).map_err(SpecError::Assets));
-    let outside = |path| SpecError::Writable {
+    let writable_error = |path| SpecError::Writable {
         path,
         problem: "is not a directory inside the release, such as .next/cache",
     };
-    let writable = raw.writable.into_iter().map(|text| parse_directory(text).map_err(outside));
+    let writable =
+        raw.writable.into_iter().map(|text| parse_directory(text).map_err(writable_error));
     let mut spec = ServiceSpec {
-        once: raw
+        once_workers: raw
             .worker
             .iter()
             .filter(|worker| worker.once)
@@ -438,7 +443,7 @@ fn parse_spec(raw: RawFile) -> Result<ServiceSpec, SpecError> {
         tasks,
         assets: assets.collect::<Result<_, _>>()?,
         container: raw.container,
-        is_files,
+        is_files_only: is_files,
         has_runtime: false,
         site: site.unwrap_or_default(),
         jobs: parse_jobs(raw.job)?,
@@ -469,7 +474,7 @@ fn parse_run(raw: RawRun) -> Result<ProcessSpec, SpecError> {
 }
 
 fn parse_ready(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError> {
-    let mut question = HttpProbeOptions {
+    let mut http_options = HttpProbeOptions {
         headers: BTreeMap::new(),
         statuses: match raw.status {
             Some(RawStatus::One(status)) => vec![status],
@@ -480,7 +485,7 @@ fn parse_ready(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecErr
         has_tls: raw.http.as_ref().is_some_and(|url| url.starts_with("https://")),
     };
     for (name, value) in raw.host.map(|it| ("host".to_owned(), it)).into_iter().chain(raw.headers) {
-        question.add_header(&name, value)?;
+        http_options.add_header(&name, value)?;
     }
     let probe = match (raw.http, raw.tcp, raw.grpc.map(with_loopback_host), raw.command) {
         (Some(url), None, None, None) => {
@@ -500,7 +505,7 @@ fn parse_ready(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecErr
                 Err(SpecError::InvalidValue { key, wanted, .. }) => {
                     return Err(SpecError::InvalidValue { key, value: target, wanted });
                 }
-                checked => checked.map(|_| ReadinessProbe::Grpc(target))?,
+                result => result.map(|_| ReadinessProbe::Grpc(target))?,
             }
         }
         (None, None, None, Some(command)) if !command.is_empty() => {
@@ -517,7 +522,7 @@ fn parse_ready(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecErr
         interval: parse_nonzero_duration("ready.interval", raw.interval, defaults.interval)?,
         timeout: parse_nonzero_duration("ready.timeout", raw.timeout, defaults.timeout)?,
         deadline: parse_nonzero_duration("ready.deadline", raw.deadline, defaults.deadline)?,
-        question,
+        http_options,
         pages: raw.pages,
         intended: raw.intended,
     })

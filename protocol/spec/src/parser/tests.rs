@@ -162,7 +162,11 @@ fn example_lists_every_key_and_shows_the_defaults() {
     let (rest, build) = cut(&rest, "packages =", "timeout = \"30m\"");
     assert_eq!(parse(&runtime).unwrap().runtime.tools.len() + 1, runtime::KEYS.len());
     assert_eq!(
-        parse(&format!("{all}[container]\n[build]\n{build}")).unwrap().build.unwrap().root,
+        parse(&format!("{all}[container]\n[build]\n{build}"))
+            .unwrap()
+            .build
+            .unwrap()
+            .levels_to_root,
         2
     );
     let (defaults, _) = rest.split_once("[[worker]]").unwrap();
@@ -189,7 +193,7 @@ fn tasks_keep_their_order_and_need_unique_names() {
     let all = [MINIMAL, &task("migrate", ""), &task("clean", "when = 'after'")].concat();
     let spec = parse(&all).unwrap().spec.unwrap();
     let titles: Vec<_> =
-        spec.tasks.iter().map(|it| (it.title.name.as_str(), it.title.when)).collect();
+        spec.tasks.iter().map(|it| (it.summary.name.as_str(), it.summary.when)).collect();
     assert_eq!(titles, [("migrate", TaskTime::Before), ("clean", TaskTime::After)]);
     let filled = fill(&spec, &[("port".to_owned(), "81".to_owned())].into()).unwrap();
     assert_eq!(filled.tasks[0].command, ["./m", "81"]);
@@ -242,7 +246,7 @@ fn build_needs_a_command_and_an_output_inside_the_repository() {
 #[test]
 fn files_need_no_probe_and_have_no_process() {
     let spec = parse("[files]").unwrap().spec.unwrap();
-    assert!(spec.is_files && !spec.needs_custom_unit());
+    assert!(spec.is_files_only && !spec.needs_custom_unit());
     assert_eq!(spec.ready.probe, ReadinessProbe::Nothing(()));
     assert_eq!(parse(&format!("[files]\n{MINIMAL}")), Err(SpecError::NoProcess("[run]")));
 }
@@ -336,7 +340,7 @@ fn invalid_job_is_rejected_with_its_name_and_the_cause() {
         "[[job]]\nname = 'report'\nschedule = '30  3 * * *'\ncommand = ['./report', '${port}']\n";
     let spec = parse(&format!("{MINIMAL}{job}")).unwrap().spec.unwrap();
     let filled = fill(&spec, &[("port".to_owned(), "80".to_owned())].into()).unwrap();
-    let [JobSpec { title, command }] = &filled.jobs[..] else { panic!("{filled:?}") };
+    let [JobSpec { summary: title, command }] = &filled.jobs[..] else { panic!("{filled:?}") };
     assert_eq!(
         (title.schedule.to_string().as_str(), title.timeout.as_secs()),
         ("30 3 * * *", 3600)

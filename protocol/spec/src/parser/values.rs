@@ -40,14 +40,14 @@ pub(super) enum RawSignal {
 pub(super) fn variables<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
-    let text = |value| match value {
+    let to_text = |value| match value {
         VariableValue::Text(text) => text,
         VariableValue::Number(number) => number.to_string(),
         VariableValue::Switch(switch) => switch.to_string(),
     };
     Ok(BTreeMap::<String, VariableValue>::deserialize(deserializer)?
         .into_iter()
-        .map(|(name, value)| (name, text(value)))
+        .map(|(name, value)| (name, to_text(value)))
         .collect_map())
 }
 
@@ -90,21 +90,21 @@ pub(super) fn intended<'de, D: Deserializer<'de>>(
             "name at most {INTENDED_MAX} intended answers"
         )));
     }
-    let read = |entry: toml::Value| match entry {
+    let parse_entry = |entry: toml::Value| match entry {
         toml::Value::String(text) => text.parse(),
         toml::Value::Integer(status) => status.to_string().parse(),
         _ => Err("invalid type: write answers such as [403, \"POST /orders 503\"]".to_owned()),
     };
     entries
         .into_iter()
-        .map(read)
+        .map(parse_entry)
         .collect::<Result<_, _>>()
         .map(IntendedResponses)
         .map_err(serde::de::Error::custom)
 }
 
-/// Reads the pages of a visit: a path or a list of them, with or without the first slash. `false`
-/// stands for none.
+/// Reads the pages of a visit (baton's own test requests to the site): a path or a list of them,
+/// with or without the first slash. `false` stands for none.
 pub(super) fn pages<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<String>>, D::Error> {
@@ -118,13 +118,13 @@ pub(super) fn pages<'de, D: Deserializer<'de>>(
         Several(Vec<String>),
         Switch(bool),
     }
-    let path = |text: String| match text.trim() {
+    let with_leading_slash = |text: String| match text.trim() {
         text if text.starts_with('/') || text.contains("://") => text.to_owned(),
         text => format!("/{text}"),
     };
     Pages::deserialize(deserializer).map(|pages| match pages {
-        Pages::One(text) => Some(vec![path(text)]),
-        Pages::Several(texts) => Some(texts.into_iter().map(path).collect()),
+        Pages::One(text) => Some(vec![with_leading_slash(text)]),
+        Pages::Several(texts) => Some(texts.into_iter().map(with_leading_slash).collect()),
         Pages::Switch(is_on) => (!is_on).then(Vec::new),
     })
 }
@@ -146,10 +146,10 @@ pub(super) fn optional_case_insensitive<'de, D: Deserializer<'de>, T: Deserializ
 }
 
 /// Refuses a variable such as `UMASK = 0o22`, which the service would get as 18.
-pub(super) fn check_numbers(text: &str) -> Result<(), SpecError> {
+pub(super) fn check_env_numbers(text: &str) -> Result<(), SpecError> {
     let Ok(file) = DeTable::parse(text) else { return Ok(()) };
     let sections = file.get_ref().values().flat_map(|section| {
-        section.get_ref().as_array().map_or(core::slice::from_ref(section), |all| all)
+        section.get_ref().as_array().map_or(core::slice::from_ref(section), |items| items)
     });
     let mut variables =
         sections.filter_map(|section| section.get_ref().get("env")?.get_ref().as_table()).flatten();
@@ -166,8 +166,12 @@ pub(super) fn check_numbers(text: &str) -> Result<(), SpecError> {
 
 /// Expands a bare port to `0.0.0.0:PORT`, for the address at which connections are counted.
 pub(super) fn with_wildcard_host(address: String) -> String {
-    let completed = with_loopback_host(address.clone());
-    if completed == address { address } else { completed.replacen("127.0.0.1", "0.0.0.0", 1) }
+    let expanded_address = with_loopback_host(address.clone());
+    if expanded_address == address {
+        address
+    } else {
+        expanded_address.replacen("127.0.0.1", "0.0.0.0", 1)
+    }
 }
 
 /// Expands a bare port to `127.0.0.1:PORT`, for the address of a probe.

@@ -47,10 +47,10 @@ pub(super) fn map_strings(
     spec: &ServiceSpec,
     map: impl Fn(&str) -> Result<String, TemplateError>,
 ) -> Result<ServiceSpec, TemplateError> {
-    let all = |texts: &[String]| texts.iter().map(|text| map(text)).collect::<Result<_, _>>();
+    let map_all = |texts: &[String]| texts.iter().map(|text| map(text)).collect::<Result<_, _>>();
     let mut spec = spec.clone();
     for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
-        run.command = all(&run.command)?;
+        run.command = map_all(&run.command)?;
         for value in run.env.values_mut() {
             *value = map(value)?;
         }
@@ -59,19 +59,19 @@ pub(super) fn map_strings(
         ReadinessProbe::Http(url) => ReadinessProbe::Http(map(url)?),
         ReadinessProbe::Tcp(address) => ReadinessProbe::Tcp(map(address)?),
         ReadinessProbe::Grpc(target) => ReadinessProbe::Grpc(map(target)?),
-        ReadinessProbe::Command(command) => ReadinessProbe::Command(all(command)?),
+        ReadinessProbe::Command(command) => ReadinessProbe::Command(map_all(command)?),
         ReadinessProbe::Nothing(()) => ReadinessProbe::Nothing(()),
     };
-    let options = &mut spec.ready.question;
+    let options = &mut spec.ready.http_options;
     for text in options.headers.values_mut().chain(&mut options.socket) {
         *text = map(text)?;
     }
     spec.drain.listen = spec.drain.listen.as_deref().map(&map).transpose()?;
     for task in &mut spec.tasks {
-        task.command = all(&task.command)?;
+        task.command = map_all(&task.command)?;
     }
     for job in &mut spec.jobs {
-        job.command = all(&job.command)?;
+        job.command = map_all(&job.command)?;
     }
     Ok(spec)
 }

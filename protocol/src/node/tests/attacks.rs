@@ -68,7 +68,10 @@ pub(super) fn certificate(
     expires: UnixTime,
     uses: u32,
 ) -> NodeCertificate {
-    certificate_with_terms(number, TokenTerms { expires, uses, role, rights: ServerRights::all() })
+    certificate_with_terms(
+        number,
+        TokenTerms { expires, uses_max: uses, role, rights: ServerRights::all() },
+    )
 }
 
 fn certificate_with_terms(number: u8, terms: TokenTerms) -> NodeCertificate {
@@ -81,13 +84,16 @@ fn certificate_with_terms(number: u8, terms: TokenTerms) -> NodeCertificate {
 pub(super) fn config_for(number: u8, certificate: NodeCertificate) -> NodeConfig {
     let mesh = MeshId(key(ROOT).public());
     let config = config(key(number), mesh, certificate, &format!("web-{number}"));
-    NodeConfig { voters: KnownVoters { as_of: LogIndex(1), nodes: vec![node(FOUNDER)] }, ..config }
+    NodeConfig {
+        token_voters: KnownVoters { as_of: LogIndex(1), nodes: vec![node(FOUNDER)] },
+        ..config
+    }
 }
 
 /// Creates the first node of a mesh. Its certificate needs no valid token.
 fn founding_node(number: u8, certificate: NodeCertificate) -> Node {
     let name = "shop".parse().unwrap();
-    Node::found(config_for(number, certificate), Instant::ZERO, TODAY, name).unwrap()
+    Node::found_mesh(config_for(number, certificate), Instant::ZERO, TODAY, name).unwrap()
 }
 
 pub(super) fn joining_node(number: u8, certificate: NodeCertificate) -> Node {
@@ -101,14 +107,14 @@ pub(super) fn release(root: u8) -> SignedHeader {
         version: "v1".parse().unwrap(),
         sequence: Sequence(1),
         expires: None,
-        manifest: vec![ChunkRef::from_bytes(b"manifest")],
+        manifest_pieces: vec![ChunkRef::from_bytes(b"manifest")],
         size_bytes: 7,
-        files: 1,
+        file_count: 1,
         ready_path: None,
         is_grpc: false,
-        has_once: false,
-        closed: Vec::new(),
-        intended: Default::default(),
+        has_once_worker: false,
+        blocked_paths: Vec::new(),
+        intended_responses: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,
@@ -346,7 +352,7 @@ fn forged_state(truth: &ClusterState, victim: u8, header: &SignedHeader) -> Clus
         let (mesh, key) = (MeshId(key(ROOT).public()), key(victim));
         let author = CommandAuthor { mesh, key: &key, operator: Some(&operator) };
         let signed = SignedCommand::sign(author, 0, cluster.applied(), command);
-        let command = LogCommand { signed, at: TODAY, refusal: None };
+        let command = LogCommand { signed, at: TODAY, rejection: None };
         let entry = CommittedEntry::Command(codec::encode(&command));
         let applied = cluster.apply(cluster.applied().next(), &entry);
         assert!(applied.outcome.is_ok(), "{applied:?}");
@@ -363,10 +369,10 @@ fn forged_state(truth: &ClusterState, victim: u8, header: &SignedHeader) -> Clus
     let rollout = NewRollout {
         group,
         release,
-        expected,
+        expected_generation: expected,
         direction: RolloutDirection::Forward,
         person,
-        skips_guard: false,
+        skips_error_guard: false,
         allow_downtime: false,
     };
     let cluster = put(ClusterCommand::CreateRollout(rollout));
@@ -417,7 +423,7 @@ fn relayed_batch_needs_a_voters_signature_for_this_mesh() {
             &[CommittedEntry::Nothing],
         )
     };
-    let forged = SignedBatch { by: node(FOUNDER), ..batch(ATTACKER, ROOT) };
+    let forged = SignedBatch { signer: node(FOUNDER), ..batch(ATTACKER, ROOT) };
     for wrong in [batch(ATTACKER, ROOT), forged, batch(FOUNDER, OTHER_ROOT)] {
         mesh.send(ATTACKER, 1, &Message::Batches(vec![wrong]));
         assert_eq!(mesh.hosts[1].peer.cluster().applied(), applied);
@@ -507,7 +513,7 @@ fn a_server_gets_only_the_releases_of_its_groups() {
     let mut mesh = Mesh::with_attacker();
     let groups = Scope::Only(["db".parse().unwrap()].into());
     let rights = ServerRights { groups, balancers: Scope::nothing() };
-    let terms = TokenTerms { expires: TOMORROW, uses: 1, role: MemberRole::Member, rights };
+    let terms = TokenTerms { expires: TOMORROW, uses_max: 1, role: MemberRole::Member, rights };
     mesh.hosts
         .push(Host::new(joining_node(OTHER_GROUP, certificate_with_terms(OTHER_GROUP, terms))));
     (0..3).for_each(|at| mesh.connect(at));
@@ -519,7 +525,8 @@ fn a_server_gets_only_the_releases_of_its_groups() {
     mesh.feed(0, Input::Store(StoreEvent::Present { header, contents, origin: false }));
     for number in [ATTACKER, OTHER_GROUP, MEMBER] {
         let (have, origin, response) = (Bitmap::empty(1), false, false);
-        let interest = SwarmMessage::Interest { object, have, origin, answer: response };
+        let interest =
+            SwarmMessage::Interest { object, have, is_origin: origin, wants_response: response };
         mesh.send(number, 0, &Message::Swarm(interest));
         let request = SwarmMessage::Request { object, indexes: vec![0] };
         mesh.send(number, 0, &Message::Swarm(request));

@@ -34,7 +34,8 @@ impl Mesh {
     fn upgraded(numbers: &[u8]) -> Self {
         let config = config_for(FOUNDER, founder_certificate(&key(ROOT), [8; 32], node(FOUNDER)));
         let config = NodeConfig { level: Level::LOWEST, ..config };
-        let first = Node::found(config, Instant::ZERO, TODAY, "shop".parse().unwrap()).unwrap();
+        let first =
+            Node::found_mesh(config, Instant::ZERO, TODAY, "shop".parse().unwrap()).unwrap();
         let mut mesh = Self::new([first, old_joiner(MEMBER), old_joiner(ATTACKER)]);
         mesh.advance(20);
         numbers.iter().for_each(|number| mesh.upgrade(*number));

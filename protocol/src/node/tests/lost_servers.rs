@@ -82,13 +82,13 @@ impl Mesh {
         lost: &[u8],
     ) -> Option<Result<OperationResponse, OperationError>> {
         let voter = node(number);
-        let at = self.host(number).peer.log_floor().0 + ENTRIES_SKIPPED;
+        let at = self.host(number).peer.takeover_index_floor().0 + ENTRIES_SKIPPED;
         let (mesh, lost) = (MeshId(key(ROOT).public()), lost.iter().copied().map(node).collect());
-        let takeover = Takeover { mesh, voter, at: LogIndex(at), lost };
+        let takeover = Takeover { mesh, voter, start_index: LogIndex(at), lost_servers: lost };
         let takeover = SignedTakeover::issue(&key(root), &takeover);
         self.submit(
             number,
-            Operation::TakeOver { takeover, as_is: false, person: "ann".to_owned() },
+            Operation::TakeOver { takeover, skip_catch_up: false, person: "ann".to_owned() },
         );
         self.advance(10);
         self.host(number).responses.last().cloned()
@@ -120,7 +120,7 @@ fn any_server_that_is_left_takes_over_and_the_others_follow_it() {
                 peer.cluster()
                     .audit()
                     .tail()
-                    .any(|entry| entry.what.contains("goes on as the only voter"))
+                    .any(|entry| entry.description.contains("goes on as the only voter"))
             );
         }
         // The mesh works as before: it accepts commands, and survives a restart.
@@ -238,8 +238,12 @@ fn takeover_is_rejected_for_a_working_mesh_or_without_the_root_key() {
     assert_eq!(mesh.host(MEMBER).peer.leader(), None);
     // A member that sends such a takeover to others has no effect, either.
     let mesh_id = MeshId(key(ROOT).public());
-    let takeover =
-        Takeover { mesh: mesh_id, voter: node(FOURTH), at: LogIndex(9_000_000), lost: [].into() };
+    let takeover = Takeover {
+        mesh: mesh_id,
+        voter: node(FOURTH),
+        start_index: LogIndex(9_000_000),
+        lost_servers: [].into(),
+    };
     let forged = SignedTakeover::issue(&key(2), &takeover);
     let at = mesh.index_of(node(MEMBER)).unwrap();
     mesh.send(FOURTH, at, &Message::Takeover(forged));

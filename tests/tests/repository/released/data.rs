@@ -101,7 +101,7 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
         shown("nodes", "id")
     );
     assert_eq!(
-        sorted(&mut cluster.audit().tail().map(|it| it.what.clone())),
+        sorted(&mut cluster.audit().tail().map(|it| it.description.clone())),
         shown("audit", "what")
     );
     assert_eq!(
@@ -121,7 +121,7 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
         (Some(1), [50, 100].as_slice())
     );
     assert_eq!([policy.min_healthy, policy.soak].map(|it| it.as_secs()), [2, 1]);
-    assert!(matches!(web.active().unwrap().phase, RolloutPhase::Paused { .. }));
+    assert!(matches!(web.active_rollout().unwrap().phase, RolloutPhase::Paused { .. }));
     let kept: Vec<_> = web.retained_releases().map(|it| cluster.version_of(it)).collect();
     assert_eq!(kept[..3], ["v2", "v3", "v1"]);
 
@@ -132,7 +132,7 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
         baton_release::trust::release::verify(&release.signed, mesh, cluster.credentials())
             .unwrap();
         assert_eq!(store.check(*id).unwrap(), Vec::<std::path::PathBuf>::new());
-        let is_site = store.manifest(*id).unwrap().service().unwrap().is_files;
+        let is_site = store.manifest(*id).unwrap().service().unwrap().is_files_only;
         assert!(
             is_site
                 || text(&store.tree(*id).unwrap().join("static/numbers")).ends_with("\n20000\n")
@@ -170,7 +170,7 @@ fn format_4_group_keeps_its_definition_secrets_and_job() {
             (definition.layout.port, definition.servers.len(), definition.balancers.len()),
             (Some(8100), 2, 1)
         );
-        assert!(!api.timetable.jobs[&"report".parse().unwrap()].past.is_empty());
+        assert!(!api.job_schedule.jobs[&"report".parse().unwrap()].past_runs.is_empty());
     }
 }
 
@@ -201,10 +201,10 @@ fn format_6_groups_keep_their_document_snippets_worker_and_build_key() {
         cluster.document(&name),
         GroupDocument::from_toml(&text(&frozen.path("feed.toml"))).unwrap()
     );
-    assert!(cluster.groups()[&"wiki".parse().unwrap()].settings.lines.is_some());
+    assert!(cluster.groups()[&"wiki".parse().unwrap()].settings.snippets.is_some());
     let id = cluster.groups()[&name].stable.unwrap();
     let manifest = Store::open(&frozen.data_dir("web2")).unwrap().manifest(id).unwrap();
-    assert_eq!(manifest.service().unwrap().once, ["beat".parse().unwrap()]);
+    assert_eq!(manifest.service().unwrap().once_workers, ["beat".parse().unwrap()]);
     let (release, mesh) = (&cluster.releases()[&id], cluster.mesh().unwrap().0);
     assert_eq!(release.header.build.as_ref().unwrap().group, name);
     let key: Signer = text(&frozen.path("builder.key")).parse().unwrap();
@@ -249,7 +249,7 @@ fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
 fn replay(frozen: &ReleasedData, level: Level) {
     let disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
     let saved: ClusterState = codec::decode_large(&disk[&DiskKey::ClusterState]).unwrap();
-    let config = VoterConfig::with_tail(1, LOG_TAIL_ENTRIES);
+    let config = VoterConfig::with_snapshot_interval(1, LOG_TAIL_ENTRIES);
     let (mut cluster, mut voter) =
         (ClusterState::default(), Voter::restore(config, Instant::ZERO, &disk).unwrap());
     while let Some(output) = voter.poll_output() {

@@ -72,15 +72,19 @@ impl Inventory {
         witnesses: &[String],
     ) -> Result<Vec<SetupHost>, CommandError> {
         let mut members = self.select(limit)?;
-        let known: Vec<_> = witnesses.iter().map(|witness| self.find_host(witness)).collect();
-        members.retain(|name| !known.contains(&Some(name)));
+        let witness_hosts: Vec<_> =
+            witnesses.iter().map(|witness| self.find_host(witness)).collect();
+        members.retain(|name| !witness_hosts.contains(&Some(name)));
         let members = members.into_iter().map(|name| self.host(name));
-        let witnesses = witnesses.iter().zip(&known).map(|(witness, known)| match known {
-            // A witness written as `USER@HOST` logs in as that user, and not as the inventory says.
-            Some(name) if !witness.contains('@') => {
-                Ok(SetupHost { role: MemberRole::Witness, ..self.host(name)? })
+        let witnesses = witnesses.iter().zip(&witness_hosts).map(|(witness, inventory_name)| {
+            match inventory_name {
+                // A witness written as `USER@HOST` logs in as that user, and not as the inventory
+                // says.
+                Some(name) if !witness.contains('@') => {
+                    Ok(SetupHost { role: MemberRole::Witness, ..self.host(name)? })
+                }
+                _ => Ok(SetupHost::from_destination(witness, MemberRole::Witness)),
             }
-            _ => Ok(SetupHost::from_destination(witness, MemberRole::Witness)),
         });
         members.chain(witnesses).collect()
     }
@@ -111,10 +115,11 @@ impl Inventory {
     /// Returns the length of the longest path from `all` down to a group.
     fn depth(&self, group: &str) -> usize {
         let parents = |level: &BTreeSet<&str>| {
-            let above = self.groups.iter().filter(|(_, parent)| {
+            let parent_groups = self.groups.iter().filter(|(_, parent)| {
                 parent.children.iter().any(|child| level.contains(child.as_str()))
             });
-            Some(above.map(|(name, _)| name.as_str()).collect_set()).filter(|it| !it.is_empty())
+            Some(parent_groups.map(|(name, _)| name.as_str()).collect_set())
+                .filter(|it| !it.is_empty())
         };
         std::iter::successors(Some([group].into()), parents).take(self.groups.len()).count()
     }
@@ -134,21 +139,24 @@ impl Inventory {
             .map(|word| word.trim())
             .flat_map(|word| word.split(move |character| is_separator(word, character)));
         let words = words.map(str::trim).filter(|word| !word.is_empty());
-        let (narrowing, included): (Vec<_>, Vec<_>) =
+        // As in Ansible, `!` excludes hosts and `&` intersects with them. Both apply after the
+        // plain patterns.
+        let (narrowing_patterns, included_patterns): (Vec<_>, Vec<_>) =
             words.partition(|word| word.starts_with(['!', '&']));
-        let mut chosen = if included.is_empty() { self.all_hosts() } else { BTreeSet::new() };
-        for pattern in included {
-            chosen.append(&mut self.matching(pattern)?);
+        let mut selected_hosts =
+            if included_patterns.is_empty() { self.all_hosts() } else { BTreeSet::new() };
+        for pattern in included_patterns {
+            selected_hosts.append(&mut self.matching(pattern)?);
         }
-        for pattern in narrowing {
+        for pattern in narrowing_patterns {
             let members = self.matching(pattern.trim_start_matches(['!', '&']))?;
-            chosen.retain(|host| members.contains(host) == pattern.starts_with('&'));
+            selected_hosts.retain(|host| members.contains(host) == pattern.starts_with('&'));
         }
-        match chosen.is_empty() {
+        match selected_hosts.is_empty() {
             true => {
                 Err(CommandError::refused("the inventory has no hosts, or --limit leaves none"))
             }
-            false => Ok(chosen),
+            false => Ok(selected_hosts),
         }
     }
 
@@ -168,20 +176,21 @@ impl Inventory {
 
     /// Returns the hosts of a group and of its subgroups, or the host with this name.
     fn members(&self, name: &str) -> Result<BTreeSet<&str>, CommandError> {
-        let all = self.all_hosts();
+        let all_hosts = self.all_hosts();
         if name == ALL {
-            return Ok(all);
+            return Ok(all_hosts);
         }
         let Some(group) = self.groups.get(name) else {
-            let host = all.get(name).map(|host| BTreeSet::from([*host]));
+            let host = all_hosts.get(name).map(|host| BTreeSet::from([*host]));
             return host.ok_or_else(|| self.unknown_name_error(name));
         };
         let (mut hosts, mut pending, mut seen) = (BTreeSet::new(), vec![group], BTreeSet::new());
         while let Some(group) = pending.pop() {
             hosts.extend(group.hosts.iter().map(String::as_str));
             // A group can be in several others.
-            let new = group.children.iter().filter(|name| seen.insert(name.as_str()));
-            pending.extend(new.filter_map(|name| self.groups.get(name)));
+            let unvisited_children =
+                group.children.iter().filter(|name| seen.insert(name.as_str()));
+            pending.extend(unvisited_children.filter_map(|name| self.groups.get(name)));
         }
         Ok(hosts)
     }

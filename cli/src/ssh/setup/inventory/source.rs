@@ -23,11 +23,11 @@ impl Inventory {
     /// Reads an inventory, or the output of `ansible-inventory --list`. The path `-` stands for
     /// standard input.
     pub fn read(path: &Path) -> Result<Self, CommandError> {
-        let failed =
+        let read_error =
             |reason: &dyn Display| CommandError::refused(format!("{}: {reason}", path.display()));
         if path == Path::new("-") {
             let text = text_file::read_from(io::stdin(), INVENTORY_BYTES_MAX)
-                .map_err(|error| failed(&error))?;
+                .map_err(|error| read_error(&error))?;
             return parse(&text).map_err(|_| {
                 let command = pipe_command("hosts.ini");
                 let text = "standard input has no inventory. On your own machine, run";
@@ -36,8 +36,8 @@ impl Inventory {
         }
         // A directory is left to Ansible.
         let text = (!path.is_dir()).then(|| text_file::read(path, INVENTORY_BYTES_MAX)).transpose();
-        parse(&text.map_err(|error| failed(&error))?.unwrap_or_default())
-            .or_else(|_| run_ansible_inventory(path).map_err(|reason| failed(&reason)))
+        parse(&text.map_err(|error| read_error(&error))?.unwrap_or_default())
+            .or_else(|_| run_ansible_inventory(path).map_err(|reason| read_error(&reason)))
     }
 }
 
@@ -65,18 +65,18 @@ fn run_ansible_inventory(path: &Path) -> Result<Inventory, String> {
             "Ansible cannot read this. To see why, run: ansible-inventory -i {path} --list"
         ));
     }
-    let unknown = |error| format!("ansible-inventory has printed something else: {error}");
-    serde_json::from_slice(&output.stdout).map_err(unknown)
+    let parse_error = |error| format!("ansible-inventory has printed something else: {error}");
+    serde_json::from_slice(&output.stdout).map_err(parse_error)
 }
 
 /// Returns the command that pipes an inventory to this server from the machine that has Ansible.
 /// `ssh -A` also lets this server log in to the others with that machine's keys.
 fn pipe_command(inventory: &str) -> String {
     let system = rustix::system::uname();
-    let here = system.nodename().to_string_lossy();
+    let local_name = system.nodename().to_string_lossy();
     let login = match sudo_user() {
-        Some(user) => format!("{user}@{here} sudo --preserve-env=SSH_AUTH_SOCK"),
-        None => format!("root@{here}"),
+        Some(user) => format!("{user}@{local_name} sudo --preserve-env=SSH_AUTH_SOCK"),
+        None => format!("root@{local_name}"),
     };
     format!(
         "ansible-inventory -i {inventory} --list | ssh -A {login} baton init MESH --inventory -"

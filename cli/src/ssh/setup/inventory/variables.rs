@@ -59,9 +59,9 @@ impl HostVariables<'_> {
         match connection.as_deref().and_then(|it| it.rsplit('.').next()) {
             Some("local") => return Ok(Login { host, ..Login::from("localhost") }),
             // Over ssh, baton would reach a different machine with that name, or none.
-            Some(other) if NON_SSH_CONNECTIONS.contains(&other) => {
+            Some(connection_type) if NON_SSH_CONNECTIONS.contains(&connection_type) => {
                 return Err(CommandError::refused(format!(
-                    "{host}: ansible_connection is {other}, and baton logs in with ssh. To leave this host out: --limit '!{host}'"
+                    "{host}: ansible_connection is {connection_type}, and baton logs in with ssh. To leave this host out: --limit '!{host}'"
                 )));
             }
             _ => {}
@@ -84,16 +84,16 @@ impl HostVariables<'_> {
 
     fn config(&self) -> Result<Option<String>, CommandError> {
         let Some(variable) = self.value(&["baton_config"])? else { return Ok(None) };
-        let failed =
+        let config_error =
             |message| CommandError::refused(format!("{}: baton_config: {message}", self.host));
-        let text = config::to_toml(&variable).map_err(failed)?;
+        let text = config::to_toml(&variable).map_err(config_error)?;
         Ok(Some(text).filter(|text| !text.is_empty()))
     }
 
     /// Returns the first of these variables that is set.
     fn value(&self, names: &[&str]) -> Result<Option<Value>, CommandError> {
-        let set = names.iter().find_map(|name| Some((name, self.values?.get(*name)?)));
-        let Some((name, value)) = set.filter(|(_, value)| !value.is_null()) else {
+        let first_variable = names.iter().find_map(|name| Some((name, self.values?.get(*name)?)));
+        let Some((name, value)) = first_variable.filter(|(_, value)| !value.is_null()) else {
             return Ok(None);
         };
         unwrap_literals(value).map(Some).ok_or_else(|| {
@@ -116,7 +116,7 @@ impl HostVariables<'_> {
 /// or an encrypted string.
 fn unwrap_literals(value: &Value) -> Option<Value> {
     match value {
-        Value::String(text) if TEMPLATE_MARKERS.iter().any(|mark| text.contains(mark)) => None,
+        Value::String(text) if TEMPLATE_MARKERS.iter().any(|marker| text.contains(marker)) => None,
         Value::Array(items) => items.iter().map(unwrap_literals).collect(),
         Value::Object(entries) if entries.contains_key(VAULT_KEY) => None,
         Value::Object(entries) => entries.get(LITERAL_KEY).cloned().or_else(|| {

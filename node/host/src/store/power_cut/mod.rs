@@ -56,10 +56,10 @@ static RECORDINGS: Mutex<BTreeMap<PathBuf, Vec<DiskChange>>> = Mutex::new(BTreeM
 
 /// Records a change, if its data directory is being recorded.
 pub(super) fn record_change(change: DiskChange) {
-    let mut tapes = lock_ignoring_poison(&RECORDINGS);
-    let tape = tapes.iter_mut().find(|(root, _)| change.path().starts_with(root));
-    if let Some((_, tape)) = tape {
-        tape.push(change);
+    let mut recordings = lock_ignoring_poison(&RECORDINGS);
+    let recording = recordings.iter_mut().find(|(root, _)| change.path().starts_with(root));
+    if let Some((_, recording)) = recording {
+        recording.push(change);
     }
 }
 
@@ -96,6 +96,7 @@ enum Fate {
 impl LossModel {
     fn random_below(&mut self, n: usize) -> usize {
         let Self::Random(state) = self else { return 0 };
+        // A linear congruential generator, with Knuth's MMIX constants.
         *state =
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         usize::try_from(*state >> 33).unwrap_or(0) % n
@@ -181,32 +182,35 @@ impl Inode {
     }
 
     fn with_all_changes(&self) -> Self {
-        let mut now = self.clone();
-        now.sync();
-        now
+        let mut inode = self.clone();
+        inode.sync();
+        inode
     }
 
     fn after_power_cut(&self, loss: &mut LossModel) -> Self {
-        let mut remaining = Self { unsynced: Vec::new(), ..self.clone() };
+        let mut surviving_inode = Self { unsynced: Vec::new(), ..self.clone() };
         if matches!(self.content, Content::Dir(_)) {
-            let kept = loss.surviving_entries(self.unsynced.len());
-            self.unsynced.iter().take(kept).for_each(|change| remaining.apply(change.clone()));
-            return remaining;
+            let surviving_count = loss.surviving_entries(self.unsynced.len());
+            self.unsynced
+                .iter()
+                .take(surviving_count)
+                .for_each(|change| surviving_inode.apply(change.clone()));
+            return surviving_inode;
         }
         for change in &self.unsynced {
             match (loss.fate(change), change.clone()) {
                 (Fate::Lost, _) => {}
                 (Fate::Zeroed, UnsyncedChange::Write(offset, bytes)) => {
-                    remaining.apply(UnsyncedChange::Write(offset, vec![0; bytes.len()]));
+                    surviving_inode.apply(UnsyncedChange::Write(offset, vec![0; bytes.len()]));
                 }
                 (Fate::Torn, UnsyncedChange::Write(offset, mut bytes)) => {
                     bytes.truncate(bytes.len() / 2);
-                    remaining.apply(UnsyncedChange::Write(offset, bytes));
+                    surviving_inode.apply(UnsyncedChange::Write(offset, bytes));
                 }
-                (_, change) => remaining.apply(change),
+                (_, change) => surviving_inode.apply(change),
             }
         }
-        remaining
+        surviving_inode
     }
 }
 
@@ -220,8 +224,8 @@ pub(super) struct SimulatedDisk {
 
 impl SimulatedDisk {
     pub(super) fn new(root: &Path) -> Self {
-        let top = Inode::new(Content::Dir(BTreeMap::new()));
-        Self { root: root.to_owned(), inodes: vec![top] }
+        let root_inode = Inode::new(Content::Dir(BTreeMap::new()));
+        Self { root: root.to_owned(), inodes: vec![root_inode] }
     }
 
     pub(super) fn apply(&mut self, change: DiskChange) {
@@ -234,8 +238,8 @@ impl SimulatedDisk {
             }
             DiskChange::MakeLink(path, target) => self.make(&path, Content::Link(target), None),
             DiskChange::HardLink(from, to) => {
-                let linked = self.find(&from).unwrap();
-                self.push_unsynced(parent(&to), UnsyncedChange::AddEntry(name(&to), linked));
+                let inode = self.find(&from).unwrap();
+                self.push_unsynced(parent(&to), UnsyncedChange::AddEntry(name(&to), inode));
             }
             DiskChange::Write(path, offset, bytes) => {
                 self.push_unsynced(&path, UnsyncedChange::Write(offset, bytes))
@@ -245,16 +249,16 @@ impl SimulatedDisk {
                 self.push_unsynced(&path, UnsyncedChange::SetMode(mode))
             }
             DiskChange::Rename(from, to) => {
-                let moved = self.find(&from).unwrap();
-                self.push_unsynced(parent(&to), UnsyncedChange::AddEntry(name(&to), moved));
+                let inode = self.find(&from).unwrap();
+                self.push_unsynced(parent(&to), UnsyncedChange::AddEntry(name(&to), inode));
                 self.push_unsynced(parent(&from), UnsyncedChange::RemoveEntry(name(&from)));
             }
             DiskChange::Remove(path) => {
                 self.push_unsynced(parent(&path), UnsyncedChange::RemoveEntry(name(&path)))
             }
             DiskChange::Sync(path) => {
-                let synced = self.find(&path).unwrap();
-                self.inodes[synced].sync();
+                let inode = self.find(&path).unwrap();
+                self.inodes[inode].sync();
             }
             DiskChange::SyncAll(_) => self.inodes.iter_mut().for_each(Inode::sync),
         }
@@ -266,8 +270,8 @@ impl SimulatedDisk {
     }
 
     fn materialize(&self, inode: usize, to: &Path, loss: &mut LossModel) {
-        let remaining = self.inodes[inode].after_power_cut(loss);
-        match &remaining.content {
+        let surviving_inode = self.inodes[inode].after_power_cut(loss);
+        match &surviving_inode.content {
             Content::Dir(entries) => {
                 fs::create_dir_all(to).unwrap();
                 for (name, inode) in entries {
@@ -277,7 +281,7 @@ impl SimulatedDisk {
             Content::File(bytes) => fs::write(to, bytes).unwrap(),
             Content::Link(target) => return symlink(target, to).unwrap(),
         }
-        if let Some(mode) = remaining.mode {
+        if let Some(mode) = surviving_inode.mode {
             fs::set_permissions(to, Permissions::from_mode(mode)).unwrap();
         }
     }
@@ -285,8 +289,8 @@ impl SimulatedDisk {
     fn make(&mut self, path: &Path, content: Content, mode: Option<u32>) {
         if self.find(path).is_none() {
             self.inodes.push(Inode { mode, ..Inode::new(content) });
-            let made = self.inodes.len() - 1;
-            self.push_unsynced(parent(path), UnsyncedChange::AddEntry(name(path), made));
+            let inode = self.inodes.len() - 1;
+            self.push_unsynced(parent(path), UnsyncedChange::AddEntry(name(path), inode));
         }
     }
 
@@ -297,10 +301,12 @@ impl SimulatedDisk {
 
     /// Returns the inode at a path, synced or not.
     fn find(&self, path: &Path) -> Option<usize> {
-        let inside = path.strip_prefix(&self.root).unwrap();
-        inside.iter().try_fold(0, |dir, name| match self.inodes[dir].with_all_changes().content {
-            Content::Dir(entries) => entries.get(name).copied(),
-            _ => None,
+        let relative_path = path.strip_prefix(&self.root).unwrap();
+        relative_path.iter().try_fold(0, |dir, name| {
+            match self.inodes[dir].with_all_changes().content {
+                Content::Dir(entries) => entries.get(name).copied(),
+                _ => None,
+            }
         })
     }
 }

@@ -79,21 +79,26 @@ impl PendingCopy {
             self.skip_reason = Some(SkipReason::Size);
             return Ok(());
         }
-        let to = self.staging.join(relative(path));
-        let parents = Vec::from_iter(to.ancestors().skip(1).take_while(|parent| !parent.exists()));
-        parents.iter().rev().try_for_each(|parent| FileAccess::Private.ensure_directory(parent))?;
+        let destination = self.staging.join(relative(path));
+        let missing_parents =
+            Vec::from_iter(destination.ancestors().skip(1).take_while(|parent| !parent.exists()));
+        missing_parents
+            .iter()
+            .rev()
+            .try_for_each(|parent| FileAccess::Private.ensure_directory(parent))?;
         let disk = rustix::fs::statvfs(&self.staging)?;
         if size > disk.f_bavail.saturating_mul(disk.f_frsize) / 2 {
             self.skip_reason = Some(SkipReason::DiskSpace);
             return Ok(());
         }
         self.bytes += size;
-        let mut file = FileAccess::Private.create_new_file(&to)?;
+        let mut file = FileAccess::Private.create_new_file(&destination)?;
         io::copy(&mut contents.take(size), &mut file)?;
         file.sync_all()?;
-        to.ancestors()
+        destination
+            .ancestors()
             .skip(1)
-            .take(parents.len() + 1)
+            .take(missing_parents.len() + 1)
             .try_for_each(|parent| File::open(parent)?.sync_all())
     }
 
@@ -117,23 +122,24 @@ impl PendingCopy {
             ))
         };
         // If its removal failed, the same container is rescued again.
-        let earlier = names()?.into_iter().find(|name| {
+        let earlier_copy = names()?.into_iter().find(|name| {
             age_of(name).is_some() && name.split('_').nth(1) == self.name.split('_').nth(1)
         });
-        if let Some(earlier) = earlier
+        // Keep the earlier copy if this one is incomplete, or has the same name.
+        if let Some(earlier_copy) = earlier_copy
             .as_ref()
             .filter(|earlier_name| self.skip_reason.is_some() || **earlier_name == self.name)
         {
             return baton_files::remove::tree(&self.staging)
-                .map(|()| Some(directory.join(earlier)));
+                .map(|()| Some(directory.join(earlier_copy)));
         }
         fs::rename(&self.staging, &copy)?;
         File::open(&directory)?.sync_all()?;
-        if let Some(earlier) = earlier {
-            let _ = baton_files::remove::tree(directory.join(earlier)); // it may lack a file
+        if let Some(earlier_copy) = earlier_copy {
+            let _ = baton_files::remove::tree(directory.join(earlier_copy)); // it may lack a file
         }
-        for old in expired(names()?) {
-            let _ = baton_files::remove::tree(directory.join(old)); // a worker's unit may be doing the same
+        for old_copy in expired_copies(names()?) {
+            let _ = baton_files::remove::tree(directory.join(old_copy)); // a worker's unit may be doing the same
         }
         Ok(Some(copy))
     }
@@ -151,7 +157,7 @@ fn age_of(name: &str) -> Option<u64> {
 }
 
 /// Returns the copies to delete: see [`COPIES_KEPT`].
-fn expired(names: Vec<String>) -> Vec<String> {
+fn expired_copies(names: Vec<String>) -> Vec<String> {
     let mut copies =
         Vec::from_iter(names.into_iter().filter_map(|name| Some((age_of(&name)?, name))));
     copies.sort_by(|(_, one), (_, other)| one.cmp(other));
@@ -169,7 +175,7 @@ mod tests {
         let name = |second: u32, age: u32| format!("20300102T0304{second:02}Z_{second:012}_{age}s");
         let mut names = vec![name(0, 1), name(1, 86_400), "mine".to_owned()];
         names.extend((2..50).map(|second| name(second, 1)));
-        let expired = expired(names.clone());
+        let expired = expired_copies(names.clone());
         names.retain(|name| !expired.contains(name));
         assert_eq!(names.len(), 2 * COPIES_KEPT + 1);
         assert!(

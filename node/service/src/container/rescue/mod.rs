@@ -47,7 +47,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(40);
 /// Runs the rescue. The arguments are the group, the engine's client binary, the container, and the
 /// engine timeout in seconds.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    let args = Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned()));
+    let args = Vec::from_iter(arguments.map(|arg| arg.to_string_lossy().into_owned()));
     let run = || {
         let [group, client, name, seconds] = args.as_slice() else {
             return Err("wrong arguments".to_owned());
@@ -99,12 +99,12 @@ async fn rescue(
     name: &str,
     engine_timeout: Duration,
 ) -> Result<Option<PathBuf>, String> {
-    let unresponsive = || format!("{engine} does not answer");
-    let found = timeout(engine_timeout, inspect(engine, &[name.to_owned()]))
+    let unresponsive_error = || format!("{engine} does not answer");
+    let inspection = timeout(engine_timeout, inspect(engine, &[name.to_owned()]))
         .await
-        .map_err(|_| unresponsive())?;
-    let Some(container) = found?.pop() else { return Ok(None) };
-    let stopped = async {
+        .map_err(|_| unresponsive_error())?;
+    let Some(container) = inspection?.pop() else { return Ok(None) };
+    let open_layer_and_stop = async {
         // If the layer cannot be opened, the copy falls back to an export by the engine.
         let layer = WritableLayer::for_container(engine, &container).await.unwrap_or_default();
         // After a failed stop, the removal kills the container. A copy of files in use is better
@@ -122,12 +122,12 @@ async fn rescue(
         }
     };
     let (layer, is_stopped) = tokio::select! {
-        stopped = stopped => stopped,
-        () = engine_dies => return Err(unresponsive()),
+        stopped = open_layer_and_stop => stopped,
+        () = engine_dies => return Err(unresponsive_error()),
     };
     let copy = PendingCopy::new(&directory(group), name, &container);
     let staging = copy.staging().to_owned();
-    let copied = timeout(COPY_TIMEOUT, async {
+    let copy_attempt = timeout(COPY_TIMEOUT, async {
         match layer {
             Some(layer) => {
                 blocking(move || copy_from_layer(&layer, copy).map_err(|error| error.to_string()))
@@ -136,11 +136,13 @@ async fn rescue(
             None => copy_from_export(engine, &container, copy).await,
         }
     });
-    let reason = match copied.await {
+    let reason = match copy_attempt.await {
         Ok(Ok(CopyOutcome { directory, skip_reason: None })) => return Ok(directory),
-        Ok(Ok(CopyOutcome { directory: None, skip_reason: Some(excess) })) => excess.to_string(),
-        Ok(Ok(CopyOutcome { directory: Some(others), skip_reason: Some(excess) })) => {
-            format!("{excess}. The files that fit are in {}", others.display())
+        Ok(Ok(CopyOutcome { directory: None, skip_reason: Some(skip_reason) })) => {
+            skip_reason.to_string()
+        }
+        Ok(Ok(CopyOutcome { directory: Some(partial_copy), skip_reason: Some(skip_reason) })) => {
+            format!("{skip_reason}. The files that fit are in {}", partial_copy.display())
         }
         Ok(Err(reason)) => reason,
         Err(_) => format!("the copy has taken over {COPY_TIMEOUT:?}"),
@@ -159,12 +161,14 @@ async fn rescue(
     Err(
         match timeout(ENGINE_TIMEOUT, engine.query(&["rename", &container.id, &unsaved_name]))
             .await
-            .unwrap_or_else(|_| Err(unresponsive()))
+            .unwrap_or_else(|_| Err(unresponsive_error()))
         {
             Ok(_) => format!(
                 "{reason}. The stopped container stays as {unsaved_name}. Take its files with {engine} cp, and then remove it"
             ),
-            Err(also) => format!("{reason}. The container cannot stay either: {also}"),
+            Err(rename_error) => {
+                format!("{reason}. The container cannot stay either: {rename_error}")
+            }
         },
     )
 }
@@ -198,24 +202,24 @@ async fn copy_from_export(
     container: &ContainerInfo,
     copy: PendingCopy,
 ) -> Result<CopyOutcome, String> {
-    let written = layer::written_paths(engine, container).await?;
-    if written.is_empty() {
+    let written_paths = layer::written_paths(engine, container).await?;
+    if written_paths.is_empty() {
         return Ok(CopyOutcome { directory: None, skip_reason: None });
     }
     let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
     let reading = blocking(move || {
-        copy_from_archive(archive, &written, copy).map_err(|error| error.to_string())
+        copy_from_archive(archive, &written_paths, copy).map_err(|error| error.to_string())
     });
     let args = ["export", &container.id];
-    let (sent, copy) = tokio::join!(engine.stream_archive(&args, pipe.into()), reading);
+    let (send_result, copy) = tokio::join!(engine.stream_archive(&args, pipe.into()), reading);
     // Report the reader's error first: it closes the pipe, which makes the engine fail too.
     let copy = copy?;
-    sent.and_then(|()| copy.finish().map_err(|error| error.to_string()))
+    send_result.and_then(|()| copy.finish().map_err(|error| error.to_string()))
 }
 
 fn copy_from_archive(
     archive: impl Read,
-    written: &BTreeSet<PathBuf>,
+    written_paths: &BTreeSet<PathBuf>,
     mut copy: PendingCopy,
 ) -> io::Result<PendingCopy> {
     let (mut archive, mut expected_journals) = (tar::Archive::new(archive), BTreeSet::new());
@@ -225,7 +229,7 @@ fn copy_from_archive(
         let (path, size) = (absolute(&entry.path()?), entry.size());
         if expected_journals.contains(&path) {
             copy.add(&path, size, entry)?;
-        } else if written.contains(&path) && layer::has_sqlite_header(&mut entry) {
+        } else if written_paths.contains(&path) && layer::has_sqlite_header(&mut entry) {
             copy.add(&path, size, SQLITE_HEADER.chain(entry))?;
             expected_journals.extend(journals(&path));
         }

@@ -53,7 +53,7 @@ impl Server {
             self.write(&format!("{version}/logo"), "logo");
         }
         self.directory.publish(release, &tree, linking).unwrap();
-        self.directory.delete_old(&tree);
+        self.directory.delete_old_views(&tree);
         assert_eq!(self.directory.current_release(), Some(release));
         for file in ["shop/index", "shop/public/app.css"] {
             assert_eq!(self.read(file).as_ref(), Some(&version), "{file} by {linking:?}");
@@ -96,7 +96,7 @@ fn old_view_deletion_yields_to_other_work_and_resumes() {
     let oldest = directory.views.join(directory.lock().unwrap().list_views().unwrap()[0].name());
     let pause = || std::thread::sleep(std::time::Duration::from_millis(300));
     directory.draft.with_priority(|| {
-        directory.delete_old_later(&tree);
+        directory.delete_old_views_later(&tree);
         pause();
         assert!(oldest.exists());
     });
@@ -458,13 +458,13 @@ fn switch_skips_unchanged_files_until_scrub_finds_corruption() {
     (2..=7).for_each(|number| server.publish(number, LinkMode::Whole));
     assert_eq!(server.read("shop/logo").unwrap(), "rot!", "the file was read");
     let differences = server.directory.scrub(&mut |_| {}).unwrap();
-    assert_eq!(differences.first_remaining(), Some(logo.clone()));
+    assert_eq!(differences.first_still_modified(), Some(logo.clone()));
     server.publish(8, LinkMode::Whole);
-    assert_eq!(differences.first_remaining(), None);
+    assert_eq!(differences.first_still_modified(), None);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
 
     edit("logo");
-    assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_remaining(), None);
+    assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_still_modified(), None);
     edit("mine");
     server.publish(9, LinkMode::Whole);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
@@ -474,5 +474,8 @@ fn switch_skips_unchanged_files_until_scrub_finds_corruption() {
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     fs::set_permissions(&server.directory.path, open).unwrap();
     fs::remove_file(&logo).unwrap();
-    assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_remaining(), Some(logo.clone()));
+    assert_eq!(
+        server.directory.scrub(&mut |_| {}).unwrap().first_still_modified(),
+        Some(logo.clone())
+    );
 }

@@ -117,7 +117,7 @@ impl Scenario {
             None,
         )?;
         directory.publish(release, &tree, self.linking).map_err(directory.error_context())?;
-        directory.delete_old(&tree);
+        directory.delete_old_views(&tree);
         directory.separate_databases(None).map(drop)
     }
 

@@ -27,14 +27,16 @@ impl UnitSupervisor {
     pub(super) async fn detect_crash(&mut self) -> Option<String> {
         let name = self.unit.name.clone();
         let restarts = self.systemd.restarts(&name).await.ok()?;
-        let ended = self.last_state.as_ref().and_then(|it| it.live_invocation()).map(str::to_owned);
-        let reason = match ended.filter(|_| self.restarts.is_some_and(|it| it < restarts)) {
-            Some(invocation) => {
-                Some(self.failure_report(&name, "the service has ended", &invocation).await)
-            }
-            None => None,
-        };
-        self.restarts = Some(restarts);
+        let last_invocation =
+            self.last_state.as_ref().and_then(|it| it.live_invocation()).map(str::to_owned);
+        let reason =
+            match last_invocation.filter(|_| self.restart_count.is_some_and(|it| it < restarts)) {
+                Some(invocation) => {
+                    Some(self.failure_report(&name, "the service has ended", &invocation).await)
+                }
+                None => None,
+            };
+        self.restart_count = Some(restarts);
         reason
     }
 
@@ -57,9 +59,9 @@ impl UnitSupervisor {
             .read_only_hint(&errors)
             .filter(|it| !report.contains(it.as_str()))
             .map(|it| format!("{it}\n"));
-        let more = String::from_iter([excerpt, hint].into_iter().flatten());
+        let details = String::from_iter([excerpt, hint].into_iter().flatten());
         text::shorten(
-            &format!("{report}\n{more}All its lines: journalctl -u {unit}"),
+            &format!("{report}\n{details}All its lines: journalctl -u {unit}"),
             REASON_BYTES_MAX,
         )
     }
@@ -83,7 +85,7 @@ impl UnitSupervisor {
             .add_files(files.into_iter().filter(|path| self.is_settings_file(path)));
         // Keep the read running across calls, because each probe cancels the wait for a change.
         // With a short `ready.interval`, a read that restarted each time would never finish.
-        self.journal_read.take_if(|(read, _)| read != invocation);
+        self.journal_read.take_if(|(read_invocation, _)| read_invocation != invocation);
         let (_, read_task) = self.journal_read.get_or_insert_with(|| {
             let id = invocation.to_owned();
             (id.clone(), tokio::spawn(async move { journal::last_lines(&id, QUOTED_LINES).await }))

@@ -24,7 +24,7 @@ pub(super) struct UnitProcess<'a> {
     pub(super) run: &'a ProcessSpec,
     pub(super) container: Option<&'a Container>,
     /// Name of the file for its environment variables.
-    pub(super) variables: &'a str,
+    pub(super) variables_file_name: &'a str,
 }
 
 impl UnitSupervisor {
@@ -41,7 +41,7 @@ impl UnitSupervisor {
             unit,
             run: &launch.spec.run,
             container: launch.container.as_ref(),
-            variables: VARIABLES_FILE,
+            variables_file_name: VARIABLES_FILE,
         };
         let text = self.with_socket(self.unit_text(&launch, &process)?);
         let text = self.with_old_stop_lines(unit, text).await?;
@@ -55,10 +55,12 @@ impl UnitSupervisor {
         unit: &UnitConfig,
         text: String,
     ) -> Result<String, String> {
-        let Ok(current) = std::fs::read_to_string(unit_file::path(unit)) else { return Ok(text) };
+        let Ok(current_text) = std::fs::read_to_string(unit_file::path(unit)) else {
+            return Ok(text);
+        };
         let state = self.systemd.state(&unit.name).await.map_err(|it| it.to_string())?;
         let Some(invocation) = state.live_invocation() else { return Ok(text) };
-        let lines = stop::for_old_process(&current, invocation, &text);
+        let lines = stop::for_old_process(&current_text, invocation, &text);
         self.has_old_stop_lines |= !lines.is_empty();
         Ok(text + &lines)
     }
@@ -79,11 +81,13 @@ impl UnitSupervisor {
                 continue;
             }
             let state = self.systemd.state(&unit.name).await?;
-            let Some(stripped) = stop::without_old_process(&text, state.live_invocation()) else {
+            let Some(stripped_text) = stop::without_old_process(&text, state.live_invocation())
+            else {
                 any_remain = true;
                 continue;
             };
-            unit_file::install(&unit, stripped).map_err(|error| SystemdError::File(path, error))?;
+            unit_file::install(&unit, stripped_text)
+                .map_err(|error| SystemdError::File(path, error))?;
             self.systemd.reload().await?;
         }
         self.has_old_stop_lines = any_remain;
@@ -107,36 +111,36 @@ impl UnitSupervisor {
         launch: &Launch,
         process: &UnitProcess<'_>,
     ) -> Result<String, String> {
-        let UnitProcess { unit, run, container, variables } = *process;
+        let UnitProcess { unit, run, container, variables_file_name: variables } = *process;
         if container.is_none() {
             unit_file::check_privileges(unit, run)?;
         }
-        let variables = &self.variables_file(launch, variables);
-        self.write_variables(launch, run, variables)?;
+        let variables_path = &self.variables_file(launch, variables);
+        self.write_variables(launch, run, variables_path)?;
         let title = format!("{} {}", self.launcher.group, launch.version);
-        let program = unit_file::UnitSpec {
+        let unit_spec = unit_file::UnitSpec {
             title,
             tree: &self.launcher.mountable_tree(launch)?,
-            writable: self.launcher.writable_mounts(launch),
-            inherited: self.launcher.inherited_lines(unit)?,
+            writable_mounts: self.launcher.writable_mounts(launch),
+            inherited_lines: self.launcher.inherited_lines(unit)?,
             former_directory: self.launcher.config.former_directory.as_deref(),
             run,
             user: &self.launcher.user().unwrap_or_default(),
             home: self.launcher.home(),
             data_dir: &self.data_dir,
-            variables,
+            variables: variables_path,
         };
-        let before = if *unit == self.unit {
+        let cleanup_lines = if *unit == self.unit {
             self.launcher.stale_cleanup_lines(launch)
         } else {
             String::new()
         };
         match container {
             Some(container) => container::with_rescue(
-                &container::render(unit, &program, container),
+                &container::render(unit, &unit_spec, container),
                 &self.launcher.group,
             ),
-            None => Ok(unit_file::render(unit, &program, &before)),
+            None => Ok(unit_file::render(unit, &unit_spec, &cleanup_lines)),
         }
     }
 
@@ -144,9 +148,9 @@ impl UnitSupervisor {
     pub(super) async fn add_rescue_hook(&mut self) -> Result<(), String> {
         for unit in self.installed_worker_units().into_iter().chain([self.unit.clone()]) {
             let path = unit_file::path(&unit);
-            let current = std::fs::read_to_string(&path).unwrap_or_default();
-            let text = container::with_rescue(&current, &self.launcher.group)?;
-            if container::is_container_unit(&current) && text != current {
+            let current_text = std::fs::read_to_string(&path).unwrap_or_default();
+            let text = container::with_rescue(&current_text, &self.launcher.group)?;
+            if container::is_container_unit(&current_text) && text != current_text {
                 unit_file::install(&unit, &text).map_err(error_at(&path))?;
                 self.systemd.reload().await.map_err(|error| error.to_string())?;
             }
@@ -171,20 +175,22 @@ impl UnitSupervisor {
         file: &Path,
     ) -> Result<(), String> {
         let (id, version) = (launch.release.to_string(), launch.version.as_str());
-        let ours = [
+        let baton_variables = [
             ("BATON_RELEASE", id.as_str()),
             ("BATON_VERSION", version),
             ("BATON_GROUP", self.launcher.group.as_str()),
         ];
         let proxies = self.launcher.proxies_variable(&self.dir, launch);
-        let all = ours
+        let variables = baton_variables
             .into_iter()
             .chain(proxies.iter().map(|(name, value)| (name.as_str(), value.as_str())))
             .chain(run.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let text = match launch.container {
-            Some(_) => container::render_env_file(all),
-            None if self.launcher.config.converted.is_some() => unit_file::render_env_file(all),
-            None => unit_file::render_env_file([("LANG", "C.UTF-8")].into_iter().chain(all)),
+            Some(_) => container::render_env_file(variables),
+            None if self.launcher.config.converted.is_some() => {
+                unit_file::render_env_file(variables)
+            }
+            None => unit_file::render_env_file([("LANG", "C.UTF-8")].into_iter().chain(variables)),
         };
         self.write_private(file, &text)
     }
@@ -198,7 +204,7 @@ impl UnitSupervisor {
         name: &str,
     ) -> Result<UnitConfig, String> {
         let variables =
-            launch.into_iter().flat_map(|it| self.launcher.group_variables(&it.revision));
+            launch.into_iter().flat_map(|launch| self.launcher.group_variables(&launch.revision));
         let (text, mut unit) = (
             unit_file::render_env_file(variables.map(|(name, value)| (name.as_str(), value))),
             unit.clone(),
@@ -223,13 +229,14 @@ impl UnitSupervisor {
     pub(super) async fn stop_if_container_changes(
         &mut self,
         unit: &UnitConfig,
-        next: Option<&Container>,
+        next_container: Option<&Container>,
     ) -> Result<(), String> {
-        let current = std::fs::read_to_string(unit_file::path(unit)).unwrap_or_default();
-        let is_known = next.is_some_and(|next| current.contains(&container::removal_command(next)));
+        let current_text = std::fs::read_to_string(unit_file::path(unit)).unwrap_or_default();
+        let has_same_removal_command = next_container
+            .is_some_and(|next| current_text.contains(&container::removal_command(next)));
         if self.launcher.kind.stop_settings_source() == StopSettingsSource::Unit
-            || is_known
-            || !container::is_container_unit(&current)
+            || has_same_removal_command
+            || !container::is_container_unit(&current_text)
         {
             return Ok(());
         }

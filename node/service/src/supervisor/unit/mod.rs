@@ -75,7 +75,7 @@ pub struct UnitSupervisor {
     /// State that was reported last.
     last_state: Option<UnitState>,
     /// systemd's count of automatic restarts at the last poll.
-    restarts: Option<u32>,
+    restart_count: Option<u32>,
     /// Journal read in progress, with the invocation id that it is for.
     journal_read: Option<(String, JoinHandle<Vec<String>>)>,
     workers: WorkerTracker,
@@ -84,7 +84,7 @@ pub struct UnitSupervisor {
     /// Whether the drop-in reads or drops the `export` lines of environment files. It changes only
     /// when baton is told to start the service, so that upgrading baton never gives a service
     /// additional variables.
-    exports: ExportHandling,
+    export_handling: ExportHandling,
 }
 
 impl UnitSupervisor {
@@ -97,11 +97,11 @@ impl UnitSupervisor {
         let mut poll_interval = interval(POLL_INTERVAL);
         poll_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let unit = launcher.config.slot_unit(launcher.slot);
-        let exports = ExportHandling::from_unit_text(
+        let export_handling = ExportHandling::from_unit_text(
             &std::fs::read_to_string(drop_in::path(&unit)).unwrap_or_default(),
         );
         Self {
-            exports,
+            export_handling,
             launcher,
             unit,
             dir,
@@ -109,7 +109,7 @@ impl UnitSupervisor {
             systemd: Systemd::default(),
             poll_interval,
             last_state: None,
-            restarts: None,
+            restart_count: None,
             journal_read: None,
             workers: WorkerTracker::default(),
             has_old_stop_lines: true,
@@ -119,12 +119,12 @@ impl UnitSupervisor {
     /// Returns the release that baton gave to a process. `None` if it still uses the files or the
     /// container from before an adoption.
     fn mounted_release(&self, process: u32) -> Result<Option<ReleaseId>, String> {
-        let failed = |error| format!("the files of process {process}: {error}");
-        match mounts::mounted_release(process, &self.unit.directory).map_err(failed)? {
+        let to_error = |error| format!("the files of process {process}: {error}");
+        match mounts::mounted_release(process, &self.unit.directory).map_err(to_error)? {
             None if self.launcher.kind.release_detection() == ReleaseDetection::MountOrImage => {
-                release_of_client(process).map_err(failed)
+                release_of_client(process).map_err(to_error)
             }
-            mounted => Ok(mounted.map(|(release, _)| release)),
+            mounted_release => Ok(mounted_release.map(|(release, _)| release)),
         }
     }
 
@@ -161,15 +161,16 @@ impl UnitSupervisor {
         // A server that joins an adopted group also has the unit, but no process was ever adopted
         // there.
         has_run
-            || (self.launcher.config.second.is_none() && AdoptionRecord::load(&self.dir).is_some())
+            || (self.launcher.config.second_slot.is_none()
+                && AdoptionRecord::load(&self.dir).is_some())
     }
 
-    async fn state_of(&mut self, unit: &UnitState) -> Result<ProcessState, String> {
+    async fn state_of(&mut self, unit_state: &UnitState) -> Result<ProcessState, String> {
         let name = &self.unit.name.clone();
-        if *unit == UnitState::Inactive {
+        if *unit_state == UnitState::Inactive {
             environment::remove_kept_output(name);
         }
-        Ok(match unit {
+        Ok(match unit_state {
             UnitState::Running { process, .. } => ProcessState::Running(self.release_of(*process)?),
             UnitState::Starting => ProcessState::Restarting(format!("{name} is starting")),
             UnitState::Ended { invocation } => ProcessState::Restarting(
@@ -197,28 +198,29 @@ impl UnitSupervisor {
             // Check for a job first: once the job is gone, the state is up to date.
             let has_job =
                 self.systemd.has_job(&self.unit.name).await.map_err(|it| it.to_string())?;
-            let unit = self.systemd.state(&self.unit.name).await.map_err(|it| it.to_string())?;
+            let unit_state =
+                self.systemd.state(&self.unit.name).await.map_err(|it| it.to_string())?;
             // At boot, the daemon can start while the unit's start job is still queued.
-            if has_job && unit == UnitState::Inactive {
+            if has_job && unit_state == UnitState::Inactive {
                 sleep(JOB_POLL_INTERVAL).await;
                 continue;
             }
-            if !matches!(unit, UnitState::Starting | UnitState::Ended { .. }) {
-                if let UnitState::Running { process, .. } = unit {
-                    let mounted = self.mounted_release(process)?;
-                    if mounted.is_none() && self.is_orphaned()? {
-                        self.last_state = Some(unit);
+            if !matches!(unit_state, UnitState::Starting | UnitState::Ended { .. }) {
+                if let UnitState::Running { process, .. } = unit_state {
+                    let mounted_release = self.mounted_release(process)?;
+                    if mounted_release.is_none() && self.is_orphaned()? {
+                        self.last_state = Some(unit_state);
                         return Ok(ProcessState::Ended(None));
                     }
-                    self.pin_release(mounted).await?;
+                    self.pin_release(mounted_release).await?;
                 }
-                let state = self.state_of(&unit).await?;
-                self.last_state = Some(unit);
+                let state = self.state_of(&unit_state).await?;
+                self.last_state = Some(unit_state);
                 return Ok(state);
             }
             if Instant::now() >= deadline {
                 match self.next_release()? {
-                    Some(next) => return Ok(ProcessState::Running(next)),
+                    Some(release) => return Ok(ProcessState::Running(release)),
                     None if self.is_orphaned()? => return Ok(ProcessState::Ended(None)),
                     None => {}
                 }
@@ -237,81 +239,92 @@ impl UnitSupervisor {
 
     /// Waits until a restart has produced a new process, or has failed. Needs no timeout, because
     /// systemd ends every job by itself.
-    async fn wait_for_restart(&mut self, before: &UnitState) -> UnitState {
+    async fn wait_for_restart(&mut self, state_before: &UnitState) -> UnitState {
         let name = self.unit.name.clone();
         loop {
             sleep(JOB_POLL_INTERVAL).await;
             // Check for a job first: once the job is gone, the state is up to date.
             let Ok(has_job) = self.systemd.has_job(&name).await else { continue };
-            let Ok(unit) = self.systemd.state(&name).await else { continue };
-            let runs = matches!(unit, UnitState::Running { .. }) && unit != *before;
-            if runs || (!has_job && unit != UnitState::Starting) {
-                return unit;
+            let Ok(unit_state) = self.systemd.state(&name).await else { continue };
+            let has_new_process =
+                matches!(unit_state, UnitState::Running { .. }) && unit_state != *state_before;
+            if has_new_process || (!has_job && unit_state != UnitState::Starting) {
+                return unit_state;
             }
         }
     }
 
     /// Returns the release that the unit's next process will run.
     fn next_release(&self) -> Result<Option<ReleaseId>, String> {
-        let current = self.launcher.store.current(&self.launcher.link());
+        let current = self.launcher.store.current(&self.launcher.link_name());
         let current = current.map_err(|it| it.to_string())?;
         Ok(current.or_else(|| AdoptionRecord::load(&self.dir).map(|adoption| adoption.release)))
     }
 
     /// Makes the unit's next process see the same files as the current one. An interrupted
     /// deployment may have left the link at another release.
-    async fn pin_release(&mut self, mounted: Option<ReleaseId>) -> Result<(), String> {
-        let (store, link) = (&self.launcher.store, &self.launcher.link());
+    async fn pin_release(&mut self, mounted_release: Option<ReleaseId>) -> Result<(), String> {
+        let (store, link) = (&self.launcher.store, &self.launcher.link_name());
         let current = store.current(link).map_err(|it| it.to_string())?;
-        let is_other = current != mounted;
-        if is_other {
-            let moved = mounted.map_or_else(
+        let link_differs = current != mounted_release;
+        if link_differs {
+            let result = mounted_release.map_or_else(
                 || store.remove_current(link),
                 |release| store.set_current(link, release),
             );
-            moved.map_err(|it| it.to_string())?;
+            result.map_err(|it| it.to_string())?;
         }
         // For a unit that baton writes, new settings take effect only with a restart.
-        if self.has_drop_in() || is_other { self.configure_release(mounted).await } else { Ok(()) }
+        if self.has_drop_in() || link_differs {
+            self.configure_release(mounted_release).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Makes the unit's next process see the files of `release`, or the service's own files.
     async fn configure_release(&mut self, release: Option<ReleaseId>) -> Result<(), String> {
-        let changed = match (&self.unit.origin, release) {
+        let has_changed = match (&self.unit.origin, release) {
             (UnitOrigin::Adopted, _) => {
                 if let Some(release) = release {
                     let launcher = self.launcher.clone();
                     // The tree was created at the last start. Only warn, because a running service
                     // must still be found after `persist` changes.
                     if let Err(error) =
-                        blocking(move || launcher.link_mountable(&launcher.link(), release)).await
+                        blocking(move || launcher.link_mountable(&launcher.link_name(), release))
+                            .await
                     {
                         tracing::warn!(group = %self.launcher.group, error, "the unit's next start may fail");
                     }
                 }
-                let link = self.launcher.store.current_link(&self.launcher.link());
+                let link = self.launcher.store.current_link(&self.launcher.link_name());
                 let launch = release.and_then(|it| self.launcher.load(it).ok());
                 let unit = self.with_group_variables(
                     &self.unit,
                     launch.as_ref(),
                     generated::VARIABLES_FILE,
                 )?;
-                let writable =
+                let writable_mounts =
                     launch.map(|it| self.launcher.writable_mounts(&it)).unwrap_or_default();
-                let text = drop_in::render(&unit, release.map(|_| link.as_path()), self.exports)
-                    + &writable;
-                let changed = drop_in::write_or_remove(&self.unit, Some(&text));
+                let text =
+                    drop_in::render(&unit, release.map(|_| link.as_path()), self.export_handling)
+                        + &writable_mounts;
+                let write_result = drop_in::write_or_remove(&self.unit, Some(&text));
                 let path = drop_in::path(&self.unit);
-                let changed = changed.map_err(|error| format!("{}: {error}", path.display()))?;
-                self.write_together_drop_ins(&unit, release.map(|_| link.as_path()), &writable)?
-                    || changed
+                let has_drop_in_changed =
+                    write_result.map_err(|error| format!("{}: {error}", path.display()))?;
+                self.write_together_drop_ins(
+                    &unit,
+                    release.map(|_| link.as_path()),
+                    &writable_mounts,
+                )? || has_drop_in_changed
             }
             (UnitOrigin::Generated { .. }, Some(release)) => self.write_unit(release).await?,
             (UnitOrigin::Generated { .. }, None) => self.write_watcher_unit()?,
         };
         // An earlier reload may have failed, or the daemon may have been killed before it.
         let is_stale = self.systemd.needs_reload(&self.unit.name).await.unwrap_or(true);
-        if changed || is_stale {
+        if has_changed || is_stale {
             self.systemd.reload().await.map_err(|it| it.to_string())?;
         }
         Ok(())
@@ -321,14 +334,14 @@ impl UnitSupervisor {
     async fn prepare(&mut self, start: &StartParams) -> Result<(), String> {
         let adoption = AdoptionRecord::load(&self.dir);
         if adoption.is_some_and(|adoption| adoption.is_unadopting) {
-            let removed =
+            let was_removed =
                 drop_in::write_or_remove(&self.unit, None).map_err(|it| it.to_string())?;
-            return match self.write_together_drop_ins(&self.unit, None, "")? || removed {
+            return match self.write_together_drop_ins(&self.unit, None, "")? || was_removed {
                 true => self.systemd.reload().await.map_err(|it| it.to_string()),
                 false => Ok(()),
             };
         }
-        self.exports = ExportHandling::Stripped;
+        self.export_handling = ExportHandling::Stripped;
         let launch = self.launcher.load(start.release)?;
         self.prepare_files(&launch).await?;
         self.prepare_mounts(&launch).await?;
@@ -343,9 +356,9 @@ impl UnitSupervisor {
         if !self.has_drop_in() || adoption.is_some_and(|adoption| adoption.is_unadopting) {
             return Ok(());
         }
-        let (launcher, adoption) =
+        let (launcher, adopted_release) =
             (self.launcher.clone(), adoption.map(|adoption| adoption.release));
-        blocking(move || launcher.take_over(release, adoption)).await
+        blocking(move || launcher.take_over(release, adopted_release)).await
     }
 }
 
@@ -361,6 +374,7 @@ impl Supervisor for UnitSupervisor {
         {
             tracing::warn!(group = %self.launcher.group, error, "the container's unit keeps no copy of its databases yet");
         }
+        // A trial is an instance on a separate socket, where only probes reach it.
         if self.audience() == Audience::Probes {
             self.empty_slot().await; // the controller would take a trial for an instance that serves
         }
@@ -384,21 +398,21 @@ impl Supervisor for UnitSupervisor {
         failpoint::reach(Failpoint::UnitWritten);
         self.occupy_slot().await.map_err(|it| it.to_string())?;
         let name = self.unit.name.clone();
-        let before = self.systemd.state(&name).await.map_err(|it| it.to_string())?;
+        let state_before = self.systemd.state(&name).await.map_err(|it| it.to_string())?;
         self.systemd.restart(&name).await.map_err(|it| it.to_string())?;
-        let queued = self.restart_together().await;
+        let queue_result = self.restart_together().await;
         failpoint::reach(Failpoint::RestartOrdered);
-        let mut unit = self.wait_for_restart(&before).await;
-        let mut state = self.state_of(&unit).await;
+        let mut unit_state = self.wait_for_restart(&state_before).await;
+        let mut state = self.state_of(&unit_state).await;
         // A process that just exited has no mounts to read, and its last output says more than that
         // error. So wait for systemd to notice the exit.
         let deadline = Instant::now() + EXIT_DETECTION_TIMEOUT;
         while state.is_err() && Instant::now() < deadline {
-            unit = self.wait_for_restart(&before).await;
-            state = self.state_of(&unit).await;
+            unit_state = self.wait_for_restart(&state_before).await;
+            state = self.state_of(&unit_state).await;
         }
-        (self.last_state, self.restarts) = (Some(unit), None);
-        queued?;
+        (self.last_state, self.restart_count) = (Some(unit_state), None);
+        queue_result?;
         match state? {
             ProcessState::Running(release) if release == start.release => {
                 self.wait_for_together_restarts().await?;
@@ -476,19 +490,19 @@ impl Supervisor for UnitSupervisor {
     async fn next_change(&mut self) -> ProcessState {
         loop {
             self.poll_interval.tick().await;
-            let Ok(unit) = self.systemd.state(&self.unit.name).await else { continue };
-            if self.restarts.is_none() {
-                self.restarts = self.systemd.restarts(&self.unit.name).await.ok();
+            let Ok(unit_state) = self.systemd.state(&self.unit.name).await else { continue };
+            if self.restart_count.is_none() {
+                self.restart_count = self.systemd.restarts(&self.unit.name).await.ok();
             }
-            if self.last_state.as_ref() == Some(&unit) || unit == UnitState::Starting {
+            if self.last_state.as_ref() == Some(&unit_state) || unit_state == UnitState::Starting {
                 continue;
             }
             if let Some(reason) = self.detect_crash().await {
                 return ProcessState::Crashed(reason);
             }
-            match self.state_of(&unit).await {
+            match self.state_of(&unit_state).await {
                 Ok(state) => {
-                    self.last_state = Some(unit);
+                    self.last_state = Some(unit_state);
                     return state;
                 }
                 Err(error) => {

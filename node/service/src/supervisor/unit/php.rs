@@ -29,9 +29,9 @@ impl UnitSupervisor {
     /// Restarts the group's PHP-FPM for a release, if the group has one. This also clears opcache.
     pub(super) async fn restart_php(&mut self, launch: &Launch) -> Result<(), String> {
         let Some(unit) = self.launcher.config.php_unit() else { return Ok(()) };
-        let is_new = self.write_php(&unit, launch)?;
-        let restarted = async {
-            if is_new || self.systemd.needs_reload(&unit.name).await? {
+        let has_unit_changed = self.write_php_units(&unit, launch)?;
+        let restart = async {
+            if has_unit_changed || self.systemd.needs_reload(&unit.name).await? {
                 self.systemd.reload().await?;
             }
             self.systemd.restart(&unit.name).await?;
@@ -41,14 +41,14 @@ impl UnitSupervisor {
             }
             self.systemd.is_active(&unit.name).await
         };
-        match restarted.await.map_err(|error| format!("{}: {error}", unit.name))? {
+        match restart.await.map_err(|error| format!("{}: {error}", unit.name))? {
             true => Ok(()),
             false => Err(format!("PHP-FPM has not started: baton logs -g {}", self.launcher.group)),
         }
     }
 
     /// Writes the units and the variables. Returns whether a unit has changed.
-    fn write_php(&self, unit: &UnitConfig, launch: &Launch) -> Result<bool, String> {
+    fn write_php_units(&self, unit: &UnitConfig, launch: &Launch) -> Result<bool, String> {
         let (group, variables) = (&self.launcher.group, self.dir.join(VARIABLES_FILE));
         let program = site::php_fpm().ok_or_else(|| {
             format!(
@@ -89,7 +89,7 @@ impl UnitSupervisor {
             &socket,
             &lines,
         );
-        let listening = format!(
+        let socket_text = format!(
             "# Written by baton. To change settings: systemctl edit {socket}\n\
              [Socket]\n\
              ListenStream={}\n\
@@ -98,8 +98,9 @@ impl UnitSupervisor {
             path.display(),
             site::web_user()
         );
-        let written = unit_file::write(&socket, &listening)
-            .and_then(|is_new| Ok(unit_file::install(unit, &service)? || is_new));
-        written.map_err(error_at(&unit_file::path(unit)))
+        let result = unit_file::write(&socket, &socket_text).and_then(|has_socket_changed| {
+            Ok(unit_file::install(unit, &service)? || has_socket_changed)
+        });
+        result.map_err(error_at(&unit_file::path(unit)))
     }
 }

@@ -55,22 +55,26 @@ impl UnitSupervisor {
         if launch.container.is_some() {
             return Ok(());
         }
-        let before = self.main_pid().and_then(|it| self.mounted_release(it).ok()?);
-        let separate = |launcher: Launcher| blocking(move || launcher.separate_databases());
-        let mut in_use = separate(self.launcher.clone()).await?;
+        let previous_release = self.main_pid().and_then(|it| self.mounted_release(it).ok()?);
+        let separate_databases =
+            |launcher: Launcher| blocking(move || launcher.separate_databases());
+        let mut open_databases = separate_databases(self.launcher.clone()).await?;
         // Stop the service to close its databases, with two exceptions: other units may depend on
         // an adopted unit, and with two slots the other instance is serving.
-        if !in_use.is_empty() && !self.has_drop_in() && self.launcher.config.second.is_none() {
+        if !open_databases.is_empty()
+            && !self.has_drop_in()
+            && self.launcher.config.second_slot.is_none()
+        {
             self.stop_all().await.map_err(|it| it.to_string())?;
-            in_use = separate(self.launcher.clone()).await?;
+            open_databases = separate_databases(self.launcher.clone()).await?;
         }
-        self.launcher.directory().report_in_use(&in_use);
+        self.launcher.directory().report_in_use(&open_databases);
         let (launcher, launch) = (self.launcher.clone(), launch.clone());
         blocking(move || {
             // Build the previous release's tree now, because the disk may be full at the time of a
             // rollback. Ignore a failure, which recurs if the tree is needed.
-            if let Some(before) = before.and_then(|it| launcher.load(it).ok()) {
-                let _ = launcher.mountable_tree(&before);
+            if let Some(previous_launch) = previous_release.and_then(|it| launcher.load(it).ok()) {
+                let _ = launcher.mountable_tree(&previous_launch);
             }
             launcher.store.refresh_mountable(launch.release).map_err(|it| it.to_string())?;
             launcher.mountable_tree(&launch).map(drop)

@@ -43,11 +43,11 @@ impl UnitSupervisor {
     }
 
     fn socket(&self) -> Option<SocketUnit> {
-        let ([shared, trial], unit) =
+        let ([shared_port, trial_port], unit) =
             (self.launcher.shared_socket()?.ports, &self.launcher.config.unit);
         Some(match self.audience() {
-            Audience::Users => SocketUnit::shared(unit, shared),
-            Audience::Probes => SocketUnit::trial(unit, trial),
+            Audience::Users => SocketUnit::shared(unit, shared_port),
+            Audience::Probes => SocketUnit::trial(unit, trial_port),
         })
     }
 
@@ -68,7 +68,7 @@ impl UnitSupervisor {
     /// Points an adopted unit at its group's link again, after the group has gone back to one slot.
     pub(super) async fn relink_to_group(&mut self) -> Result<(), String> {
         let text = std::fs::read_to_string(drop_in::path(&self.unit)).unwrap_or_default();
-        if self.launcher.config.second.is_none()
+        if self.launcher.config.second_slot.is_none()
             && text.contains(&slot_link(&self.launcher.instance()))
         {
             self.configure_release(self.next_release()?).await?;
@@ -78,7 +78,7 @@ impl UnitSupervisor {
 
     /// Makes the slot ready for a start.
     pub(super) async fn occupy_slot(&mut self) -> Result<(), SystemdError> {
-        if self.launcher.config.second.is_none() || self.audience() == Audience::Probes {
+        if self.launcher.config.second_slot.is_none() || self.audience() == Audience::Probes {
             return Ok(());
         }
         self.systemd.set_enabled(&self.unit.name, true).await?;
@@ -87,8 +87,8 @@ impl UnitSupervisor {
         {
             // An instance that started before `socket = true` was set has opened the port itself,
             // and cannot hand it over.
-            let other = self.launcher.config.slot_unit(self.launcher.slot.other());
-            self.systemd.stop(&other.name).await?;
+            let other_unit = self.launcher.config.slot_unit(self.launcher.slot.other());
+            self.systemd.stop(&other_unit.name).await?;
         }
         Ok(())
     }
@@ -97,11 +97,11 @@ impl UnitSupervisor {
     /// needs the port.
     pub(super) async fn empty_slot(&mut self) {
         let group = self.launcher.group.clone();
-        let mut attempts = Retry::new(&group, "stopping an instance");
+        let mut retry = Retry::new(&group, "stopping an instance");
         while let Err(error) = self.try_empty_slot().await {
-            attempts.wait_after_failure(&error).await;
+            retry.wait_after_failure(&error).await;
         }
-        attempts.log_success();
+        retry.log_success();
         self.last_state = Some(UnitState::Inactive);
     }
 

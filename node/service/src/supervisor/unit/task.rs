@@ -24,11 +24,11 @@ const TASK_VARIABLES_FILE: &str = "task-variables";
 impl UnitSupervisor {
     /// Runs a task, and returns its outcome.
     pub(crate) async fn run_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
-        let held = self
+        let held_units = self
             .job_marker_dir(task)
             .map(|marker| leftovers::held_units(&marker))
             .unwrap_or_default();
-        let name = free_unit_name(&self.launcher.group, &task.trigger, &held);
+        let name = free_unit_name(&self.launcher.group, &task.trigger, &held_units);
         if let Err(reason) = self.prepare_task(task, &name).await {
             return TaskOutcome::Failed { reason };
         }
@@ -93,47 +93,48 @@ impl UnitSupervisor {
 
     /// Writes the unit of a task.
     async fn prepare_task(&mut self, task: &TaskLaunch, name: &str) -> Result<(), String> {
-        let TaskLaunch { trigger: occasion, launch, command, timeout } = task;
+        let TaskLaunch { trigger, launch, command, timeout } = task;
         let run = ProcessSpec { command: command.clone(), ..launch.spec.run.clone() };
-        let variables = match occasion {
+        let variables = match trigger {
             TaskTrigger::Task(..) => TASK_VARIABLES_FILE.to_owned(),
             TaskTrigger::Job(id) => format!("job-{}-variables", id.job),
         };
         // This may wait for the directory's lock, which must not delay the node's reports.
-        let (launcher, admitted) = (self.launcher.clone(), launch.clone());
-        blocking(move || launcher.validate_and_claim(&admitted)).await?;
+        let (launcher, launch_copy) = (self.launcher.clone(), launch.clone());
+        blocking(move || launcher.validate_and_claim(&launch_copy)).await?;
         self.prepare_files(launch).await?;
         let (settings, command) = if let Some(service) = &launch.container {
-            let waiting = self.launcher.provision_volumes(launch, VolumeUser::Auxiliary).await?;
+            let unmigrated_paths =
+                self.launcher.provision_volumes(launch, VolumeUser::Auxiliary).await?;
             // Some data is not in its volume yet. A task such as a migration would modify a copy
             // that nobody uses, so it fails. A job runs without those volumes, as it did before
             // `persist` was set.
-            if !waiting.is_empty() && matches!(occasion, TaskTrigger::Task(..)) {
-                return Err(self.launcher.task_blocked_message(&waiting));
+            if !unmigrated_paths.is_empty() && matches!(trigger, TaskTrigger::Task(..)) {
+                return Err(self.launcher.task_blocked_message(&unmigrated_paths));
             }
             self.task_in_container(
                 (name, &variables),
                 launch,
-                &service.without_volumes(&waiting),
+                &service.without_volumes(&unmigrated_paths),
                 &run,
             )?
         } else {
             unit_file::check_privileges(&self.unit, &run)?;
             let command = unit_file::command(&launch.tree, &self.unit.directory, &run.command);
-            let command = match occasion {
+            let command = match trigger {
                 TaskTrigger::Task(..) => stderr::wrap_command(command),
                 TaskTrigger::Job(_) => ignore_failure(&command),
             };
             (self.service_settings_lines(name, Some(launch), &variables).await?, command)
         };
-        let title = format!("{occasion} of {} {}", self.launcher.group, launch.version);
-        let cleared = match occasion {
+        let title = format!("{trigger} of {} {}", self.launcher.group, launch.version);
+        let clear_result = match trigger {
             TaskTrigger::Task(..) => self.systemd.clear_runs(is_task).await,
             TaskTrigger::Job(_) => self.systemd.clear(name).await,
         };
-        cleared.map_err(|it| it.to_string())?;
-        let written = write(name, &render((occasion, &title), &settings, &command, *timeout));
-        let has_changed = written.map_err(|error| format!("{name}: {error}"))?;
+        clear_result.map_err(|it| it.to_string())?;
+        let write_result = write(name, &render((trigger, &title), &settings, &command, *timeout));
+        let has_changed = write_result.map_err(|error| format!("{name}: {error}"))?;
         // A reload keeps systemd busy for a while, and some jobs run each minute.
         if has_changed || self.systemd.needs_reload(name).await.unwrap_or(true) {
             self.systemd.reload().await.map_err(|it| it.to_string())?;
@@ -191,35 +192,37 @@ impl UnitSupervisor {
         self.write_env_copy_unit().await?;
         // Using another unit name gives the variables that `env_command` prints a separate file.
         let unit = self.unit.with_name(name);
-        let deletion = environment::cleanup_line(&unit);
+        let cleanup_line = environment::cleanup_line(&unit);
         let service = &self.unit.name;
-        let written = match self.has_drop_in() {
+        let generated_file = match self.has_drop_in() {
             true => drop_in::path(&self.unit),
             false => unit_file::path(&self.unit),
         };
-        let inherited = self.systemd.inheritable_settings(service, &written).await;
-        let inherited = inherited.map_err(|error| format!("{service}: {error}"))?;
+        let inherited_lines = self.systemd.inheritable_settings(service, &generated_file).await;
+        let inherited_lines = inherited_lines.map_err(|error| format!("{service}: {error}"))?;
         if self.has_drop_in() {
-            let inherited = inherited.ok_or_else(|| format!("systemd cannot load {service}"))?;
+            let inherited_lines =
+                inherited_lines.ok_or_else(|| format!("systemd cannot load {service}"))?;
             let unit = self.with_group_variables(&unit, launch, variables)?;
             let tree = launch.map(|launch| self.launcher.mountable_tree(launch)).transpose()?;
-            let (directory, ours) = (
+            let (directory, baton_lines) = (
                 unit.directory.display(),
                 drop_in::settings(&unit, tree.as_deref(), ExportHandling::Stripped),
             );
-            let writable = launch.map(|it| self.launcher.writable_mounts(it)).unwrap_or_default();
+            let writable_mounts =
+                launch.map(|it| self.launcher.writable_mounts(it)).unwrap_or_default();
             return Ok(format!(
-                "WorkingDirectory={directory}\n{inherited}{ours}{writable}{deletion}"
+                "WorkingDirectory={directory}\n{inherited_lines}{baton_lines}{writable_mounts}{cleanup_line}"
             ));
         }
         let launch = launch.ok_or("no release is installed on this server yet")?;
         let variables = self.dir.join(variables);
         self.write_variables(launch, &launch.spec.run, &variables)?;
-        let program = unit_file::UnitSpec {
+        let unit_spec = unit_file::UnitSpec {
             title: String::new(),
             tree: &self.launcher.mountable_tree(launch)?,
-            writable: self.launcher.writable_mounts(launch),
-            inherited: self.launcher.inherited_lines(&unit)?,
+            writable_mounts: self.launcher.writable_mounts(launch),
+            inherited_lines: self.launcher.inherited_lines(&unit)?,
             former_directory: self.launcher.config.former_directory.as_deref(),
             run: &launch.spec.run,
             user: &self.launcher.user().unwrap_or_default(),
@@ -227,8 +230,8 @@ impl UnitSupervisor {
             data_dir: &self.data_dir,
             variables: &variables,
         };
-        let (ours, inherited) =
-            (unit_file::settings(&unit, &program), inherited.unwrap_or_default());
-        Ok(format!("{ours}{inherited}{deletion}"))
+        let (baton_lines, inherited_lines) =
+            (unit_file::settings(&unit, &unit_spec), inherited_lines.unwrap_or_default());
+        Ok(format!("{baton_lines}{inherited_lines}{cleanup_line}"))
     }
 }

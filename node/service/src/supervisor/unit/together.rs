@@ -18,18 +18,20 @@ impl UnitSupervisor {
         &self,
         service: &UnitConfig,
         link: Option<&Path>,
-        writable: &str,
+        writable_mounts: &str,
     ) -> Result<bool, String> {
         let (config, group) = (&self.launcher.config, &self.launcher.group);
-        let current = self.launcher.store.current_link(group.as_str());
-        let removed = drop_in::remove_others(&current, &config.unit_names());
-        let removed = removed.map_err(error_at(Path::new(UNIT_DIR)))?;
-        for unit in &removed {
+        let current_link = self.launcher.store.current_link(group.as_str());
+        let result = drop_in::remove_others(&current_link, &config.unit_names());
+        let removed_units = result.map_err(error_at(Path::new(UNIT_DIR)))?;
+        for unit in &removed_units {
             tracing::warn!(%group, unit, "the unit has left the group, and keeps its release until you restart it");
         }
-        let mut has_changed = !removed.is_empty();
+        let mut has_changed = !removed_units.is_empty();
         for unit in config.together.iter().map(|name| service.with_name(name)) {
-            let text = link.map(|link| drop_in::render(&unit, Some(link), self.exports) + writable);
+            let text = link.map(|link| {
+                drop_in::render(&unit, Some(link), self.export_handling) + writable_mounts
+            });
             has_changed |= drop_in::write_or_remove(&unit, text.as_deref())
                 .map_err(error_at(&drop_in::path(&unit)))?;
         }
@@ -39,8 +41,8 @@ impl UnitSupervisor {
     /// Queues a restart of the `together` units. systemd respects their `After=` ordering.
     pub(super) async fn restart_together(&mut self) -> Result<(), String> {
         for name in &self.launcher.config.together {
-            let queued = self.systemd.restart(name).await;
-            queued
+            let result = self.systemd.restart(name).await;
+            result
                 .map_err(|error| format!("{name}, which `together` in node.toml names: {error}"))?;
         }
         Ok(())

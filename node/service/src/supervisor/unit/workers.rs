@@ -1,5 +1,6 @@
 //! Runs workers as systemd units. Workers belong to the group, not to a slot, and run the release
-//! of the instance that is in use.
+//! of the instance that is in use. A `once` worker runs only on the server that holds the group's
+//! singleton lease.
 //!
 //! So a release takes no job before it is ready, and in a blue-green deployment, green takes none
 //! before the switch. A file records the release for which the restarts were queued. If the daemon
@@ -36,7 +37,7 @@ pub(super) struct WorkerTracker {
     /// Whether the workers must restart even if they already run the right release.
     needs_restart: bool,
     /// Whether no worker of another release is left.
-    are_others_gone: bool,
+    are_old_workers_gone: bool,
     /// Last observed invocation id of each unit. A quick restart is visible only as a new id.
     invocations: BTreeMap<String, String>,
     /// Singleton lease under which the `once` workers were started.
@@ -59,50 +60,50 @@ impl UnitSupervisor {
     ) -> Result<WorkerState, String> {
         let (units, group) = (self.worker_units(launch), self.launcher.group.as_str());
         // The `together` units must keep running too, so watch them like workers.
-        let mut watched =
+        let mut watched_units =
             Vec::from_iter(units.iter().cloned().chain(self.launcher.config.together_units()));
         if !is_in_use {
             self.workers.invocations.clear();
-            return Ok(if watched.is_empty() {
+            return Ok(if watched_units.is_empty() {
                 WorkerState::Running
             } else {
                 WorkerState::Replacing
             });
         }
         let record = self.dir.with_file_name(group).join(WORKERS_RECORD);
-        let recorded = std::fs::read_to_string(&record).unwrap_or_default();
-        let (is_recorded, once) =
-            (recorded == self.workers_record(launch), self.once_units(launch));
+        let record_text = std::fs::read_to_string(&record).unwrap_or_default();
+        let (is_recorded, once_units) =
+            (record_text == self.workers_record(launch), self.once_units(launch));
         // Adoption restarts nothing, and the slot gets its link only with the first deployment.
-        let is_deployed = || self.launcher.store.current_link(&self.launcher.link()).exists();
+        let is_deployed = || self.launcher.store.current_link(&self.launcher.link_name()).exists();
         if self.workers.needs_restart || (!is_recorded && is_deployed()) {
             self.replace_workers(launch, &units, &record).await?;
             if !units.is_empty() {
                 return Ok(WorkerState::Replacing);
             }
-        } else if recorded == HALTED {
-            self.restart_workers(&units, &once).await.map_err(|error| error.to_string())?;
+        } else if record_text == HALTED {
+            self.restart_workers(&units, &once_units).await.map_err(|error| error.to_string())?;
             self.workers = WorkerTracker::default();
             std::fs::remove_file(&record).map_err(error_at(&record))?;
         }
         let state = async {
-            self.workers.are_others_gone =
-                self.workers.are_others_gone || self.remove_obsolete_workers(&watched).await?;
+            self.workers.are_old_workers_gone = self.workers.are_old_workers_gone
+                || self.remove_obsolete_workers(&watched_units).await?;
             if lease.is_none() {
-                watched.retain(|unit| !once.contains(unit));
-            } else if self.workers.once_lease != lease && !once.is_empty() {
-                self.start_once_workers(&once, lease).await?;
+                watched_units.retain(|unit| !once_units.contains(unit));
+            } else if self.workers.once_lease != lease && !once_units.is_empty() {
+                self.start_once_workers(&once_units, lease).await?;
                 return Ok(WorkerState::Replacing);
             }
-            self.worker_state(&watched).await
+            self.worker_state(&watched_units).await
         };
         state.await.map_err(|error: SystemdError| error.to_string())
     }
 
     fn once_units(&self, launch: &Launch) -> Vec<UnitConfig> {
-        let named = self.worker_units(launch).into_iter().zip(launch.spec.workers.keys());
-        named
-            .filter(|(_, name)| !self.has_drop_in() && launch.spec.once.contains(name))
+        let named_units = self.worker_units(launch).into_iter().zip(launch.spec.workers.keys());
+        named_units
+            .filter(|(_, name)| !self.has_drop_in() && launch.spec.once_workers.contains(name))
             .map(|(unit, _)| unit)
             .collect()
     }
@@ -115,7 +116,7 @@ impl UnitSupervisor {
         lease: Option<SingletonLease>,
     ) -> Result<(), SystemdError> {
         for unit in units {
-            if !self.workers.are_others_gone || self.systemd.has_job(&unit.name).await? {
+            if !self.workers.are_old_workers_gone || self.systemd.has_job(&unit.name).await? {
                 return Ok(());
             }
         }
@@ -177,7 +178,8 @@ impl UnitSupervisor {
             self.launcher.link_mountable(&name, launch.release)?;
         }
         let link = store.current_link(&name);
-        let stays_adopted = !AdoptionRecord::load(&self.dir).is_some_and(|own| own.is_unadopting);
+        let stays_adopted =
+            !AdoptionRecord::load(&self.dir).is_some_and(|adoption| adoption.is_unadopting);
         for unit in units {
             let unit = &self.with_group_variables(unit, Some(launch), "worker-variables")?;
             let text = stays_adopted.then(|| {
@@ -193,8 +195,10 @@ impl UnitSupervisor {
     async fn write_workers(&mut self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
         // Stop only the removed workers here. The others stop during their restart, once systemd
         // has their new unit files, because an older baton wrote no lines that let a job finish.
-        for old in self.installed_worker_units().iter().filter(|unit| !units.contains(unit)) {
-            self.systemd.request_stop(&old.name).await.map_err(|it| it.to_string())?;
+        for obsolete_unit in
+            self.installed_worker_units().iter().filter(|unit| !units.contains(unit))
+        {
+            self.systemd.request_stop(&obsolete_unit.name).await.map_err(|it| it.to_string())?;
         }
         for (unit, (name, run)) in units.iter().zip(&launch.spec.workers) {
             let container = launch.container.as_ref().map(|it| it.auxiliary(unit.container_name()));
@@ -202,23 +206,25 @@ impl UnitSupervisor {
                 unit,
                 run,
                 container: container.as_ref(),
-                variables: &format!("variables-{name}"),
+                variables_file_name: &format!("variables-{name}"),
             };
             self.stop_if_container_changes(unit, process.container).await?;
             let mut text = self.unit_text(launch, &process)?;
-            text.extend(launch.spec.once.contains(name).then(|| once_lines(&self.launcher.group)));
+            text.extend(
+                launch.spec.once_workers.contains(name).then(|| once_lines(&self.launcher.group)),
+            );
             let text = self.with_old_stop_lines(unit, text).await?;
             unit_file::install(unit, &text).map_err(error_at(&unit_file::path(unit)))?;
         }
         Ok(())
     }
 
-    /// Queues a restart of the workers, but only a stop for the `once` workers. Does not wait,
-    /// because a worker may take minutes to finish its job.
+    /// Queues a restart of the workers, but only a stop for the `once_units` workers. Does not
+    /// wait, because a worker may take minutes to finish its job.
     async fn restart_workers(
         &mut self,
         units: &[UnitConfig],
-        once: &[UnitConfig],
+        once_units: &[UnitConfig],
     ) -> Result<(), SystemdError> {
         // Stop crashing workers first. Otherwise systemd could start one from its new unit file,
         // and the restart would interrupt its first job.
@@ -233,7 +239,7 @@ impl UnitSupervisor {
             self.systemd.reload().await?;
         }
         for unit in units {
-            match once.contains(unit) {
+            match once_units.contains(unit) {
                 true => self.systemd.request_stop(&unit.name).await?,
                 false => self.systemd.restart(&unit.name).await?,
             }
@@ -247,29 +253,32 @@ impl UnitSupervisor {
         &mut self,
         units: &[UnitConfig],
     ) -> Result<bool, SystemdError> {
-        for old in self.installed_worker_units().iter().filter(|unit| !units.contains(unit)) {
-            if self.systemd.has_job(&old.name).await? {
+        for obsolete_unit in
+            self.installed_worker_units().iter().filter(|unit| !units.contains(unit))
+        {
+            if self.systemd.has_job(&obsolete_unit.name).await? {
                 return Ok(false);
             }
-            self.systemd.stop(&old.name).await?; // a boot starts it again
-            environment::remove_kept_output(&old.name);
-            unit_file::remove(old)
-                .map_err(|error| SystemdError::File(unit_file::path(old), error))?;
+            self.systemd.stop(&obsolete_unit.name).await?; // a boot starts it again
+            environment::remove_kept_output(&obsolete_unit.name);
+            unit_file::remove(obsolete_unit)
+                .map_err(|error| SystemdError::File(unit_file::path(obsolete_unit), error))?;
         }
         Ok(true)
     }
 
     pub(super) fn installed_worker_units(&self) -> Vec<UnitConfig> {
-        let main = &self.launcher.config.unit;
+        let main_unit = &self.launcher.config.unit;
         let files = std::fs::read_dir(UNIT_DIR).into_iter().flatten().flatten();
         let names = files.filter_map(|file| file.file_name().into_string().ok());
-        let names = names
-            .filter(|name| name.starts_with(&main.worker_prefix()) && name.ends_with(".service"));
-        names.map(|name| main.with_name(&name)).collect()
+        let names = names.filter(|name| {
+            name.starts_with(&main_unit.worker_prefix()) && name.ends_with(".service")
+        });
+        names.map(|name| main_unit.with_name(&name)).collect()
     }
 
     async fn worker_state(&mut self, units: &[UnitConfig]) -> Result<WorkerState, SystemdError> {
-        let mut state = if self.workers.are_others_gone {
+        let mut state = if self.workers.are_old_workers_gone {
             WorkerState::Running
         } else {
             WorkerState::Replacing
@@ -277,26 +286,27 @@ impl UnitSupervisor {
         for UnitConfig { name, .. } in units {
             let role = if self.launcher.config.together.contains(name) { "unit" } else { "worker" };
             // Check for a job first: once the job is gone, the state is up to date.
-            let ended = match (self.systemd.has_job(name).await?, self.systemd.state(name).await?) {
-                (true, _) | (_, UnitState::Starting) => {
-                    state = WorkerState::Replacing;
-                    None
-                }
-                (_, UnitState::Running { invocation, .. }) => self
-                    .workers
-                    .invocations
-                    .insert(name.clone(), invocation.clone())
-                    .filter(|last| *last != invocation),
-                (_, UnitState::Ended { invocation } | UnitState::Failed { invocation, .. }) => {
-                    Some(invocation)
-                }
-                (_, UnitState::Inactive) => {
-                    return Ok(WorkerState::Failed(format!(
-                        "the {role} {name} is stopped: systemctl start {name}"
-                    )));
-                }
-            };
-            if let Some(invocation) = ended {
+            let ended_invocation =
+                match (self.systemd.has_job(name).await?, self.systemd.state(name).await?) {
+                    (true, _) | (_, UnitState::Starting) => {
+                        state = WorkerState::Replacing;
+                        None
+                    }
+                    (_, UnitState::Running { invocation, .. }) => self
+                        .workers
+                        .invocations
+                        .insert(name.clone(), invocation.clone())
+                        .filter(|previous_invocation| *previous_invocation != invocation),
+                    (_, UnitState::Ended { invocation } | UnitState::Failed { invocation, .. }) => {
+                        Some(invocation)
+                    }
+                    (_, UnitState::Inactive) => {
+                        return Ok(WorkerState::Failed(format!(
+                            "the {role} {name} is stopped: systemctl start {name}"
+                        )));
+                    }
+                };
+            if let Some(invocation) = ended_invocation {
                 return Ok(WorkerState::Failed(
                     self.failure_report(name, &format!("the {role} {name} has ended"), &invocation)
                         .await,

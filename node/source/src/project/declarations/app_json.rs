@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::{
-    Declarations, command_args, entries, has_word, holds_secret, items, parse, quote_command, take,
-    text,
+    Declarations, command_args, entries, has_word, holds_secret, items, parse, quote_command,
+    scalar_text, take_at,
 };
 use crate::project::files::Project;
 
@@ -38,45 +38,51 @@ const PLACEHOLDERS: [&str; 7] =
 
 pub(super) fn read(project: &Project) -> Option<Declarations> {
     project.find(FILE).first()?;
-    let (mut declared, mut file) = match parse(project, FILE) {
+    let (mut declarations, mut file) = match parse(project, FILE) {
         Ok(file) => {
             (Declarations { runs_without_container: true, ..Declarations::new(FILE) }, file)
         }
-        Err(unread) => return Some(*unread),
+        Err(error_report) => return Some(*error_report),
     };
     IDENTIFYING_KEYS.iter().find_map(|key| file.get(key))?;
-    let mut key = |path| take(&mut file, path);
-    entries(key("/env")).into_iter().for_each(|(name, value)| declared.add_variable(name, &value));
-    for addon in items(key("/addons")) {
-        let plan = text(addon.get("plan").unwrap_or(&addon)).unwrap_or_default();
+    let mut take_key = |path| take_at(&mut file, path);
+    entries(take_key("/env"))
+        .into_iter()
+        .for_each(|(name, value)| declarations.add_variable(name, &value));
+    for addon in items(take_key("/addons")) {
+        let plan = scalar_text(addon.get("plan").unwrap_or(&addon)).unwrap_or_default();
         let name = plan.split(':').next().unwrap_or_default();
         let variable = [("postgresql", "DATABASE_URL"), ("redis", "REDIS_URL")]
             .into_iter()
             .find_map(|(word, variable)| has_word(name, &[word]).then_some(variable));
-        declared.env.extend(variable.map(|variable| (variable.to_owned(), None)));
+        declarations.env.extend(variable.map(|variable| (variable.to_owned(), None)));
         let remedy = variable
             .map(|variable_name| format!(". Provide that yourself, and set {variable_name}"));
-        declared.unused.push(format!("the add-on {name} of {FILE}{}", remedy.unwrap_or_default()));
+        declarations
+            .unused
+            .push(format!("the add-on {name} of {FILE}{}", remedy.unwrap_or_default()));
     }
-    let predeploy = command_args(&key("/scripts/dokku/predeploy"));
-    declared.tasks.extend(predeploy.map(|command| ("predeploy".to_owned(), command)));
+    let predeploy = command_args(&take_key("/scripts/dokku/predeploy"));
+    declarations.tasks.extend(predeploy.map(|command| ("predeploy".to_owned(), command)));
     // Heroku runs this script only after the first deployment, and it often seeds the database.
-    let first = key("/scripts/postdeploy");
-    declared.unused.extend(command_args(first.get("command").unwrap_or(&first)).map(|command| {
-        format!(
-            "the script postdeploy of {FILE}, {}. To run it once: baton run -- COMMAND",
-            quote_command(&command)
-        )
-    }));
-    let checks = items(key("/healthchecks/web"));
-    declared.probe = checks.iter().find_map(|check| text(check.get("path")?));
-    declared.report_unused_keys(&file, &IGNORED_KEYS, &format!("of {FILE}"));
-    Some(declared)
+    let postdeploy = take_key("/scripts/postdeploy");
+    declarations.unused.extend(command_args(postdeploy.get("command").unwrap_or(&postdeploy)).map(
+        |command| {
+            format!(
+                "the script postdeploy of {FILE}, {}. To run it once: baton run -- COMMAND",
+                quote_command(&command)
+            )
+        },
+    ));
+    let checks = items(take_key("/healthchecks/web"));
+    declarations.probe = checks.iter().find_map(|check| scalar_text(check.get("path")?));
+    declarations.report_unused_keys(&file, &IGNORED_KEYS, &format!("of {FILE}"));
+    Some(declarations)
 }
 
 impl Declarations {
     fn add_variable(&mut self, name: String, options: &Value) {
-        let value = text(options.get("value").unwrap_or(options));
+        let value = scalar_text(options.get("value").unwrap_or(options));
         let is_real = |value: &String| !value.is_empty() && !has_word(value, &PLACEHOLDERS);
         match value.filter(|value| is_real(value) && !holds_secret(&name, value)) {
             _ if options.get("generator").is_some() => _ = self.random_variables.insert(name),

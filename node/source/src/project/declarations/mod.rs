@@ -90,7 +90,7 @@ pub(super) struct DeclaredBuild {
 
 /// Reads all declarations of a project. Where two files disagree, the earlier one wins.
 pub(super) fn read_all(project: &Project) -> Vec<Declarations> {
-    let names = Declarations {
+    let other_declarations = Declarations {
         env: example_variable_names(project).into_iter().map(|it| (it, None)).collect_map(),
         unused: project
             .find(OTHER_PLATFORMS)
@@ -105,7 +105,7 @@ pub(super) fn read_all(project: &Project) -> Vec<Declarations> {
         compose::read(project),
         procfile(project),
         app_json::read(project),
-        Some(names),
+        Some(other_declarations),
     ]
     .into_iter()
     .flatten()
@@ -119,8 +119,8 @@ fn parse(project: &Project, file: &str) -> Result<Value, Box<Declarations>> {
         Some("toml") => toml::from_str(&text).map_err(|it| it.message().to_owned()),
         _ => {
             // Remove ERB tags, because Kamal's file is an ERB template.
-            let ruby = Regex::new(r"(?s)<%.*?%>").map_err(|it| it.to_string())?;
-            serde_saphyr::from_str(&ruby.replace_all(&text, "")).map_err(|it| it.to_string())
+            let erb_tag = Regex::new(r"(?s)<%.*?%>").map_err(|it| it.to_string())?;
+            serde_saphyr::from_str(&erb_tag.replace_all(&text, "")).map_err(|it| it.to_string())
         }
     });
     parsed.map_err(|reason| {
@@ -133,11 +133,11 @@ fn parse(project: &Project, file: &str) -> Result<Value, Box<Declarations>> {
 }
 
 /// Removes and returns the value at a JSON pointer such as `/deploy/release_command`.
-fn take(file: &mut Value, path: &str) -> Value {
+fn take_at(file: &mut Value, path: &str) -> Value {
     file.pointer_mut(path).map(Value::take).unwrap_or_default()
 }
 
-fn text(value: &Value) -> Option<String> {
+fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
@@ -148,36 +148,38 @@ fn text(value: &Value) -> Option<String> {
 /// Returns the items of a list, or a single value.
 fn items(value: Value) -> Vec<Value> {
     match value {
-        Value::Array(all) => all,
+        Value::Array(elements) => elements,
         Value::Null => Vec::new(),
-        one => vec![one],
+        single_value => vec![single_value],
     }
 }
 
 fn entries(value: Value) -> Vec<(String, Value)> {
     match value {
-        Value::Object(all) => all.into_iter().collect(),
+        Value::Object(object) => object.into_iter().collect(),
         _ => Vec::new(),
     }
 }
 
 /// Reads variables from a table, or from a list of `NAME=value` and `NAME`.
 fn variables(value: Value) -> BTreeMap<String, Option<String>> {
-    let pair = |assignment: String| {
+    let parse_assignment = |assignment: String| {
         assignment
             .split_once('=')
             .map_or((assignment.clone(), None), |(name, it)| (name.to_owned(), Some(it.to_owned())))
     };
     match value {
-        Value::Object(all) => all.into_iter().map(|(name, it)| (name, text(&it))).collect_map(),
-        other => items(other).iter().filter_map(text).map(pair).collect_map(),
+        Value::Object(object) => {
+            object.into_iter().map(|(name, it)| (name, scalar_text(&it))).collect_map()
+        }
+        other => items(other).iter().filter_map(scalar_text).map(parse_assignment).collect_map(),
     }
 }
 
 /// Splits a command into arguments. Wraps it in `sh -c` if it needs a shell.
 pub(super) fn command_args(value: &Value) -> Option<Vec<String>> {
     let args = match value {
-        Value::Array(all) => all.iter().filter_map(text).collect(),
+        Value::Array(elements) => elements.iter().filter_map(scalar_text).collect(),
         Value::String(line) => {
             let is_simple = |args: &Vec<String>| {
                 args.first().is_none_or(|it| !it.contains('='))
@@ -215,12 +217,12 @@ pub(super) fn parse_health_check(check: &str) -> Option<(Option<u16>, String)> {
     let address =
         Regex::new(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\])(?::(\d*))?(/[\w./?=&-]*)?")
             .ok()?;
-    let found = address.captures(check).filter(|captures| {
+    let url_parts = address.captures(check).filter(|captures| {
         check.contains("http") || captures.get(2).is_some() || has_word(check, &["curl", "wget"])
     })?;
     Some((
-        found.get(1).and_then(|it| it.as_str().parse().ok()),
-        found.get(2).map_or("/", |it| it.as_str()).to_owned(),
+        url_parts.get(1).and_then(|it| it.as_str().parse().ok()),
+        url_parts.get(2).map_or("/", |it| it.as_str()).to_owned(),
     ))
 }
 
@@ -242,13 +244,13 @@ impl Declarations {
         Self { file: file.to_owned(), ..Self::default() }
     }
 
-    /// Reports the keys that remain in `table` as unused, except for the `foreign` ones, which
-    /// matter only to the other tool.
-    fn report_unused_keys(&mut self, table: &Value, foreign: &[&str], location: &str) {
+    /// Reports the keys that remain in `table` as unused, except for the ignored ones, which matter
+    /// only to the other tool.
+    fn report_unused_keys(&mut self, table: &Value, ignored_keys: &[&str], location: &str) {
         fn has_content(value: &Value) -> bool {
             match value {
-                Value::Array(all) => all.iter().any(has_content),
-                Value::Object(all) => all.values().any(has_content),
+                Value::Array(elements) => elements.iter().any(has_content),
+                Value::Object(object) => object.values().any(has_content),
                 other => !other.is_null(),
             }
         }
@@ -257,13 +259,14 @@ impl Declarations {
             .as_object()
             .into_iter()
             .flatten()
-            .filter(|(key, _)| !foreign.contains(&key.as_str()))
+            .filter(|(key, _)| !ignored_keys.contains(&key.as_str()))
         {
-            let inner = value.as_object().into_iter().flatten().filter(|(_, it)| has_content(it));
-            keys.extend(inner.map(|(name, _)| format!("{key}.{name}")));
+            let nested_entries =
+                value.as_object().into_iter().flatten().filter(|(_, it)| has_content(it));
+            keys.extend(nested_entries.map(|(name, _)| format!("{key}.{name}")));
             keys.extend((!value.is_object() && has_content(value)).then(|| key.clone()));
         }
-        keys.retain(|it| !foreign.contains(&it.as_str()));
+        keys.retain(|it| !ignored_keys.contains(&it.as_str()));
         self.unused.extend((!keys.is_empty()).then(|| format!("{} {location}", keys.join(", "))));
     }
 
@@ -288,19 +291,19 @@ impl Declarations {
 
 /// A Procfile is not YAML: everything after the first colon is the command.
 fn procfile(project: &Project) -> Option<Declarations> {
-    let mut declared = Declarations::new(project.find("Procfile").first()?);
-    declared.runs_without_container = true;
-    match project.read(&declared.file) {
-        Err(reason) => declared.unused.push(reason),
+    let mut declarations = Declarations::new(project.find("Procfile").first()?);
+    declarations.runs_without_container = true;
+    match project.read(&declarations.file) {
+        Err(reason) => declarations.unused.push(reason),
         Ok(text) => {
             for (name, line) in text.lines().filter_map(|it| it.split_once(':')) {
                 command_args(&line.into())
                     .into_iter()
-                    .for_each(|it| declared.add_process(name.trim(), it));
+                    .for_each(|it| declarations.add_process(name.trim(), it));
             }
         }
     }
-    Some(declared)
+    Some(declarations)
 }
 
 /// Returns the variable names in files such as `.env.example`. Skips the values, which are made up

@@ -44,7 +44,8 @@ fn the_dockerfile_for_production_is_chosen_with_its_context_and_its_stage() {
     for (files, expected) in cases {
         let (proposal, _) = propose_for(&[files, &[NODE, ("server.js", "app.listen()")]].concat());
         assert_has(&proposal.to_toml(), &[expected]);
-        let reported = proposal.unused.concat() + proposal.dockerfile().unwrap_or_default();
+        let reported =
+            proposal.unused_declarations.concat() + proposal.dockerfile().unwrap_or_default();
         assert!(
             files.iter().all(|(path, _)| reported.contains(path) || !path.contains("Dockerfile")),
             "{reported}"
@@ -70,7 +71,7 @@ fn compose_provides_port_probe_volumes_workers_and_migration() {
     );
     assert_has(&setup(&proposal).commands.concat(), &["--kind docker", "--persist /data "]);
     assert_has(
-        &proposal.unused.concat(),
+        &proposal.unused_declarations.concat(),
         &["service db (postgres:17)", "cap_add", "/etc/a.conf", "EXPOSE 3000"],
     );
     assert_eq!(Vec::from_iter(&proposal.variables), ["KEY", "TOKEN"]);
@@ -95,7 +96,7 @@ fn compose_for_development_gives_no_command_and_no_volume() {
             && spec.run.command.is_empty()
             && !setup(&proposal).commands.concat().contains("--persist")
     );
-    assert_has(&proposal.unused.concat(), &["npm run dev", "/cache", "nodemon jobs"]);
+    assert_has(&proposal.unused_declarations.concat(), &["npm run dev", "/cache", "nodemon jobs"]);
 }
 
 #[test]
@@ -114,7 +115,7 @@ fn fly_and_kamal_provide_port_probe_volumes_and_commands() {
         );
         assert_eq!(proposal.to_toml().contains("bin/migrate"), file.0 == "fly.toml");
         assert_has(&setup(&proposal).commands.concat(), &["--persist /data "]);
-        assert_has(&proposal.unused.concat(), &[named]);
+        assert_has(&proposal.unused_declarations.concat(), &[named]);
     }
 }
 
@@ -137,7 +138,10 @@ fn plain_process_uses_the_procfile_and_reports_container_settings() {
         Vec::from_iter(commands.map(|it| it.join(" "))),
         ["venv/bin/celery -A mysite worker -B", "venv/bin/python manage.py migrate"]
     );
-    assert_has(&proposal.unused.concat(), &["redis-server", "/app/seed", "Dockerfile"]);
+    assert_has(
+        &proposal.unused_declarations.concat(),
+        &["redis-server", "/app/seed", "Dockerfile"],
+    );
 }
 
 #[test]
@@ -148,7 +152,7 @@ fn invalid_declaration_files_are_reported() {
         ("fly.toml", "="),
     ]);
     assert_has(
-        &proposal.unused.concat(),
+        &proposal.unused_declarations.concat(),
         &["compose.yml, which cannot be read", "fly.toml, which cannot be read"],
     );
 }
@@ -164,7 +168,8 @@ fn unusable_commands_and_missing_build_steps_are_reported() {
     ]);
     assert!(file.spec.unwrap().run.command.is_empty());
     assert_has(
-        &[proposal.to_toml(), proposal.unused.concat(), proposal.unknown().concat()].concat(),
+        &[proposal.to_toml(), proposal.unused_declarations.concat(), proposal.unknown().concat()]
+            .concat(),
         &["target = \"release\"", "wait-for", "ui/package.json"],
     );
 }
@@ -186,7 +191,7 @@ fn one_off_services_and_debug_ports_are_not_used() {
     assert!(
         spec.container.unwrap().bypass_entrypoint && proposal.to_toml().contains("port = 3000")
     );
-    assert_has(&proposal.unused.concat(), &["seed.js", "`once`", "port 9229"]);
+    assert_has(&proposal.unused_declarations.concat(), &["seed.js", "`once`", "port 9229"]);
 }
 
 #[test]
@@ -232,7 +237,7 @@ fn procfile_web_line_is_used_unless_it_needs_another_platform() {
         let run = file.spec.unwrap().run;
         assert!(run.command.join(" ").ends_with(expected), "{}", proposal.to_toml());
         assert_eq!(
-            proposal.unused.concat().contains("of Procfile"),
+            proposal.unused_declarations.concat().contains("of Procfile"),
             expected.contains("--workers 3"),
             "{line}"
         );
@@ -254,8 +259,8 @@ fn app_json_provides_settings_and_secrets_and_the_rest_is_reported() {
     assert_eq!(file.spec.unwrap().run.env["GREETING"], "$${hi}");
     assert_eq!(Vec::from_iter(&proposal.variables), ["API_TOKEN", "DATABASE_URL", "HOST"]);
     assert_has(&setup(&proposal).commands.concat(), &["| baton env set SECRET_KEY"]);
-    assert_has(&proposal.unused.concat(), &["heroku-postgresql", "./seed", "cron"]);
-    assert!(propose_for(&[NODE, ("app.json", r#"{"expo": {}}"#)]).0.unused.is_empty());
+    assert_has(&proposal.unused_declarations.concat(), &["heroku-postgresql", "./seed", "cron"]);
+    assert!(propose_for(&[NODE, ("app.json", r#"{"expo": {}}"#)]).0.unused_declarations.is_empty());
 }
 
 #[test]
@@ -272,7 +277,7 @@ fn compose_commands_keep_their_volumes_variables_and_port() {
     assert_eq!((spec.run.env["PORT"].as_str(), worker.env["ROLE"].as_str()), ("3000", "jobs"));
     assert_eq!(Vec::from_iter(&proposal.variables), ["MAIL_PASSWORD", "QUEUE", "ROLE"]);
     assert_has(
-        &(setup(&proposal).commands.concat() + &proposal.unused.concat()),
+        &(setup(&proposal).commands.concat() + &proposal.unused_declarations.concat()),
         &["--persist /spool ", "mem_limit"],
     );
 }

@@ -72,7 +72,7 @@ fn workspace_lists_its_members_and_builds_each_from_the_root() {
     let (api, site) = (definition_for("apps/api"), definition_for("apps/site").build.unwrap());
     assert_eq!(api.spec.unwrap().run.command, ["env", "-C", "apps/api", "node", "server.js"]);
     assert_eq!(Vec::from_iter(api.runtime.tools.values()), ["22"]);
-    assert_eq!((site.root, site.output().unwrap().as_str()), (2, "apps/site/dist"));
+    assert_eq!((site.levels_to_root, site.output().unwrap().as_str()), (2, "apps/site/dist"));
     assert!(
         format!("{site:?}").contains("cd apps/site && (cd ../.. && npm ci) && npm run build"),
         "{site:?}"
@@ -195,7 +195,7 @@ fn version_files_are_read_in_any_encoding_and_notation() {
             "{name}: {}",
             proposal.to_toml()
         );
-        let named = proposal.unused.concat();
+        let named = proposal.unused_declarations.concat();
         assert!(named.starts_with(unused) && named.is_empty() == unused.is_empty(), "{named}");
     }
 }

@@ -34,9 +34,9 @@ fn messages_with_a_forged_sender_or_wrong_recipient_are_dropped() {
         (node_of(follower), high_term_heartbeat(follower, other), DropReason::WrongRecipient),
     ];
     for (from, message, reason) in cases {
-        let before = world.voter(leader).dropped().get(&reason).copied().unwrap_or(0);
+        let before = world.voter(leader).drop_counts().get(&reason).copied().unwrap_or(0);
         world.input(leader, Input::Message { from, message });
-        assert_eq!(world.voter(leader).dropped()[&reason], before + 1, "{reason:?}");
+        assert_eq!(world.voter(leader).drop_counts()[&reason], before + 1, "{reason:?}");
         assert_eq!(world.voter(leader).role(), role);
     }
     assert_eq!(world.unknown_voters, [VoterId(77)]);
@@ -73,7 +73,7 @@ fn oversized_and_inconsistent_messages_are_dropped() {
         body: entry::EntryBody::Command(vec![1; size]),
     };
     let append = |entries| MessageBody::Append {
-        previous: LogPosition { index: 5, term: 1 },
+        previous_entry: LogPosition { index: 5, term: 1 },
         commit: 0,
         entries,
     };
@@ -88,7 +88,7 @@ fn oversized_and_inconsistent_messages_are_dropped() {
         let (session, number) = (u64::MAX, 1);
         let message = VoterMessage { from: leader, to: follower, session, number, term: 1, body };
         world.input(follower, Input::Message { from: node_of(leader), message });
-        assert!(world.voter(follower).dropped().contains_key(&reason), "{reason:?}");
+        assert!(world.voter(follower).drop_counts().contains_key(&reason), "{reason:?}");
     }
     assert!(!world.voter(follower).has_failed());
 }
@@ -98,9 +98,9 @@ fn a_message_of_an_older_session_is_dropped() {
     let (mut world, leader, follower) = settled_world(3);
     let mut old = high_term_heartbeat(leader, follower);
     (old.session, old.term) = (0, 1);
-    let before = world.voter(follower).dropped().get(&DropReason::Stale).copied().unwrap_or(0);
+    let before = world.voter(follower).drop_counts().get(&DropReason::Stale).copied().unwrap_or(0);
     world.input(follower, Input::Message { from: node_of(leader), message: old });
-    assert_eq!(world.voter(follower).dropped()[&DropReason::Stale], before + 1);
+    assert_eq!(world.voter(follower).drop_counts()[&DropReason::Stale], before + 1);
 }
 
 #[test]
@@ -120,8 +120,8 @@ fn corrupt_snapshot_is_not_installed() {
     }
     world.run(2_000);
     assert_eq!(world.installs, before);
-    assert_eq!(world.voter(new).applied(), LogIndex(0));
-    assert!(world.voter(new).dropped()[&DropReason::Unrequested] > 0);
+    assert_eq!(world.voter(new).applied_index(), LogIndex(0));
+    assert!(world.voter(new).drop_counts()[&DropReason::Unrequested] > 0);
 }
 
 #[test]

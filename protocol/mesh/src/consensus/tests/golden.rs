@@ -43,11 +43,17 @@ fn voter_messages_and_disk_records_match_the_golden_file() {
     let (last, commit) = (at(300), at(299));
     let (trial, transfer, granted) = (true, false, true);
     let bodies = [
-        ("append", MessageBody::Append { previous: at(299), commit: 298, entries: entries() }),
+        (
+            "append",
+            MessageBody::Append { previous_entry: at(299), commit: 298, entries: entries() },
+        ),
         ("appended", MessageBody::Appended { index: 300, commit: 299 }),
         ("append-rejected", MessageBody::AppendRejected { index: 300, hint: at(7), commit: 299 }),
-        ("request-vote", MessageBody::RequestVote { trial, transfer, last, commit }),
-        ("vote", MessageBody::Vote { trial, granted, commit }),
+        (
+            "request-vote",
+            MessageBody::RequestVote { pre_vote: trial, transfer, last_entry: last, commit },
+        ),
+        ("vote", MessageBody::Vote { pre_vote: trial, granted, commit }),
         ("heartbeat", MessageBody::Heartbeat { commit: 299 }),
         ("heartbeat-reply", MessageBody::HeartbeatReply { commit: 299 }),
         ("snapshot", MessageBody::Snapshot(meta())),

@@ -144,7 +144,11 @@ fn heal_and_verify(world: &mut World) {
     world.commit(2);
     world.settle();
     let last = *world.history.keys().last().unwrap();
-    assert_eq!(world.voter(world.leader().unwrap()).applied().0, last, "a committed entry is lost");
+    assert_eq!(
+        world.voter(world.leader().unwrap()).applied_index().0,
+        last,
+        "a committed entry is lost"
+    );
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn a_mesh_grows_from_one_to_three_to_five() {
     assert_eq!(member_ids(&world.members()), (vec![1, 2, 3, 4, 5], vec![], vec![]));
     world.commit(5);
     world.settle();
-    let applied: Vec<_> = world.ids().iter().map(|id| world.voter(*id).applied()).collect();
+    let applied: Vec<_> = world.ids().iter().map(|id| world.voter(*id).applied_index()).collect();
     assert!(applied.iter().all(|index| *index == applied[0]), "{applied:?}");
 }
 
@@ -97,7 +97,7 @@ fn a_lost_voter_is_replaced_in_one_joint_step() {
     let new = world.add_learner();
     world.commit(2);
     world.settle();
-    let last = world.voter(leader).applied();
+    let last = world.voter(leader).applied_index();
     world.run_until("the successor caught up", |world| {
         world.voter(leader).progress()[&new].matched >= last
     });
@@ -253,10 +253,10 @@ fn snapshot_is_offered_again_after_a_failed_fetch() {
     world.faults.fetch_loss = 100;
     let new = world.add_learner();
     world.run(5_000);
-    assert_eq!(world.voter(new).applied(), LogIndex(0));
+    assert_eq!(world.voter(new).applied_index(), LogIndex(0));
     world.faults.fetch_loss = 0;
     world.run(2_000);
-    assert!(world.voter(new).applied() > LogIndex(40));
+    assert!(world.voter(new).applied_index() > LogIndex(40));
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn snapshot_fetch_restarts_quickly_after_a_broken_stream() {
     world.crash(new);
     world.restart(new);
     world.run(2_000);
-    assert!(world.voter(new).applied() > LogIndex(40));
+    assert!(world.voter(new).applied_index() > LogIndex(40));
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn unanswered_snapshot_offer_is_repeated() {
     world.run(500);
     world.restart(new);
     world.settle();
-    assert!(world.voter(new).applied() > LogIndex(40));
+    assert!(world.voter(new).applied_index() > LogIndex(40));
 }
 
 #[test]

@@ -411,9 +411,9 @@ impl World {
             Some(voter) => format!(
                 "{id}: {:?} applied {} failed {:?} dropped {:?} members {:?}",
                 voter.role(),
-                voter.applied(),
+                voter.applied_index(),
                 host.failed,
-                voter.dropped(),
+                voter.drop_counts(),
                 member_ids(voter.membership()),
             ),
             None => format!("{id}: down"),
@@ -431,9 +431,9 @@ impl World {
             let live = |id: &VoterId| world.hosts.get(id).is_some_and(|host| host.voter.is_some());
             let members = leader.membership();
             let caught_up = |(id, _): (VoterId, NodeId)| {
-                !live(&id) || world.voter(id).applied() == leader.applied()
+                !live(&id) || world.voter(id).applied_index() == leader.applied_index()
             };
-            leader.applied().0 == last && !members.is_joint() && members.all().all(caught_up)
+            leader.applied_index().0 == last && !members.is_joint() && members.all().all(caught_up)
         });
     }
 

@@ -347,7 +347,7 @@ fn connected_node_that_sends_nothing_counts_as_unreachable() {
     net.run(10 * SECOND);
     let is_heard = |net: &Net| {
         let membership = net.hosts[0].membership.as_ref().unwrap();
-        membership.links.get(&node_id(1)).is_some_and(|link| membership.is_alive(link))
+        membership.connections.get(&node_id(1)).is_some_and(|link| membership.is_alive(link))
     };
     assert!(is_heard(&net));
     net.hosts[1].mute = true;
@@ -397,7 +397,8 @@ fn node_that_disconnects_at_once_is_dialed_with_backoff() {
 fn an_address_that_leads_to_the_node_itself_is_dialed_once() {
     let mut membership = Membership::new(node_id(0), 1);
     membership.handle(Instant::ZERO, Input::Bootstrap(vec![address(0)]));
-    let dial = Output::Connection(ConnectionCommand::Dial { address: address(0), expect: None });
+    let dial =
+        Output::Connection(ConnectionCommand::Dial { address: address(0), expected_node: None });
     assert_eq!(membership.poll_output(), Some(dial));
     let node = node_id(0);
     let connected = Input::Connection(ConnectionEvent::Connected {

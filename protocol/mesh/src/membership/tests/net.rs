@@ -134,7 +134,7 @@ impl Net {
 
     fn perform(&mut self, at: usize, output: Output) {
         match output {
-            Output::Connection(ConnectionCommand::Dial { address, expect }) => {
+            Output::Connection(ConnectionCommand::Dial { address, expected_node: expect }) => {
                 self.hosts[at].dials += 1;
                 self.hosts[at].self_dials += usize::from(address == self::address(at));
                 let delay = Duration::from_millis(5 + self.rng.below(100));

@@ -25,7 +25,7 @@ fn connect(swarm: &mut Swarm, node: usize) {
 
 fn want(swarm: &mut Swarm, have: Bitmap) {
     let chunks = chunks(have.len() as usize, 1);
-    let want = WantedObject { object: object(), chunks, have, origin: false, priority: 0 };
+    let want = WantedObject { object: object(), chunks, have, is_origin: false, priority: 0 };
     swarm.handle(Instant::ZERO, Input::Want(want));
 }
 
@@ -33,7 +33,7 @@ fn interest(swarm: &mut Swarm, node: usize, have: Bitmap) {
     deliver(
         swarm,
         node,
-        SwarmMessage::Interest { object: object(), have, origin: false, answer: false },
+        SwarmMessage::Interest { object: object(), have, is_origin: false, wants_response: false },
     );
 }
 
@@ -62,7 +62,10 @@ fn interest_ignored_for_an_unknown_object_is_requested_again_later() {
     want(&mut swarm, Bitmap::empty(3));
     let asked = outputs(&mut swarm);
     let requests_response = |output: &Output| {
-        matches!(output, Output::Send { message: SwarmMessage::Interest { answer: true, .. }, .. })
+        matches!(
+            output,
+            Output::Send { message: SwarmMessage::Interest { wants_response: true, .. }, .. }
+        )
     };
     assert!(asked.iter().any(requests_response), "{asked:?}");
 }
@@ -100,14 +103,19 @@ fn leaving_an_object_frees_its_credit_for_other_objects() {
             object,
             chunks: chunks(3, 1),
             have: Bitmap::full(3),
-            origin: true,
+            is_origin: true,
             priority: 0,
         };
         swarm.handle(Instant::ZERO, Input::Want(want));
         deliver(
             &mut swarm,
             1,
-            SwarmMessage::Interest { object, have: Bitmap::empty(3), origin: false, answer: false },
+            SwarmMessage::Interest {
+                object,
+                have: Bitmap::empty(3),
+                is_origin: false,
+                wants_response: false,
+            },
         );
         let is_upload =
             |output: &Output| matches!(output, Output::Transfer(TransferCommand::Upload { .. }));
@@ -294,7 +302,11 @@ fn large_mesh_resends_the_credit_with_an_interest_response() {
     want(&mut swarm, Bitmap::empty(4));
     outputs(&mut swarm);
     let (object, have) = (object(), Bitmap::empty(4));
-    deliver(&mut swarm, 1, SwarmMessage::Interest { object, have, origin: false, answer: true });
+    deliver(
+        &mut swarm,
+        1,
+        SwarmMessage::Interest { object, have, is_origin: false, wants_response: true },
+    );
     let credit = |output: &Output| {
         matches!(output, Output::Send { message: SwarmMessage::Credit { bytes: 1.. }, .. })
     };
@@ -334,7 +346,7 @@ fn a_higher_priority_goes_first() {
     let urgent = ObjectId { part: ReleasePart::Manifest, ..object() };
     for (object, priority) in [(object(), 1), (urgent, 9)] {
         let (chunks, have) = (chunks(4, 1), Bitmap::full(4));
-        let want = WantedObject { object, chunks, have, origin: false, priority };
+        let want = WantedObject { object, chunks, have, is_origin: false, priority };
         swarm.handle(Instant::ZERO, Input::Want(want));
     }
     assert_eq!(swarm.objects(), [urgent, object()]);
@@ -365,7 +377,7 @@ fn the_release_of_a_rollback_goes_first() {
         object: old,
         chunks: chunks(2, 1),
         have: Bitmap::empty(2),
-        origin: false,
+        is_origin: false,
         priority: 0,
     };
     swarm.handle(Instant::ZERO, Input::Want(want));
@@ -374,7 +386,7 @@ fn the_release_of_a_rollback_goes_first() {
     deliver(
         &mut swarm,
         1,
-        SwarmMessage::Interest { object: old, have, origin: false, answer: false },
+        SwarmMessage::Interest { object: old, have, is_origin: false, wants_response: false },
     );
     interest(&mut swarm, 1, Bitmap::full(500));
     let requested = |swarm: &mut Swarm| -> BTreeSet<_> {

@@ -196,7 +196,7 @@ impl SwarmTestNetwork {
 
     pub fn want_with(&mut self, node: usize, have: Bitmap, origin: bool) {
         let chunks = Arc::clone(&self.chunks);
-        let want = WantedObject { object: object(), chunks, have, origin, priority: 1 };
+        let want = WantedObject { object: object(), chunks, have, is_origin: origin, priority: 1 };
         self.input(node, Input::Want(want));
     }
 
@@ -317,11 +317,11 @@ impl SwarmTestNetwork {
     /// Replaces the messages of a liar with false ones.
     fn falsify(&self, node: usize, message: SwarmMessage) -> SwarmMessage {
         match message {
-            SwarmMessage::Interest { object, have, origin, answer }
+            SwarmMessage::Interest { object, have, is_origin: origin, wants_response: answer }
                 if self.nodes[node].kind == PeerBehavior::Liar =>
             {
                 let have = Bitmap::full(have.len());
-                SwarmMessage::Interest { object, have, origin, answer }
+                SwarmMessage::Interest { object, have, is_origin: origin, wants_response: answer }
             }
             SwarmMessage::Refuse { object, .. } if self.nodes[node].kind == PeerBehavior::Liar => {
                 SwarmMessage::Have { object, indexes: vec![], owed: vec![] }

@@ -16,22 +16,30 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct AssetExchange {
     release: ReleaseId,
     /// Result and its time; `None` while the runtime works.
-    ended: Option<(Result<(), String>, Instant)>,
+    outcome: Option<(Result<(), String>, Instant)>,
 }
 
 impl ServiceController {
-    /// Starts the exchange that the rollout under way needs, once its release is staged.
+    /// Starts the exchange that the current rollout needs, once its release is staged (complete on
+    /// this node's disk).
     pub(super) fn share_assets(&mut self, context: ControllerContext<'_>) {
-        let new =
-            self.assignment.assets_of.filter(|release| context.release_manager.is_staged(*release));
-        let is_due = |exchange: &mut AssetExchange| {
-            let is_failed = matches!(&exchange.ended, Some((Err(_), ended)) if context.now.since(*ended) >= RETRY_DELAY);
-            Some(exchange.release) != new || is_failed
+        let new_release = self
+            .assignment
+            .assets_release
+            .filter(|release| context.release_manager.is_staged(*release));
+        let must_start_over = |exchange: &mut AssetExchange| {
+            let is_failed = matches!(&exchange.outcome, Some((Err(_), ended_at)) if context.now.since(*ended_at) >= RETRY_DELAY);
+            Some(exchange.release) != new_release || is_failed
         };
-        self.assets.take_if(is_due);
-        if let (Some(old), Some(new), None) = (self.journal.installed, new, &self.assets) {
-            self.assets = Some(AssetExchange { release: new, ended: None });
-            self.act_on_active(ServiceAction::ShareAssets { old, new });
+        self.assets.take_if(must_start_over);
+        if let (Some(old_release), Some(staged_release), None) =
+            (self.journal.installed, new_release, &self.assets)
+        {
+            self.assets = Some(AssetExchange { release: staged_release, outcome: None });
+            self.act_on_active(ServiceAction::ShareAssets {
+                old: old_release,
+                new: staged_release,
+            });
         }
     }
 
@@ -42,12 +50,12 @@ impl ServiceController {
         result: &Result<(), String>,
     ) {
         if let Some(exchange) = self.assets.as_mut().filter(|it| it.release == release) {
-            exchange.ended = Some((result.clone(), now));
+            exchange.outcome = Some((result.clone(), now));
         }
     }
 
     pub(super) fn assets_report(&self) -> Option<(ReleaseId, Result<(), String>)> {
-        let AssetExchange { release, ended } = self.assets.as_ref()?;
+        let AssetExchange { release, outcome: ended } = self.assets.as_ref()?;
         ended.as_ref().map(|(result, _)| (*release, result.clone()))
     }
 }

@@ -1,5 +1,8 @@
-//! The input of a service controller: what the log, and in a few fields the node's configuration,
-//! say about one service on this node.
+//! The input of a service controller: what the replicated log, and in a few fields the node's
+//! configuration, say about one service on this node.
+//!
+//! A permit is the leader's permission to take the service out of use. A slot is one of the two
+//! places in which a node can run an instance of the service.
 
 use core::time::Duration;
 
@@ -15,10 +18,10 @@ use baton_base::id::{PermitId, ReleaseId, RolloutId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// Whether the node counts in the group.
+    /// State of the node as a member of the group.
     pub member_state: MemberState,
     /// Release that a new member installs.
-    pub installable: Option<ReleaseId>,
+    pub installable_release: Option<ReleaseId>,
     /// Release with which a service without users must come back; `None` unless the log is up to
     /// date.
     pub catch_up_release: Option<ReleaseId>,
@@ -41,9 +44,9 @@ pub struct Assignment {
     /// Whether the rollout in progress is a repeated attempt at its release.
     pub is_retry: bool,
     /// The node's open permit for this group.
-    pub held: Option<HeldPermit>,
+    pub held_permit: Option<HeldPermit>,
     /// Whether any node reads the balancers in front of the group.
-    pub watched: bool,
+    pub is_watched: bool,
     /// Whether the watched balancer is the server's local nginx, behind an external balancer that
     /// no node reads.
     pub has_external_balancer: bool,
@@ -59,34 +62,34 @@ pub struct Assignment {
     /// counted.
     pub has_port: bool,
     /// Paths of `persist` that the node reports.
-    pub persist: Vec<String>,
+    pub persist_paths: Vec<String>,
     /// How users reach the second slot, according to the node's current configuration.
     pub side_by_side: Option<SideBySide>,
     /// Whether each slot is to give up its port.
-    pub moving_slots: [bool; 2],
+    pub slots_changing_port: [bool; 2],
     /// Whether the group's definition has no second port.
     pub loses_second_port: bool,
     /// Whether the node's step in the rollout removes it from the group.
     pub leaves_group: bool,
     /// Release that the log records for this node.
-    pub running: Option<ReleaseId>,
+    pub running_release: Option<ReleaseId>,
     /// Instance that a blue-green rollout needs beside the running release.
     pub standby: Option<Standby>,
     /// Release that the service will start once it gets its permit. Its files are checked and
     /// copied meanwhile.
-    pub upcoming: Option<ReleaseId>,
+    pub upcoming_release: Option<ReleaseId>,
     /// Release being rolled out, whose static files the service must also have.
-    pub assets_of: Option<ReleaseId>,
+    pub assets_release: Option<ReleaseId>,
     /// Stage that limits the weight of a new release.
     pub canary: Option<CanaryStage>,
     /// Names of the changed settings that the log records for the service.
-    pub outdated: Option<String>,
+    pub outdated_settings: Option<String>,
     /// Revisions of the group's settings with which processes start.
     pub settings: DesiredSettings,
     /// Whether the node can decrypt the variables in these settings.
     pub access: VariableAccess,
-    /// How the visit affects the rollout in progress.
-    pub visit: VisitRule,
+    /// How the visit (baton's own test requests to a new instance) affects the rollout in progress.
+    pub visit_rule: VisitRule,
     /// Site that a balancer has in front of the service.
     pub site: Option<BalancerSite>,
 }
@@ -105,7 +108,7 @@ pub enum VariableAccess {
     Blocked(Inconsistency),
 }
 
-/// Open permit, as its holder sees it.
+/// Open permit, as the node that holds it sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldPermit {
     pub id: PermitId,
@@ -115,14 +118,14 @@ pub struct HeldPermit {
     pub release: ReleaseId,
     pub phase: PermitPhase,
     /// Whether the log records that the holder failed on `release`.
-    pub failed: bool,
-    /// Whether a holder that has moved nothing may still begin.
+    pub has_failed: bool,
+    /// Whether a holder that has not changed its service yet may still begin.
     pub may_start: bool,
     /// Whether `release` only starts in the spare slot, as the green instance of a blue-green
     /// rollout.
-    pub prepares: bool,
+    pub only_prepares: bool,
     /// Whether the service is restarted even if it already runs `release`.
-    pub restart: bool,
+    pub forces_restart: bool,
     /// Whether the group rolls back to an earlier release.
     pub is_rollback: bool,
 }

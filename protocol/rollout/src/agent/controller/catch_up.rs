@@ -1,7 +1,7 @@
 //! Catch-up of a stale service: one that has missed a rollout and has no users. It comes back only
 //! with the group's release (rule Convergence of `docs/safety.md`).
 //!
-//! This takes no capacity away, so it needs no permit.
+//! This takes no capacity away, so it needs no permit from the leader.
 
 use crate::agent::report::ServiceCondition;
 use crate::agent::service::InstanceProcess;
@@ -19,24 +19,27 @@ impl ServiceController {
     /// Returns the release that the service must catch up to. That is the installed release if only
     /// its settings are stale.
     pub(in crate::agent) fn missed_release(&self) -> Option<ReleaseId> {
-        let is_other = |desired: &ReleaseId| {
+        let differs_from_installed = |desired_release: &ReleaseId| {
             self.journal.installed.is_some_and(|installed| {
-                installed != *desired || self.has_missed_settings(installed)
+                installed != *desired_release || self.has_missed_settings(installed)
             })
         };
         // After a switch of blue-green, the other slot takes over.
-        let is_beside = |desired: &ReleaseId| self.spare.process.release() == Some(*desired);
-        let desired =
+        let runs_in_spare_slot =
+            |desired_release: &ReleaseId| self.spare.process.release() == Some(*desired_release);
+        let desired_release =
             self.assignment.catch_up_release.filter(|_| !mutant::active(Mutant::StaleServes));
-        desired.filter(|release| {
-            is_other(release) && !is_beside(release) && !self.state.is_under_permit()
+        desired_release.filter(|release| {
+            differs_from_installed(release)
+                && !runs_in_spare_slot(release)
+                && !self.state.is_under_permit()
         })
     }
 
     /// Whether the service is stale, and maintenance has taken it out of its balancers.
     pub(super) fn stays_withdrawn(&self) -> bool {
         self.active.is_instructed(&BalancerInstruction::Out)
-            && self.moving_under().is_none()
+            && self.begun_permit().is_none()
             && self.missed_release().is_some()
     }
 
@@ -62,17 +65,17 @@ impl ServiceController {
 
     /// Installs the release that was missed, and returns whether it did.
     pub(super) fn try_catch_up(&mut self, context: ControllerContext<'_>) -> bool {
-        let Some(desired) =
-            self.missed_release().filter(|it| context.release_manager.is_startable(*it))
+        let Some(desired_release) =
+            self.missed_release().filter(|release| context.release_manager.is_startable(*release))
         else {
             return false;
         };
-        let runs = matches!(self.active.process, InstanceProcess::Running { .. });
+        let is_running = matches!(self.active.process, InstanceProcess::Running { .. });
         if self.stays_stopped() {
-            self.target = Some(desired);
+            self.target = Some(desired_release);
             self.record_and_start();
-        } else if runs && self.stays_withdrawn() && self.usage == ServiceUsage::InUse {
-            self.target = Some(desired);
+        } else if is_running && self.stays_withdrawn() && self.usage == ServiceUsage::InUse {
+            self.target = Some(desired_release);
             self.stop();
         } else {
             return false;
@@ -82,13 +85,13 @@ impl ServiceController {
 
     /// Whether the service has the release that it had missed, and the log does not know that yet.
     pub(super) fn has_caught_up(&self) -> bool {
-        let desired = self.assignment.catch_up_release;
-        desired.is_some_and(|it| !self.has_other_settings(&self.active, it))
-            && desired == self.journal.installed
-            && desired != self.assignment.running
+        let desired_release = self.assignment.catch_up_release;
+        desired_release.is_some_and(|release| !self.has_other_settings(&self.active, release))
+            && desired_release == self.journal.installed
+            && desired_release != self.assignment.running_release
     }
 
-    /// Returns the status of a service that stays out.
+    /// Returns the status of a stale service that stays stopped or out of its balancers.
     pub(super) fn stale_condition(&self) -> Option<ServiceCondition> {
         let stays_out = self.stays_stopped() || self.stays_withdrawn();
         stays_out.then(|| ServiceCondition::Unready { reason: STALE_REASON.to_owned() })

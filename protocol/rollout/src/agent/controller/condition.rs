@@ -1,4 +1,7 @@
 //! Derives the status that the node reports to the leader from the controller's state.
+//!
+//! A permit is the leader's permission to take the service out of use, and an incarnation is one
+//! run of the daemon. A service is proven once it has been ready for `min_healthy`.
 
 use crate::agent::report::{ServiceCondition, ServiceReport};
 use crate::agent::service::InstanceProcess;
@@ -20,7 +23,7 @@ impl ServiceController {
             release,
             condition: self.condition(now),
             slot: self.active.slot,
-            shortage: self.active.shortage.filter(|_| spare.is_none()),
+            memory_shortage: self.active.memory_shortage.filter(|_| spare.is_none()),
             spare,
             assets: self.assets_report(),
             worker_failure: self
@@ -28,15 +31,16 @@ impl ServiceController {
                 .workers
                 .failure()
                 .or_else(|| self.active.recurring_worker_failures.failure()),
-            failing: self.failing(),
+            failure_extent: self.failure_extent(),
             crashes: self.crashes.clone(),
             foreign_port: self.active.foreign_port.clone(),
             notes: self.notes.clone(),
-            is_half_given_back: self.is_half_given_back,
+            is_unadopt_interrupted: self.is_unadopt_interrupted,
+            // This only matters if there is no watched balancer and no hook.
             is_checked_as_whole: self.is_checked_as_whole
-                && !self.assignment.watched
+                && !self.assignment.is_watched
                 && !self.assignment.has_hooks,
-            files: self.files.clone(),
+            files: self.files_report.clone(),
             has_hooks: self.assignment.has_hooks,
             settings: self.settings_report(),
             visit: self.visit_report(),
@@ -44,22 +48,24 @@ impl ServiceController {
     }
 
     fn condition(&self, now: Instant) -> ServiceCondition {
-        let moving = |step: &str| ServiceCondition::moving(step, self.left_open);
+        let moving_condition =
+            |step: &str| ServiceCondition::moving(step, self.connections_left_open);
         if self.usage != ServiceUsage::InUse {
             return self.withdrawal_condition();
         }
-        if let Some(locked) = self.locked_condition() {
-            return locked;
+        if let Some(condition) = self.missing_access_condition() {
+            return condition;
         }
-        // Reporting the holder's step would hide that only an admin can bring the service back.
+        // Reporting the step of the update would hide that only an admin can bring the service
+        // back.
         if let (InstanceProcess::SwitchedOff { reason }, Some(_)) =
-            (&self.active.process, self.moving_under())
+            (&self.active.process, self.begun_permit())
         {
             return ServiceCondition::SwitchedOff { reason: reason.clone() };
         }
         match &self.state {
             ServiceState::Steady | ServiceState::Requesting { .. } if self.was_left_down() => {
-                moving("resuming its update")
+                moving_condition("resuming its update")
             }
             ServiceState::Steady
             | ServiceState::Requesting { .. }
@@ -67,41 +73,48 @@ impl ServiceController {
                 AfterRecording::Request | AfterRecording::Adopt | AfterRecording::Shift,
             ) => self.steady_condition(now),
             ServiceState::Recording(_) | ServiceState::Starting
-                if self.files.switches_to.is_some() =>
+                if self.files_report.file_switch_target.is_some() =>
             {
-                moving(SWITCHING)
+                moving_condition(SWITCHING)
             }
-            ServiceState::Recording(_) => moving("recording"),
+            ServiceState::Recording(_) => moving_condition("recording"),
             ServiceState::Preparing { .. } => self.steady_condition(now),
-            ServiceState::Draining(drain) => moving(&drain.describe("draining")),
-            ServiceState::Stopping => moving("stopping"),
-            ServiceState::Vacant if self.assignment.leaves_group => moving("leaving the group"),
-            ServiceState::Vacant => moving("changing its port"),
-            ServiceState::Starting => moving(STARTING),
+            ServiceState::Draining(drain) => moving_condition(&drain.describe("draining")),
+            ServiceState::Stopping => moving_condition("stopping"),
+            ServiceState::Vacant if self.assignment.leaves_group => {
+                moving_condition("leaving the group")
+            }
+            ServiceState::Vacant => moving_condition("changing its port"),
+            ServiceState::Starting => moving_condition(STARTING),
             // Reported with the proof, not after it, so that the next permit can follow as soon as
             // the log has it.
-            ServiceState::Probing { proven: true, .. } => ServiceCondition::Available,
+            ServiceState::Probing { is_proven: true, .. } => ServiceCondition::Available,
             ServiceState::Probing { .. }
                 if self.is_target_ready() && self.awaits_visit(&self.active) =>
             {
-                moving(&self.active.visits.step())
+                moving_condition(&self.active.visits.describe_step())
             }
             ServiceState::Probing { .. } if self.waits_for_balancer(now) => {
                 self.hook_condition().unwrap_or(ServiceCondition::AwaitsBalancer)
             }
             ServiceState::Probing { .. } if self.is_spare_leaving() => match self.spare_state {
-                SpareState::Draining(drain) => moving(&drain.describe("draining the old instance")),
-                _ => moving("retiring the old instance"),
+                SpareState::Draining(drain) => {
+                    moving_condition(&drain.describe("draining the old instance"))
+                }
+                _ => moving_condition("retiring the old instance"),
             },
             ServiceState::Probing { .. } if !self.active.workers.is_proven() => {
-                moving("replacing its workers")
+                moving_condition("replacing its workers")
             }
             ServiceState::Probing { .. } if self.is_target_ready() => ServiceCondition::Settling,
             ServiceState::Probing { .. } if self.active.process.is_failing() => {
-                let complaint = self.active.process.unready_reason();
-                moving(&format!("{PROBING} ({})", complaint.lines().next().unwrap_or_default()))
+                let reason = self.active.process.unready_reason();
+                moving_condition(&format!(
+                    "{PROBING} ({})",
+                    reason.lines().next().unwrap_or_default()
+                ))
             }
-            ServiceState::Probing { .. } => moving(PROBING),
+            ServiceState::Probing { .. } => moving_condition(PROBING),
             ServiceState::Failed { reason, .. } => {
                 ServiceCondition::Unready { reason: reason.clone() }
             }
@@ -115,10 +128,10 @@ impl ServiceController {
         if let Some(condition) = self.stale_condition() {
             return condition;
         }
-        let proven_at = self.installed_ready_since().map(|ready| {
-            match self.active.proven_since == Some(ready) {
-                true => ready,
-                false => ready.after(self.assignment.min_healthy),
+        let proven_at = self.installed_ready_since().map(|ready_since| {
+            match self.active.proven_since == Some(ready_since) {
+                true => ready_since,
+                false => ready_since.after(self.assignment.min_healthy),
             }
         });
         match self.active.condition(now, proven_at) {
@@ -142,7 +155,7 @@ impl ServiceController {
         self.assignment.member_state == MemberState::New
             && matches!(self.active.process, InstanceProcess::Running { .. })
             && self.active.probe_state == ProbeState::NeverReady
-            && !self.active.restart.has_exited()
+            && !self.active.restart_policy.has_exited()
             && self.active.visits.failure().is_none()
             && now < self.ready_deadline
     }
@@ -154,7 +167,7 @@ impl ServiceController {
     /// Whether an earlier incarnation left the service down under the open permit. That is not the
     /// case while the old release serves: continuing would take it down just like a first attempt.
     fn was_left_down(&self) -> bool {
-        let moved = self.moving_under().is_some();
-        moved && self.installed_ready_since().is_none() && !self.active.process.is_unprobed()
+        let has_begun = self.begun_permit().is_some();
+        has_begun && self.installed_ready_since().is_none() && !self.active.process.is_unprobed()
     }
 }

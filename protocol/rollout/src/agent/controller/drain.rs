@@ -54,13 +54,13 @@ pub(super) fn return_delay(spec: Option<&ServiceSpec>) -> Duration {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Drain {
     /// Start of the wait for the balancers.
-    since: Instant,
+    started_at: Instant,
     /// Time of the last check. After a longer gap, the node has slept.
     checked_at: Instant,
     /// Time from which the balancers have sent nothing. `drain.timeout` counts from here.
-    cut_off: Option<Instant>,
+    cut_off_at: Option<Instant>,
     /// Time at which the balancers were first found to be late.
-    overdue: Option<Instant>,
+    overdue_since: Option<Instant>,
     /// Last count since the balancers have stopped sending.
     connections: Option<Connections>,
     pub(super) progress: DrainProgress,
@@ -93,10 +93,10 @@ pub(super) enum DrainBlocker {
 impl Drain {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            since: now,
+            started_at: now,
             checked_at: now,
-            cut_off: None,
-            overdue: None,
+            cut_off_at: None,
+            overdue_since: None,
             connections: None,
             progress: DrainProgress::AwaitsBalancers,
         }
@@ -108,7 +108,7 @@ impl Drain {
 
     /// Restarts the wait for the balancers, because they have got a new instruction.
     pub(super) fn restart_wait(&mut self, now: Instant) {
-        self.since = now;
+        self.started_at = now;
     }
 
     /// Whether the balancers have stopped sending.
@@ -123,7 +123,7 @@ impl Drain {
     /// Returns the name of a step, with the wait for open connections if that takes long.
     pub(super) fn describe(&self, step: &str) -> String {
         let is_long =
-            self.cut_off.is_some_and(|since| self.checked_at.since(since) >= WAIT_REPORT_DELAY);
+            self.cut_off_at.is_some_and(|since| self.checked_at.since(since) >= WAIT_REPORT_DELAY);
         match self.progress {
             DrainProgress::AwaitsConnections(timeout) if is_long => {
                 format!("{step}: {WAITS_FOR_CONNECTIONS} {timeout:?}")
@@ -137,8 +137,8 @@ impl Drain {
     fn discount_sleep(&mut self, now: Instant) {
         let gap = now.since(self.checked_at);
         if gap > SLEEP_THRESHOLD {
-            (self.since, self.overdue) = (now, None);
-            self.cut_off = self.cut_off.map(|since| since.after(gap));
+            (self.started_at, self.overdue_since) = (now, None);
+            self.cut_off_at = self.cut_off_at.map(|since| since.after(gap));
         }
         self.checked_at = now;
     }
@@ -155,25 +155,25 @@ impl Drain {
         requests: Option<(u32, u32)>,
         counts_arrivals: bool,
     ) -> DrainProgress {
-        let until = self.cut_off.get_or_insert(now).after(timeout);
+        let deadline = self.cut_off_at.get_or_insert(now).after(timeout);
         let (sessions, waiting) = requests.unzip();
         // The server also counts connections that a balancer keeps for later requests, so the
         // smaller number is the true one.
-        let open = self.connections.map(|count| count.open).into_iter().chain(sessions).min();
-        let open = open.map(|open| open.saturating_add(waiting.unwrap_or(0)));
-        let newest = self.connections.and_then(|count| count.newest);
+        let open_count = self.connections.map(|count| count.open).into_iter().chain(sessions).min();
+        let open_count = open_count.map(|open| open.saturating_add(waiting.unwrap_or(0)));
+        let newest_age = self.connections.and_then(|count| count.newest_age);
         let is_recent =
             |age: Option<Duration>| counts_arrivals && age.is_some_and(|it| it < ARRIVAL_AGE_MAX);
-        let has_request = is_recent(self.connections.and_then(|count| count.last_request));
-        let has_arrival = has_request || is_recent(newest);
-        if open == Some(0) && !has_request || mutant::active(Mutant::ConnectionsCutShort) {
+        let has_request = is_recent(self.connections.and_then(|count| count.last_request_age));
+        let has_arrival = has_request || is_recent(newest_age);
+        if open_count == Some(0) && !has_request || mutant::active(Mutant::ConnectionsCutShort) {
             DrainProgress::Ended { left_open: 0 }
-        } else if now < until || (has_arrival && now < until.after(ARRIVALS_TIMEOUT)) {
+        } else if now < deadline || (has_arrival && now < deadline.after(ARRIVALS_TIMEOUT)) {
             DrainProgress::AwaitsConnections(timeout)
         } else if has_arrival {
             DrainProgress::Stuck(DrainBlocker::Arrivals)
         } else {
-            DrainProgress::Ended { left_open: open.unwrap_or_default() }
+            DrainProgress::Ended { left_open: open_count.unwrap_or_default() }
         }
     }
 }
@@ -198,7 +198,7 @@ impl ServiceController {
                 ));
             }
             DrainProgress::Ended { left_open } => {
-                self.left_open = left_open;
+                self.connections_left_open = left_open;
                 self.stop();
             }
             DrainProgress::Stuck(blocker) => {
@@ -212,12 +212,13 @@ impl ServiceController {
     /// Whether the running release would rather fail the rollout than close a connection. This
     /// never blocks a rollback, or the replacement of a service that is not ready.
     fn keeps_connections(&self, context: ControllerContext<'_>) -> bool {
-        let asks = self
+        let fails_on_timeout = self
             .active
             .spec(context.release_manager)
             .is_some_and(|it| it.drain.on_timeout == OnTimeout::Fail);
-        asks && !mutant::active(Mutant::ConnectionsNotKept)
-            && self.moving_under().is_some_and(|held| !held.is_rollback)
+        fails_on_timeout
+            && !mutant::active(Mutant::ConnectionsNotKept)
+            && self.begun_permit().is_some_and(|held| !held.is_rollback)
             && !self.drain_timeout(&self.active, context).is_zero()
             && !self.active.process.is_failing()
     }
@@ -234,48 +235,50 @@ impl ServiceController {
         let timeout = self.drain_timeout(instance, context);
         // The delay is a property of the balancer. So a release that corrects it applies at once,
         // and not only in the next deployment.
-        let mut blind_wait =
-            self.blind_wait(spec).max(balancer_delay(self.target_spec(context.release_manager)));
+        let mut unmonitored_wait = self
+            .unmonitored_balancer_wait(spec)
+            .max(balancer_delay(self.target_spec(context.release_manager)));
         // The local nginx keeps sending to the last instance until the external balancer has taken
         // the whole server out.
-        let is_last = self.assignment.has_external_balancer
+        let is_last_instance = self.assignment.has_external_balancer
             && instance.slot == self.active.slot
             && !instance.process.is_failing();
-        if is_last
+        if is_last_instance
             && balancer_delay(spec)
                 .max(balancer_delay(self.target_spec(context.release_manager)))
                 .is_zero()
         {
-            blind_wait = DEREGISTRATION_DELAY;
+            unmonitored_wait = DEREGISTRATION_DELAY;
         }
+        // An admin has accepted downtime, so requests that keep arriving do not hold up the drain.
         if self.assignment.may_be_down
             && let Some(count) = &mut drain.connections
         {
-            count.last_request = None;
+            count.last_request_age = None;
         }
-        let is_unread_over =
-            context.now >= drain.since.max(instance.instructed_at).after(blind_wait);
+        let is_unmonitored_wait_over =
+            context.now >= drain.started_at.max(instance.instructed_at).after(unmonitored_wait);
         // A release without a process is served by a web server, whose connections may belong to
         // other sites.
-        let has_port = self.assignment.has_port && !spec.is_some_and(|it| it.is_files);
-        let is_counted = has_port || spec.is_some_and(|it| it.drain.listen.is_some());
-        let deadline = drain.since.after(blind_wait + timeout);
+        let has_port = self.assignment.has_port && !spec.is_some_and(|it| it.is_files_only);
+        let can_count_connections = has_port || spec.is_some_and(|it| it.drain.listen.is_some());
+        let deadline = drain.started_at.after(unmonitored_wait + timeout);
         let mut blocked_by = |blocker| {
             // Connections that were counted before the balancers reacted prove nothing, and later
             // ones get the whole timeout.
-            (drain.connections, drain.cut_off) = (None, None);
-            // A reload of HAProxy sends for a moment. `overdue` stays set, so that reloads cannot
-            // prolong a drain for ever.
-            let overdue =
-                (context.now >= deadline).then(|| *drain.overdue.get_or_insert(context.now));
-            match overdue {
+            (drain.connections, drain.cut_off_at) = (None, None);
+            // A reload of HAProxy sends for a moment. `overdue_at` stays set, so that reloads
+            // cannot prolong a drain for ever.
+            let overdue_at =
+                (context.now >= deadline).then(|| *drain.overdue_since.get_or_insert(context.now));
+            match overdue_at {
                 Some(since) if context.now >= since.after(probe_time(spec)) => {
                     DrainProgress::Stuck(blocker)
                 }
                 _ => DrainProgress::AwaitsBalancers,
             }
         };
-        drain.progress = match if is_last {
+        drain.progress = match if is_last_instance {
             InstanceTraffic::Unread(())
         } else {
             self.traffic(instance, context.now)
@@ -289,16 +292,16 @@ impl ServiceController {
             InstanceTraffic::Nowhere { sessions, waiting } => {
                 drain.check_connections(context.now, timeout, Some((sessions, waiting)), false)
             }
-            InstanceTraffic::Unknown | InstanceTraffic::Unread(()) if !is_unread_over => {
+            InstanceTraffic::Unknown | InstanceTraffic::Unread(()) if !is_unmonitored_wait_over => {
                 drain.connections = None;
                 DrainProgress::AwaitsBalancers
             }
-            InstanceTraffic::Unknown | InstanceTraffic::Unread(()) if is_counted => {
+            InstanceTraffic::Unknown | InstanceTraffic::Unread(()) if can_count_connections => {
                 // The probes and health checks of a hanging service stay open, and must not block
                 // its replacement. Likewise, a balancer whose node is unreachable must not keep the
                 // users on a bad release.
-                let is_rollback =
-                    self.assignment.watched && self.moving_under().is_some_and(|it| it.is_rollback);
+                let is_rollback = self.assignment.is_watched
+                    && self.begun_permit().is_some_and(|it| it.is_rollback);
                 let counts_arrivals =
                     !timeout.is_zero() && !instance.process.is_failing() && !is_rollback;
                 drain.check_connections(context.now, timeout, None, counts_arrivals)
@@ -319,10 +322,10 @@ impl ServiceController {
         instance: &Instance,
         context: ControllerContext<'_>,
     ) -> Duration {
-        let skips = self
+        let target_without_timeout = self
             .target_spec(context.release_manager)
             .filter(|target| target.drain.timeout.is_zero());
-        skips
+        target_without_timeout
             .or(instance.spec(context.release_manager))
             .map_or(DRAIN_TIMEOUT, |spec| spec.drain.timeout)
     }
@@ -330,8 +333,9 @@ impl ServiceController {
     /// Describes why new requests may still reach `instance`, and the remedy.
     pub(super) fn describe_blocker(&self, blocker: DrainBlocker, instance: &Instance) -> String {
         let group = &self.group;
-        let agent = self.traffic_update.map(|(_, update)| update.agent).unwrap_or_default();
-        match (blocker, agent) {
+        let agent_check =
+            self.traffic_update.map(|(_, update)| update.agent_check).unwrap_or_default();
+        match (blocker, agent_check) {
             (DrainBlocker::Hook, _) => instance
                 .hook_error()
                 .unwrap_or_else(|| "the hook before_drain has not ended".to_owned()),
@@ -356,13 +360,20 @@ impl ServiceController {
     }
 
     /// Returns how long a drain waits for balancers whose state is unknown.
-    pub(super) fn blind_wait(&self, spec: Option<&ServiceSpec>) -> Duration {
-        let update = if self.assignment.watched { TRAFFIC_UPDATE_TIMEOUT } else { Duration::ZERO };
-        balancer_delay(spec).max(update)
+    pub(super) fn unmonitored_balancer_wait(&self, spec: Option<&ServiceSpec>) -> Duration {
+        let update_timeout =
+            if self.assignment.is_watched { TRAFFIC_UPDATE_TIMEOUT } else { Duration::ZERO };
+        balancer_delay(spec).max(update_timeout)
     }
 
     /// Returns when the wait for balancers whose state is unknown ends.
-    pub(super) fn blind_wait_ends(&self, drain: &Drain, context: ControllerContext<'_>) -> Instant {
-        drain.since.after(self.blind_wait(self.active.spec(context.release_manager)))
+    pub(super) fn unmonitored_wait_ends_at(
+        &self,
+        drain: &Drain,
+        context: ControllerContext<'_>,
+    ) -> Instant {
+        drain
+            .started_at
+            .after(self.unmonitored_balancer_wait(self.active.spec(context.release_manager)))
     }
 }

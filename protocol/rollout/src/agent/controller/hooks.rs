@@ -37,7 +37,7 @@ enum HookState {
 
 impl ServiceController {
     /// Starts the hooks that are due.
-    pub(super) fn follow_hooks(&mut self, now: Instant) {
+    pub(super) fn start_due_hooks(&mut self, now: Instant) {
         if self.assignment.has_hooks {
             self.outputs.extend(self.active.start_hook(now));
             self.outputs.extend(self.spare.start_hook(now));
@@ -46,13 +46,14 @@ impl ServiceController {
 
     /// Returns whether the service has hooks, and `hook` has not succeeded yet.
     pub(super) fn awaits_hook(&self, instance: &Instance, hook: TrafficHook) -> bool {
+        // The deliberate bug, used in tests, that skips the wait for this hook.
         let skipping_mutant = match hook {
             TrafficHook::BeforeDrain => Mutant::StopBeforeHook,
             TrafficHook::AfterReady => Mutant::CloseBeforeHook,
         };
         let is_done = |run: &HookRun| run.hook == hook && run.state == HookState::Succeeded;
         self.assignment.has_hooks
-            && !instance.hook.as_ref().is_some_and(is_done)
+            && !instance.last_hook.as_ref().is_some_and(is_done)
             && !mutant::active(skipping_mutant)
     }
 
@@ -68,16 +69,16 @@ impl Instance {
     /// Returns the output that starts a hook, if one is due.
     fn start_hook(&mut self, now: Instant) -> Option<ControllerOutput> {
         let hook = self.desired_hook()?;
-        match &mut self.hook {
+        match &mut self.last_hook {
             Some(run) if run.state == HookState::Running => return None,
             Some(run) if run.hook == hook => match run.state {
-                HookState::Failed { retry_at: again_at } if now >= again_at => {
+                HookState::Failed { retry_at: next_try_at } if now >= next_try_at => {
                     run.state = HookState::Running
                 }
                 _ => return None,
             },
-            last => {
-                *last = Some(HookRun {
+            last_run => {
+                *last_run = Some(HookRun {
                     hook,
                     state: HookState::Running,
                     error: None,
@@ -90,6 +91,7 @@ impl Instance {
 
     fn desired_hook(&self) -> Option<TrafficHook> {
         match self.instruction.as_ref()? {
+            // The probe fails, but the service stays in its balancers for now.
             (BalancerInstruction::Up, _)
                 if matches!(self.probe_state, ProbeState::Shared | ProbeState::Leaving { .. }) =>
             {
@@ -109,7 +111,7 @@ impl Instance {
 
     /// Records the result of the running hook.
     pub(super) fn on_hook_ended(&mut self, now: Instant, result: &Result<(), String>) {
-        let Some(run) = &mut self.hook else { return };
+        let Some(run) = &mut self.last_hook else { return };
         run.error = result.clone().err();
         run.state = match result {
             Ok(()) => HookState::Succeeded,
@@ -120,13 +122,13 @@ impl Instance {
 
     /// Returns the error of a hook that is being repeated.
     pub(super) fn hook_error(&self) -> Option<String> {
-        self.hook.as_ref()?.error.clone()
+        self.last_hook.as_ref()?.error.clone()
     }
 
     /// Returns when a failed hook runs again.
-    pub(super) fn hook_due(&self) -> Option<Instant> {
-        match self.hook.as_ref()?.state {
-            HookState::Failed { retry_at: again_at } => Some(again_at),
+    pub(super) fn hook_retry_at(&self) -> Option<Instant> {
+        match self.last_hook.as_ref()?.state {
+            HookState::Failed { retry_at: next_try_at } => Some(next_try_at),
             HookState::Running | HookState::Succeeded => None,
         }
     }

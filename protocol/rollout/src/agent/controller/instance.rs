@@ -1,4 +1,5 @@
-//! Instance of a service: the process in one slot, and what its balancers were told.
+//! Instance of a service: the process in one slot, and what its balancers were told. A server has
+//! up to two slots, so that a new release can start beside the old one.
 
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::{MemoryShortage, OVERRIDES_MAX, ServiceCondition};
@@ -21,15 +22,15 @@ use super::workers::{RecurringWorkerFailures, WorkerHealth};
 pub(super) struct Instance {
     pub(super) slot: Slot,
     pub(super) process: InstanceProcess,
-    pub(super) restart: RestartPolicy,
+    pub(super) restart_policy: RestartPolicy,
     pub(super) probe_state: ProbeState,
     /// Cause of the last crash after which the supervisor restarted the process. Cleared when baton
     /// starts the process itself.
-    crash: Option<String>,
+    crash_reason: Option<String>,
     /// Start of a series of successful probes that a rollback has accepted as proof.
     pub(super) proven_since: Option<Instant>,
     /// Names of the settings that the node has changed since the process was started.
-    pub(super) outdated: Option<String>,
+    pub(super) outdated_settings: Option<String>,
     /// Whether an earlier daemon has made the last start. A new `persist` or `node.toml` always
     /// comes with a new daemon.
     is_inherited: bool,
@@ -37,7 +38,7 @@ pub(super) struct Instance {
     pub(super) revision: RevisionId,
     /// Names of the group's settings that the server overrides.
     pub(super) overrides: Vec<String>,
-    pub(super) shortage: Option<MemoryShortage>,
+    pub(super) memory_shortage: Option<MemoryShortage>,
     /// Warning that another process has the service's port.
     pub(super) foreign_port: Option<String>,
     /// Last instruction to the balancer, and the last report round that the node had seen before
@@ -47,9 +48,10 @@ pub(super) struct Instance {
     pub(super) instructed_at: Instant,
     /// Weight that the balancer was told last.
     pub(super) weight: Weight,
-    pub(super) hook: Option<HookRun>,
+    pub(super) last_hook: Option<HookRun>,
     pub(super) workers: WorkerHealth,
     pub(super) recurring_worker_failures: RecurringWorkerFailures,
+    /// State of baton's own test requests to this instance.
     pub(super) visits: InstanceVisits,
 }
 
@@ -58,61 +60,62 @@ impl Instance {
         Self {
             slot,
             process,
-            restart: RestartPolicy::default(),
+            restart_policy: RestartPolicy::default(),
             probe_state: ProbeState::default(),
             proven_since: None,
-            outdated: None,
+            outdated_settings: None,
             is_inherited: true,
             revision: RevisionId::default(),
             overrides: Vec::new(),
-            shortage: None,
+            memory_shortage: None,
             foreign_port: None,
             instruction: None,
             instructed_at: Instant::ZERO,
             weight: Weight::FULL,
-            hook: None,
+            last_hook: None,
             workers: WorkerHealth::default(),
             recurring_worker_failures: RecurringWorkerFailures::default(),
             visits: InstanceVisits::default(),
-            crash: None,
+            crash_reason: None,
         }
     }
 
     /// Handles an event of the runtime. If `should_run` is set, an exit is a failure.
     pub(super) fn observe(&mut self, now: Instant, event: &ServiceEvent, should_run: bool) {
-        let corrected = self.visits.observe(event);
-        let event = corrected.as_ref().unwrap_or(event);
+        let replacement_event = self.visits.observe(event);
+        let event = replacement_event.as_ref().unwrap_or(event);
         let was_running = self.process.release().is_some();
         if matches!(self.process, InstanceProcess::Starting { .. }) {
-            (self.is_inherited, self.crash) = (false, None);
+            (self.is_inherited, self.crash_reason) = (false, None);
         }
         self.process.observe(now, event);
         self.probe_state.observe(now, event);
         match event {
             // The log shortens the text in the same way. Otherwise it would be proposed again and
             // again.
-            ServiceEvent::Outdated(changed) => {
-                self.outdated =
-                    changed.as_ref().map(|names| text::shorten(names, REASON_BYTES_MAX));
+            ServiceEvent::Outdated(changed_settings) => {
+                self.outdated_settings =
+                    changed_settings.as_ref().map(|names| text::shorten(names, REASON_BYTES_MAX));
             }
             ServiceEvent::Started { .. } => {
-                (self.outdated, self.shortage, self.foreign_port, self.workers) = Default::default()
+                (self.outdated_settings, self.memory_shortage, self.foreign_port, self.workers) =
+                    Default::default()
             }
             ServiceEvent::ForeignPort(warning) => {
                 self.foreign_port = Some(text::shorten(warning, REASON_BYTES_MAX))
             }
             ServiceEvent::Ending { reason } | ServiceEvent::Crashed { reason } => {
-                self.crash = Some(reason.clone())
+                self.crash_reason = Some(reason.clone())
             }
-            ServiceEvent::Memory(shortage) => self.shortage = *shortage,
+            ServiceEvent::Memory(shortage) => self.memory_shortage = *shortage,
             ServiceEvent::HookEnded(result) => self.on_hook_ended(now, result),
-            ServiceEvent::GivenUp { .. } => self.restart.give_up(),
+            ServiceEvent::GivenUp { .. } => self.restart_policy.give_up(),
             ServiceEvent::Exited { .. } | ServiceEvent::StartFailed { .. }
                 if was_running && should_run =>
             {
-                self.restart.record_exit(now);
+                self.restart_policy.record_exit(now);
             }
-            ServiceEvent::Probed(Ok(())) if should_run => self.restart.reset(),
+            ServiceEvent::Probed(Ok(())) if should_run => self.restart_policy.reset(),
             _ => {}
         }
     }
@@ -130,7 +133,7 @@ impl Instance {
     /// Describes why the process has missed its deadline. A process in a crash loop may have just
     /// been restarted, so the last crash is included.
     pub(super) fn timeout_reason(&self) -> String {
-        match &self.crash {
+        match &self.crash_reason {
             Some(reason) if self.process.is_unprobed() => format!("it does not stay up: {reason}"),
             Some(reason) if *reason != self.process.unready_reason() => {
                 format!("{}. Earlier, {reason}", self.process.unready_reason())
@@ -142,17 +145,17 @@ impl Instance {
     /// Returns whether a process runs that may have another configuration than the server has now.
     pub(super) fn may_be_outdated(&self) -> bool {
         matches!(self.process, InstanceProcess::Running { .. })
-            && (self.is_inherited || self.outdated.is_some())
+            && (self.is_inherited || self.outdated_settings.is_some())
     }
 
     /// Records a start of `release` if no process runs and its restart is due, and returns whether
     /// it did.
     pub(super) fn try_start(&mut self, now: Instant, release: ReleaseId) -> bool {
         let is_due = matches!(self.process, InstanceProcess::Stopped { .. })
-            && !self.restart.is_given_up()
-            && self.restart.restart_at().is_none_or(|due| due <= now);
+            && !self.restart_policy.is_given_up()
+            && self.restart_policy.restart_at().is_none_or(|restart_at| restart_at <= now);
         if is_due {
-            self.restart.record_start();
+            self.restart_policy.record_start();
             self.process = InstanceProcess::Starting { release };
         }
         is_due
@@ -175,7 +178,7 @@ impl Instance {
             (InstanceProcess::SwitchedOff { reason }, _) => {
                 ServiceCondition::SwitchedOff { reason: reason.clone() }
             }
-            (InstanceProcess::Stopped { .. }, _) if self.restart.is_given_up() => {
+            (InstanceProcess::Stopped { .. }, _) if self.restart_policy.is_given_up() => {
                 ServiceCondition::Dead { reason: self.process.unready_reason() }
             }
             (_, Some(proven_at)) if now >= proven_at => ServiceCondition::Available,
@@ -187,7 +190,9 @@ impl Instance {
 
     /// Returns whether this was the last instruction to the balancers.
     pub(super) fn is_instructed(&self, instruction: &BalancerInstruction) -> bool {
-        self.instruction.as_ref().is_some_and(|(last, _)| last == instruction)
+        self.instruction
+            .as_ref()
+            .is_some_and(|(last_instruction, _)| last_instruction == instruction)
     }
 
     /// Records an instruction to the balancers, and returns the output for it if it is new.

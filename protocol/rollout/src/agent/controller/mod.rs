@@ -1,9 +1,9 @@
 //! Controller of one service: keeps it running, and moves it from release to release.
 //!
 //! Taking the service out of use needs a permit from the leader; a node that has one is a holder. A
-//! holder proposes `Begin`, and acts only if the log echoes its nonce in time. After a crash it
-//! repeats that handshake and continues from the process that it finds. The journal stores no step
-//! that can be observed instead.
+//! holder proposes `Begin`, and acts only if the log echoes its nonce in time. After a crash, the
+//! new incarnation (run of the daemon) repeats that handshake and continues from the process that
+//! it finds. The journal on disk stores no step that can be observed instead.
 //!
 //! A node can have two slots for a service. The active slot serves users, and the spare slot lets a
 //! new release start beside the old one.
@@ -12,19 +12,19 @@
 //!   [`assignment`] (input from the log), [`output`] and `condition` (the reported status).
 //! - Without a permit: `supervision`, `catch_up` (after a missed rollout), `probe_failure` (failed
 //!   probes and crashes) and [`withdrawal`] (maintenance).
-//! - Under a permit, in order: `permit`, `replacement`, `drain`, `readiness` and `visit` (whether
-//!   the new pages work).
+//! - Under a permit, in order: `permit`, `replacement`, `drain`, `readiness` and `visit` (test
+//!   requests to the new instance).
 //! - Traffic: `traffic` (instructions to the balancers), `weight` and `hooks`.
 //! - Two slots: `side_by_side` and `spare`.
-//! - Special cases: `assets` (static files of two releases), `workers`, `files` (releases without a
-//!   process), `settings` and `vacancy` (a new port, or leaving the group).
+//! - Special cases: `assets` (static files of two releases), `workers`, `file_switch` (releases
+//!   without a process), `settings` and `vacancy` (a new port, or leaving the group).
 
 mod assets;
 pub mod assignment;
 mod catch_up;
 mod condition;
 mod drain;
-mod files;
+mod file_switch;
 mod hooks;
 mod instance;
 pub mod output;
@@ -111,10 +111,12 @@ pub struct ServiceController {
     target_settings: RevisionId,
     /// Permit under which this incarnation has stopped the service, or found it stopped. Any
     /// process since then was started anew.
-    renewed: Option<PermitId>,
+    restarted_under: Option<PermitId>,
     /// Latest traffic update from the leader, and its arrival.
     traffic_update: Option<(Instant, TrafficUpdate)>,
+    /// Permit that this node has proposed to close as never begun.
     handed_back: Option<PermitId>,
+    /// When to repeat the pending proposal.
     repeat_at: Instant,
     wake_at: Option<Instant>,
     /// Use of the service that the node's maintenance allows.
@@ -122,31 +124,31 @@ pub struct ServiceController {
     /// Drain for the maintenance.
     withdrawal: Option<Drain>,
     /// When the deadline of the current step was first seen to have passed.
-    overdue: Option<Instant>,
+    overdue_since: Option<Instant>,
     /// Connections that were still open when the last drain under the current permit ended.
-    left_open: u32,
+    connections_left_open: u32,
     crashes: Option<CrashReport>,
     /// Notes on users' files, with the rollout in which they were made.
     notes: Option<(RolloutId, Vec<String>)>,
-    is_half_given_back: bool,
+    is_unadopt_interrupted: bool,
     /// Whether a balancer checks only the whole server, and so cannot tell the slots apart.
     is_checked_as_whole: bool,
-    files: FilesReport,
+    files_report: FilesReport,
     visits: ServiceVisits,
     /// Time by which the process that was started last must be ready.
     ready_deadline: Instant,
     /// Whether the machine shuts down. No step succeeds then, and no release is to blame for that.
     is_shutting_down: bool,
     /// Number of journals that are not on disk yet.
-    writes: u32,
+    pending_writes: u32,
     /// Nonce of the last request to begin.
     nonce: Nonce,
     outputs: VecDeque<ControllerOutput>,
 }
 
 impl ServiceController {
-    /// Creates a controller that continues from its journal and process. Its requests have higher
-    /// numbers than `nonce`.
+    /// Creates a controller that continues from its journal and process. Its requests use nonces
+    /// above `nonce`.
     pub fn new(
         group: GroupName,
         assignment: Assignment,
@@ -172,24 +174,24 @@ impl ServiceController {
             state: ServiceState::Steady,
             target: None,
             target_settings: RevisionId::default(),
-            renewed: None,
+            restarted_under: None,
             traffic_update: None,
             handed_back: None,
             repeat_at: Instant::ZERO,
             wake_at: None,
             usage: if usage == ServiceUsage::InUse { usage } else { ServiceUsage::Undecided },
             withdrawal: None,
-            overdue: None,
-            left_open: 0,
+            overdue_since: None,
+            connections_left_open: 0,
             crashes: None,
             notes: None,
-            is_half_given_back: false,
+            is_unadopt_interrupted: false,
             is_checked_as_whole: false,
-            files: FilesReport::default(),
+            files_report: FilesReport::default(),
             visits: ServiceVisits::default(),
             ready_deadline: Instant::ZERO,
             is_shutting_down: false,
-            writes: 0,
+            pending_writes: 0,
             nonce,
             outputs: VecDeque::new(),
         };
@@ -217,10 +219,10 @@ impl ServiceController {
         if assignment.attempt > self.assignment.attempt
             && assignment.member_state == MemberState::New
         {
-            self.active.restart.reset();
+            self.active.restart_policy.reset();
         }
         if assignment.attempt > self.assignment.attempt {
-            self.spare.restart.reset();
+            self.spare.restart_policy.reset();
             self.active.visits.clear_failure();
             self.spare.visits.clear_failure();
         }
@@ -248,12 +250,12 @@ impl ServiceController {
             (_, ServiceEvent::AssetsShared(release, result)) => {
                 self.on_assets_shared(context.now, *release, result)
             }
-            (_, ServiceEvent::Visited(number, tour)) => {
-                self.on_visited(context, slot, *number, tour)
+            (_, ServiceEvent::Visited(number, result)) => {
+                self.on_visited(context, slot, *number, result)
             }
             (_, ServiceEvent::Note(note)) => self.add_note(note),
             (_, ServiceEvent::CheckedAsWhole(value)) => self.is_checked_as_whole = *value,
-            (_, ServiceEvent::HalfGivenBack(value)) => self.is_half_given_back = *value,
+            (_, ServiceEvent::HalfGivenBack(value)) => self.is_unadopt_interrupted = *value,
             (_, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) => {
                 self.replay_settings_event(slot, event)
             }
@@ -290,7 +292,12 @@ impl ServiceController {
 
     fn add_note(&mut self, note: &str) {
         let Some(rollout) = self.assignment.last_rollout else { return };
-        let mut notes = self.notes.take().filter(|(of, _)| *of == rollout).unwrap_or_default().1;
+        let mut notes = self
+            .notes
+            .take()
+            .filter(|(notes_rollout, _)| *notes_rollout == rollout)
+            .unwrap_or_default()
+            .1;
         if notes.len() < NOTES_MAX {
             notes.push(text::shorten(note, REASON_BYTES_MAX / 2));
         }
@@ -298,16 +305,16 @@ impl ServiceController {
     }
 
     pub fn permit(&self) -> Option<PermitId> {
-        self.assignment.held.as_ref().map(|held| held.id)
+        self.assignment.held_permit.as_ref().map(|held| held.id)
     }
 
     /// Continues once the oldest pending journal is on disk.
     pub fn on_persisted(&mut self, context: ControllerContext<'_>) {
-        self.writes = self.writes.saturating_sub(1);
-        if let ServiceState::Recording(after) = self.state
-            && self.writes == 0
+        self.pending_writes = self.pending_writes.saturating_sub(1);
+        if let ServiceState::Recording(next_step) = self.state
+            && self.pending_writes == 0
         {
-            match after {
+            match next_step {
                 AfterRecording::Request | AfterRecording::Adopt => self.enter(ServiceState::Steady),
                 AfterRecording::Move { requested_at: asked_at, untouched }
                     if context.now.since(asked_at) > ECHO_TIMEOUT
@@ -332,11 +339,13 @@ impl ServiceController {
 
     /// Returns releases that must stay on disk for this controller.
     pub fn needed_releases(&self) -> impl Iterator<Item = ReleaseId> {
-        let held = self.assignment.held.as_ref().map(|held| held.release);
-        let all = [self.journal.installed, self.active.process.release(), self.target, held];
-        all.into_iter()
+        let permit_release = self.assignment.held_permit.as_ref().map(|held| held.release);
+        let releases =
+            [self.journal.installed, self.active.process.release(), self.target, permit_release];
+        releases
+            .into_iter()
             .chain([
-                self.assignment.installable,
+                self.assignment.installable_release,
                 self.assignment.catch_up_release,
                 self.spare.process.release(),
             ])
@@ -359,13 +368,13 @@ impl ServiceController {
         self.outputs.push_back(ControllerOutput::Propose(command));
     }
 
-    fn record(&mut self, after: AfterRecording) {
-        self.enter(ServiceState::Recording(after));
+    fn write_journal_then(&mut self, next_step: AfterRecording) {
+        self.enter(ServiceState::Recording(next_step));
         self.persist();
     }
 
     fn persist(&mut self) {
-        self.writes += 1;
+        self.pending_writes += 1;
         self.outputs.push_back(ControllerOutput::Persist(self.journal));
     }
 }

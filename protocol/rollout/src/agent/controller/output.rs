@@ -10,7 +10,8 @@ use baton_base::id::ReleaseId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControllerOutput {
-    /// Journal to write to disk. Answered by [`persisted`](super::ServiceController::on_persisted).
+    /// Journal to write to disk. Answered by
+    /// [`on_persisted`](super::ServiceController::on_persisted).
     Persist(Journal),
     /// Action for the runtime of one slot.
     Service(Slot, ServiceAction),
@@ -57,7 +58,7 @@ pub enum ServiceAction {
     /// Say whether this is the active one of two slots. The group's link and its workers follow
     /// that one.
     SetActive(bool),
-    /// Request the instance's pages. Answered by `Visited`.
+    /// Send test requests for the instance's pages. Answered by `Visited`.
     Visit(VisitRequest),
 }
 

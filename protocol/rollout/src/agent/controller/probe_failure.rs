@@ -73,7 +73,7 @@ impl ProbeState {
     }
 
     /// Returns when the wait for the leader's decision ends.
-    pub(super) fn due(self) -> Option<Instant> {
+    pub(super) fn leaves_at(self) -> Option<Instant> {
         let Self::Leaving { at } = self else { return None };
         Some(at)
     }
@@ -82,8 +82,8 @@ impl ProbeState {
 impl ServiceController {
     /// Handles the leader's decision on whether the service stays in the balancers although it
     /// fails its probe.
-    pub fn on_shared_failure(&mut self, context: ControllerContext<'_>, stays: bool) {
-        self.active.probe_state = match (self.active.probe_state, stays) {
+    pub fn on_shared_failure(&mut self, context: ControllerContext<'_>, stays_in_balancers: bool) {
+        self.active.probe_state = match (self.active.probe_state, stays_in_balancers) {
             (ProbeState::Leaving { .. }, true) => ProbeState::Shared,
             // The dependency may be back, so this service's next probe may pass.
             (ProbeState::Shared, false) => {
@@ -95,37 +95,40 @@ impl ServiceController {
     }
 
     /// Tells the balancers about a process that runs and fails its probe.
-    pub(super) fn follow_probe_failure(&mut self, context: ControllerContext<'_>, reason: String) {
+    pub(super) fn handle_probe_failure(&mut self, context: ControllerContext<'_>, reason: String) {
         let may_wait =
             self.assignment.shares_failures && self.active.is_instructed(&BalancerInstruction::Up);
-        let is_last =
+        let is_last_instance =
             self.assignment.is_last_server && !self.spare.is_instructed(&BalancerInstruction::Up);
-        let balance = match self.active.probe_state {
-            ProbeState::Leaving { .. } | ProbeState::Shared if is_last => BalancerInstruction::Up,
+        let instruction = match self.active.probe_state {
+            ProbeState::Leaving { .. } | ProbeState::Shared if is_last_instance => {
+                BalancerInstruction::Up
+            }
             ProbeState::Shared if !mutant::active(Mutant::SharedFailureTakesOut) => {
                 BalancerInstruction::Up
             }
-            ProbeState::Leaving { at: due } if context.now < due && may_wait => return,
+            ProbeState::Leaving { at: leaves_at } if context.now < leaves_at && may_wait => return,
             _ => BalancerInstruction::Down { reason },
         };
-        self.instruct_balancer(context.now, context.round, balance);
+        self.instruct_balancer(context.now, context.round, instruction);
     }
 
     /// Informs the balancers if a new instance fails after it has got users. A release without a
     /// process gets users without any probe.
-    pub(super) fn follow_relapse(&mut self, context: ControllerContext<'_>) {
+    pub(super) fn handle_relapse(&mut self, context: ControllerContext<'_>) {
         let had_users = self.active.probe_state != ProbeState::NeverReady
-            || self.target_spec(context.release_manager).is_some_and(|it| it.is_files);
+            || self.target_spec(context.release_manager).is_some_and(|it| it.is_files_only);
         let is_undrained = matches!(
             self.active.instruction,
             Some((BalancerInstruction::Up | BalancerInstruction::Down { .. }, _))
         );
         if had_users && is_undrained && self.active.process.is_failing() {
-            self.follow_readiness(context);
+            self.sync_balancers_with_readiness(context);
         }
     }
 
-    pub(super) fn failing(&self) -> Option<FailureExtent> {
+    /// Returns how badly the service fails, if it is meant to run and serve.
+    pub(super) fn failure_extent(&self) -> Option<FailureExtent> {
         if self.usage != ServiceUsage::InUse || !self.state.should_run() || self.is_shutting_down {
             return None;
         }

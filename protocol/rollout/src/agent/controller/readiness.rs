@@ -1,8 +1,9 @@
-//! Last phase of an update: the holder waits until the new release is proven, or reports why it
+//! Last phase of an update: the node waits until the new release is proven, or reports why it
 //! failed.
 //!
-//! A release is proven once it has been ready for `min_healthy`, has passed its visit, gets traffic
-//! from all balancers, and its workers run. The holder then asks the log to close the permit.
+//! A release is proven once it has been ready for `min_healthy`, has passed its visit (baton's own
+//! test requests), gets traffic from all balancers, and its workers run. The node then asks the log
+//! to close its permit, the leader's permission for the update.
 
 use core::time::Duration;
 
@@ -35,39 +36,40 @@ impl ServiceController {
         if self.active.process.release() != Some(target) {
             return self.give_up(context, self.active.process.unready_reason());
         }
-        if mutant::active(Mutant::CloseUnproven) && self.take_repeat(context.now) {
+        if mutant::active(Mutant::CloseUnproven) && self.try_reserve_proposal(context.now) {
             return self.propose_close(context, target);
         }
-        if let Some(blocker) =
+        if let Some(failure) =
             self.spare_drain_failure(context).or_else(|| self.active.visits.failure())
         {
-            return self.give_up(context, blocker);
+            return self.give_up(context, failure);
         }
         let spec = self.target_spec(context.release_manager);
         let (deadline, probe_duration) = (since.after(start_timeout(spec)), probe_time(spec));
-        let ready = self.active.process.ready_since(target);
-        if ready.is_some() {
+        let ready_since = self.active.process.ready_since(target);
+        if ready_since.is_some() {
             // Instruct the balancers before checking their traffic: their earlier state proves
             // nothing.
             self.instruct_balancer(context.now, context.round, BalancerInstruction::Up);
         }
-        self.follow_relapse(context);
+        self.handle_relapse(context);
         // Checked only after instructing the balancers, so that a worker never keeps a ready
         // service out of use.
-        if let Some(failure) = ready.and(self.active.workers.failure()) {
+        if let Some(failure) = ready_since.and(self.active.workers.failure()) {
             return self.give_up(context, failure);
         }
-        let proven = ready.is_some_and(|ready| context.now >= self.proven_at(ready, spec))
+        let proven = ready_since
+            .is_some_and(|ready_since| context.now >= self.proven_at(ready_since, spec))
             && !self.awaits_visit(&self.active)
             && self.receives_traffic(context.now)
             && self.active.workers.is_proven()
             && self.is_spare_settled(context.now);
-        self.enter(ServiceState::Probing { since, proven });
-        match ready {
+        self.enter(ServiceState::Probing { since, is_proven: proven });
+        match ready_since {
             Some(_) => {
-                self.overdue = None;
+                self.overdue_since = None;
                 failpoint::reach(Failpoint::Ready);
-                if proven && self.take_repeat(context.now) {
+                if proven && self.try_reserve_proposal(context.now) {
                     failpoint::reach(Failpoint::Proven);
                     self.propose_close(context, target);
                 }
@@ -88,52 +90,56 @@ impl ServiceController {
         }
     }
 
-    /// Returns when a service that is ready since `ready` is proven. If no node reads the balancer,
-    /// `return_delay` must have passed since it was told to send: a service whose drain was called
-    /// off has been ready all along.
-    pub(super) fn proven_at(&self, ready: Instant, spec: Option<&ServiceSpec>) -> Instant {
-        let healthy = ready.max(self.active.visits.passed_at()).after(self.assignment.min_healthy);
-        let is_unread = self.traffic_update.is_some_and(|(_, update)| {
+    /// Returns when a service that has been ready from `ready_since` on is proven. If no node reads
+    /// the balancer, `return_delay` must also have passed since it was told to send, because a
+    /// service whose drain was canceled has been ready all along.
+    pub(super) fn proven_at(&self, ready_since: Instant, spec: Option<&ServiceSpec>) -> Instant {
+        let healthy_at =
+            ready_since.max(self.active.visits.passed_at()).after(self.assignment.min_healthy);
+        let are_balancers_unreadable = self.traffic_update.is_some_and(|(_, update)| {
             update.for_slot(self.active.slot) == InstanceTraffic::Unread(())
         });
-        if self.assignment.watched && !is_unread {
-            return healthy;
+        if self.assignment.is_watched && !are_balancers_unreadable {
+            return healthy_at;
         }
-        healthy.max(ready.max(self.active.instructed_at).after(return_delay(spec)))
+        healthy_at.max(ready_since.max(self.active.instructed_at).after(return_delay(spec)))
     }
 
     /// Whether all balancers that are read send to the service again, and its hook has put it into
     /// use.
     pub(super) fn receives_traffic(&self, now: Instant) -> bool {
-        let is_seen = !self.assignment.watched
+        let balancers_send = !self.assignment.is_watched
             || matches!(
                 self.traffic(&self.active, now),
                 InstanceTraffic::Everywhere | InstanceTraffic::Unread(())
             )
             || mutant::active(Mutant::UnseenByBalancer);
-        is_seen && !self.awaits_hook(&self.active, TrafficHook::AfterReady)
+        balancers_send && !self.awaits_hook(&self.active, TrafficHook::AfterReady)
     }
 
     /// Whether only the balancers keep the service from being proven under its permit.
     pub(super) fn waits_for_balancer(&self, now: Instant) -> bool {
-        let ready = self.target.and_then(|target| self.active.process.ready_since(target));
-        let proven = ready.is_some_and(|ready| now >= ready.after(self.assignment.min_healthy));
-        proven && !self.receives_traffic(now)
+        let ready_since = self.target.and_then(|target| self.active.process.ready_since(target));
+        let is_healthy = ready_since
+            .is_some_and(|ready_since| now >= ready_since.after(self.assignment.min_healthy));
+        is_healthy && !self.receives_traffic(now)
     }
 
     fn propose_close(&mut self, context: ControllerContext<'_>, release: ReleaseId) {
-        let Some(held) = self.moving_under() else { return };
+        let Some(held_permit) = self.begun_permit() else { return };
         let Some(incarnation) = context.incarnation else { return };
-        let proof = match held.phase {
+        let proof = match held_permit.phase {
             // The drain failed, and the old process serves again.
             PermitPhase::Begun { nonce: begun, .. } if self.needs_restart() => {
-                CloseProof::Serves { release, begun }
+                CloseProof::Serves { release, begin_nonce: begun }
             }
-            _ => {
-                CloseProof::Ready { release, rollout: held.rollout, settings: self.active.revision }
-            }
+            _ => CloseProof::Ready {
+                release,
+                rollout: held_permit.rollout,
+                settings: self.active.revision,
+            },
         };
-        let permit = held.id;
+        let permit = held_permit.id;
         self.propose(ClusterCommand::Close { permit, incarnation, proof });
     }
 
@@ -149,30 +155,30 @@ impl ServiceController {
         reason: String,
         is_logged: bool,
     ) {
-        let Some(held) = self.moving_under().cloned() else { return };
+        let Some(held_permit) = self.begun_permit().cloned() else { return };
         self.enter(ServiceState::Failed {
             reason: reason.clone(),
-            is_logged: is_logged || held.failed,
+            is_logged: is_logged || held_permit.has_failed,
         });
-        self.follow_relapse(context);
-        if held.failed
-            && self.active.process.ready_since(held.release).is_some()
+        self.handle_relapse(context);
+        if held_permit.has_failed
+            && self.active.process.ready_since(held_permit.release).is_some()
             && self.spare_drain_failure(context).is_none()
             && self.active.workers.failure().is_none()
             && self.active.visits.failure().is_none()
         {
             // The proof is late but valid. After an aborted rollout, nothing else could close this
             // permit.
-            self.overdue = None;
-            self.enter(ServiceState::Probing { since: context.now, proven: false });
-        } else if held.failed
-            && self.is_spare_proven(context.now, held.release)
+            self.overdue_since = None;
+            self.enter(ServiceState::Probing { since: context.now, is_proven: false });
+        } else if held_permit.has_failed
+            && self.is_spare_proven(context.now, held_permit.release)
             && self.can_shift(context)
-            && !held.restart
+            && !held_permit.forces_restart
         {
             self.continue_replacement(context); // a late proof in the other slot
-        } else if held.failed {
-            if !held.may_start {
+        } else if held_permit.has_failed {
+            if !held_permit.may_start {
                 // The rollout is paused or over, so nothing else would restart a dead service.
                 self.keep_running(context);
             }
@@ -181,10 +187,11 @@ impl ServiceController {
             self.repeat_at = context.now;
             self.continue_replacement(context); // an operator has resumed the rollout
         } else if let Some(incarnation) =
-            context.incarnation.filter(|_| self.take_repeat(context.now))
+            context.incarnation.filter(|_| self.try_reserve_proposal(context.now))
         {
-            let (permit, release, settings) = (held.id, held.release, self.target_settings);
-            // During a shutdown, no failure is reported: after the boot, the holder continues under
+            let (permit, release, settings) =
+                (held_permit.id, held_permit.release, self.target_settings);
+            // During a shutdown, no failure is reported: after the boot, the node continues under
             // the same permit.
             if !self.is_shutting_down {
                 self.propose(ClusterCommand::Fail {

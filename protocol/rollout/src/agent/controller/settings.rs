@@ -22,8 +22,8 @@ impl ServiceController {
         instance.observe_settings(event);
     }
 
-    /// Whether an instance was last started with other settings than those that `release` is to
-    /// have.
+    /// Whether an instance was last started with settings that differ from those that `release`
+    /// should have.
     pub(super) fn has_other_settings(&self, instance: &Instance, release: ReleaseId) -> bool {
         instance.revision != self.assignment.settings.for_release(release)
     }
@@ -41,7 +41,7 @@ impl ServiceController {
             && !mutant::active(Mutant::StaleSettingsStay)
     }
 
-    /// Makes `release` the target, with the settings that it is to have now.
+    /// Makes `release` the target, with the settings that it should have now.
     pub(super) fn set_target(&mut self, release: Option<ReleaseId>) {
         self.target = release;
         self.target_settings =
@@ -49,11 +49,11 @@ impl ServiceController {
     }
 
     /// Returns the status of a service that has never run, and cannot read the group's variables.
-    pub(super) fn locked_condition(&self) -> Option<ServiceCondition> {
+    pub(super) fn missing_access_condition(&self) -> Option<ServiceCondition> {
         let reason = match &self.assignment.access {
             _ if self.journal.installed.is_some() => return None,
             VariableAccess::Open => return None,
-            VariableAccess::Blocked(lack) => lack.describe(),
+            VariableAccess::Blocked(inconsistency) => inconsistency.describe(),
             VariableAccess::Awaited => {
                 "waiting for the secrets of the group, which another of its servers or the holder of the recovery key passes on".to_owned()
             }

@@ -1,8 +1,8 @@
-//! Side-by-side replacement: the new release is proven in the spare slot, and then the slots swap
-//! roles, which is called the shift.
+//! Side-by-side replacement: the new release starts in the spare slot, beside the active one. Once
+//! it is proven (ready for `min_healthy`), the slots swap roles, which is called the shift.
 //!
 //! The old instance keeps serving through both steps. The `spare` module takes it out of use
-//! afterward.
+//! afterward. A permit is the leader's permission for the replacement.
 
 use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::slot::SideBySide;
@@ -26,17 +26,17 @@ impl ServiceController {
     pub(super) fn goes_side_by_side(&self) -> bool {
         let is_failing = self.active.process.is_failing();
         match self.assignment.side_by_side {
-            _ if self.moving_under().is_some_and(|held| held.prepares) => true,
+            _ if self.begun_permit().is_some_and(|held_permit| held_permit.only_prepares) => true,
             _ if self.assignment.leaves_group => false,
             None => false,
             // A failing instance would answer the probes that are meant for the other one.
             Some(SideBySide::Socket) => !is_failing,
             // If only the spare still serves, it has to stay.
             Some(SideBySide::Port(_)) => {
-                let has_target = self.is_spare_usable();
+                let spare_runs_target = self.is_spare_usable();
                 !is_failing
-                    || !self.is_spare_balanced()
-                    || (has_target && !self.spare.process.is_failing())
+                    || !self.may_spare_get_traffic()
+                    || (spare_runs_target && !self.spare.process.is_failing())
             }
         }
     }
@@ -51,36 +51,41 @@ impl ServiceController {
     /// Begins to prepare the target. A spare that already runs it is used, unless the permit
     /// demands a restart.
     pub(super) fn prepare(&mut self, context: ControllerContext<'_>) {
-        let cleared = self.is_spare_usable();
-        self.spare.restart.reset();
+        let is_slot_cleared = self.is_spare_usable();
+        self.spare.restart_policy.reset();
         self.act_on_active(ServiceAction::WatchConnections(false));
-        self.enter(ServiceState::Preparing { since: context.now, cleared });
+        self.enter(ServiceState::Preparing { since: context.now, is_slot_cleared });
     }
 
     pub(super) fn advance_preparing(
         &mut self,
         context: ControllerContext<'_>,
         since: Instant,
-        cleared: bool,
+        is_slot_cleared: bool,
     ) {
-        let Some(held) = self.moving_under().cloned() else { return };
+        let Some(held_permit) = self.begun_permit().cloned() else { return };
         if !self.goes_side_by_side() {
             return self.replace_in_place(context);
         }
-        self.follow_readiness(context);
+        self.sync_balancers_with_readiness(context);
         self.keep_running(context);
         if !self.can_shift(context) {
             return self.give_up(context, self.missing_balancer_message());
         }
-        if !cleared && self.is_spare_empty() {
-            self.overdue = None;
-            return self.enter(ServiceState::Preparing { since: context.now, cleared: true });
+        if !is_slot_cleared && self.is_spare_empty() {
+            self.overdue_since = None;
+            return self
+                .enter(ServiceState::Preparing { since: context.now, is_slot_cleared: true });
         }
-        if cleared && self.is_spare_proven(context.now, held.release) {
+        if is_slot_cleared && self.is_spare_proven(context.now, held_permit.release) {
             failpoint::reach(Failpoint::Prepared);
-            return if held.prepares { self.close_prepared(context, &held) } else { self.shift() };
+            return if held_permit.only_prepares {
+                self.close_prepared(context, &held_permit)
+            } else {
+                self.shift()
+            };
         }
-        if let Some(reason) = self.preparation_failure(context, since, cleared) {
+        if let Some(reason) = self.preparation_failure(context, since, is_slot_cleared) {
             self.give_up(context, reason);
         }
     }
@@ -90,27 +95,28 @@ impl ServiceController {
         &mut self,
         context: ControllerContext<'_>,
         since: Instant,
-        cleared: bool,
+        is_slot_cleared: bool,
     ) -> Option<String> {
         let spec = self.target_spec(context.release_manager);
         let deadline = since.after(start_timeout(spec));
-        if !cleared {
-            let deadline = deadline.after(self.assignment.min_healthy + self.blind_wait(spec));
+        if !is_slot_cleared {
+            let deadline =
+                deadline.after(self.assignment.min_healthy + self.unmonitored_balancer_wait(spec));
             let is_stuck = self.spare_state == SpareState::InUse
                 && self.has_timed_out(context.now, deadline, probe_time(spec));
-            let stuck = "its second instance cannot make room, because the balancer does not send to the first";
+            let stuck_message = "its second instance cannot make room, because the balancer does not send to the first";
             return self
                 .spare_drain_failure(context)
-                .or_else(|| is_stuck.then(|| stuck.to_owned()));
+                .or_else(|| is_stuck.then(|| stuck_message.to_owned()));
         }
         if let Some(failure) = self.spare.visits.failure() {
             return Some(failure);
         }
         if self.spare.ready_since().is_some() {
-            self.overdue = None;
+            self.overdue_since = None;
             return None;
         }
-        let has_failed = self.spare.restart.has_exited()
+        let has_failed = self.spare.restart_policy.has_exited()
             || self.has_timed_out(context.now, deadline, probe_time(spec));
         has_failed.then(|| self.spare.hook_error().unwrap_or_else(|| self.spare.timeout_reason()))
     }
@@ -120,54 +126,58 @@ impl ServiceController {
         match self.assignment.side_by_side {
             None => false,
             Some(SideBySide::Socket) => true,
-            Some(SideBySide::Port(_)) => self.is_balanced(context.release_manager),
+            Some(SideBySide::Port(_)) => self.has_known_balancer(context.release_manager),
         }
     }
 
     fn missing_balancer_message(&self) -> String {
         let group = &self.group;
-        let own = format!(
+        let local_nginx_hint = format!(
             "let each server have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER"
         );
         match self.is_checked_as_whole {
             true => format!(
-                "its balancer checks the whole server, and so cannot send the users to its second_port. For two slots, {own}"
+                "its balancer checks the whole server, and so cannot send the users to its second_port. For two slots, {local_nginx_hint}"
             ),
             false => format!(
                 "no balancer is known that would send the users to its second_port. On HAProxy's server, run: baton lb haproxy \
-                 -g {group} --apply /etc/haproxy/haproxy.cfg. For nginx: baton lb nginx. For other balancers, {own}"
+                 -g {group} --apply /etc/haproxy/haproxy.cfg. For nginx: baton lb nginx. For other balancers, {local_nginx_hint}"
             ),
         }
     }
 
     /// Returns whether the spare has been ready on `release` for `min_healthy`.
     pub(super) fn is_spare_proven(&self, now: Instant, release: ReleaseId) -> bool {
-        let is_long = |ready| {
-            now.since(ready) >= self.assignment.min_healthy || mutant::active(Mutant::ShiftUnproven)
+        let is_ready_long_enough = |ready_since| {
+            now.since(ready_since) >= self.assignment.min_healthy
+                || mutant::active(Mutant::ShiftUnproven)
         };
         self.spare_state != SpareState::Retiring
-            && self.spare.process.ready_since(release).is_some_and(is_long)
+            && self.spare.process.ready_since(release).is_some_and(is_ready_long_enough)
             && !self.awaits_visit(&self.spare)
     }
 
-    fn close_prepared(&mut self, context: ControllerContext<'_>, held: &HeldPermit) {
-        if let Some(incarnation) = context.incarnation.filter(|_| self.take_repeat(context.now)) {
+    fn close_prepared(&mut self, context: ControllerContext<'_>, held_permit: &HeldPermit) {
+        if let Some(incarnation) =
+            context.incarnation.filter(|_| self.try_reserve_proposal(context.now))
+        {
             let proof = CloseProof::Prepared {
-                release: held.release,
+                release: held_permit.release,
                 slot: self.spare.slot,
-                rollout: held.rollout,
+                rollout: held_permit.rollout,
             };
-            self.propose(ClusterCommand::Close { permit: held.id, incarnation, proof });
+            self.propose(ClusterCommand::Close { permit: held_permit.id, incarnation, proof });
         }
     }
 
-    /// Returns the release to which the log has switched this node, unless it is installed already.
-    pub(super) fn switched_to(&self) -> Option<ReleaseId> {
+    /// Returns the release to which a blue-green switch in the log has moved this node, unless it
+    /// is installed already.
+    pub(super) fn pending_switch_release(&self) -> Option<ReleaseId> {
         let may_follow = self.assignment.side_by_side.is_some()
-            && self.assignment.held.is_none()
+            && self.assignment.held_permit.is_none()
             && !self.has_caught_up();
         self.assignment
-            .running
+            .running_release
             .filter(|release| may_follow && self.journal.installed != Some(*release))
     }
 
@@ -176,7 +186,9 @@ impl ServiceController {
     pub(super) fn try_follow_switch(&mut self, context: ControllerContext<'_>) -> bool {
         let is_due = self.usage == ServiceUsage::InUse
             && !self.runs_other_settings(&self.spare)
-            && self.switched_to().is_some_and(|it| self.is_spare_proven(context.now, it));
+            && self
+                .pending_switch_release()
+                .is_some_and(|it| self.is_spare_proven(context.now, it));
         if is_due {
             self.shift();
         }
@@ -192,7 +204,7 @@ impl ServiceController {
         self.active.workers.forget_failure();
         self.active.recurring_worker_failures = Default::default();
         self.spare_state = SpareState::InUse;
-        self.renewed = self.moving_under().map(|held| held.id);
+        self.restarted_under = self.begun_permit().map(|held_permit| held_permit.id);
         self.journal.slot = self.active.slot;
         self.journal.spare =
             core::mem::replace(&mut self.journal.installed, self.active.process.release());
@@ -200,10 +212,10 @@ impl ServiceController {
         if self.shares_socket() {
             // The new instance was proven on a private socket. It gets the shared socket at its
             // next start, and from then on its state represents the server.
-            (self.spare.instruction, self.spare.hook) = (None, None);
-            self.record(AfterRecording::Start);
+            (self.spare.instruction, self.spare.last_hook) = (None, None);
+            self.write_journal_then(AfterRecording::Start);
         } else {
-            self.record(AfterRecording::Shift);
+            self.write_journal_then(AfterRecording::Shift);
         }
     }
 
@@ -218,9 +230,9 @@ impl ServiceController {
     /// Continues once the new roles are on disk.
     pub(super) fn on_shifted(&mut self, context: ControllerContext<'_>) {
         failpoint::reach(Failpoint::Shifted);
-        self.overdue = None;
-        let probing = ServiceState::Probing { since: context.now, proven: false };
-        self.enter(if self.moving_under().is_some() { probing } else { ServiceState::Steady });
+        self.overdue_since = None;
+        let probing = ServiceState::Probing { since: context.now, is_proven: false };
+        self.enter(if self.begun_permit().is_some() { probing } else { ServiceState::Steady });
     }
 
     pub(super) fn shares_socket(&self) -> bool {

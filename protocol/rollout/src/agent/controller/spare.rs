@@ -1,5 +1,5 @@
-//! The spare slot, which holds an instance before and after its time in service (rule Handover of
-//! `docs/safety.md`).
+//! The spare slot, which holds a second instance of the service before and after its time in use
+//! (rule Handover of `docs/safety.md`). A permit is the leader's permission to replace the service.
 //!
 //! ```text
 //! InUse → Draining → Idle ⇄ Retiring
@@ -49,7 +49,7 @@ impl ServiceController {
     }
 
     /// Takes the steps of the spare slot that are due.
-    pub(super) fn follow_spare(&mut self, context: ControllerContext<'_>) {
+    pub(super) fn advance_spare(&mut self, context: ControllerContext<'_>) {
         if self.assignment.side_by_side.is_none() || self.spare.process == InstanceProcess::Unknown
         {
             return;
@@ -60,10 +60,10 @@ impl ServiceController {
         if let SpareState::Draining(drain) = self.spare_state {
             self.drain_spare(context, drain);
         }
-        // A holder changes nothing until it has begun in this incarnation.
+        // A node with a permit changes nothing until it has begun in this run of the daemon.
         let awaits_begin = self.journal.begun_permit().is_some() && !self.state.is_under_permit();
-        let is_decided = context.incarnation.is_some() && self.writes == 0 && !awaits_begin;
-        if matches!(self.spare_state, SpareState::Idle { .. }) && is_decided {
+        let may_act = context.incarnation.is_some() && self.pending_writes == 0 && !awaits_begin;
+        if matches!(self.spare_state, SpareState::Idle { .. }) && may_act {
             self.supervise_spare(context);
         }
     }
@@ -71,29 +71,38 @@ impl ServiceController {
     /// Returns whether the users can do without the spare.
     fn may_spare_leave(&self, context: ControllerContext<'_>) -> bool {
         let Some(release) = self.spare.process.release() else { return true };
-        let gets_nothing = self.spare.instruction.is_none()
+        let gets_no_traffic = self.spare.instruction.is_none()
             && matches!(self.traffic(&self.spare, context.now), InstanceTraffic::Nowhere { .. });
-        if !self.shares_socket() && (gets_nothing || self.usage == ServiceUsage::Withdrawn) {
+        if !self.shares_socket() && (gets_no_traffic || self.usage == ServiceUsage::Withdrawn) {
             return true;
         }
-        let next = self.assignment.held.as_ref().map(|held| held.release).or(self.switched_to());
-        let is_next = next == Some(release) && next != self.journal.installed;
+        let next_release = self
+            .assignment
+            .held_permit
+            .as_ref()
+            .map(|held| held.release)
+            .or(self.pending_switch_release());
+        let runs_next_release =
+            next_release == Some(release) && next_release != self.journal.installed;
         let overlaps = self.assignment.standby == Some(Standby::Overlapping)
             && !mutant::active(Mutant::SwitchInOneStep);
-        let makes_room = matches!(self.state, ServiceState::Preparing { cleared: false, .. });
+        let makes_room =
+            matches!(self.state, ServiceState::Preparing { is_slot_cleared: false, .. });
         context.incarnation.is_some()
-            && (makes_room || !(is_next || overlaps || self.spare_weight_beside_canary().is_some()))
+            && (makes_room
+                || !(runs_next_release || overlaps || self.spare_weight_beside_canary().is_some()))
             && self.has_active_taken_over(context)
     }
 
     /// Returns whether the active instance is proven, and is seen to get traffic.
     fn has_active_taken_over(&self, context: ControllerContext<'_>) -> bool {
-        let is_proven =
-            |ready| context.now >= self.proven_at(ready, self.active.spec(context.release_manager));
-        let is_seen = self.installed_ready_since().is_some_and(is_proven)
+        let is_proven = |ready_since| {
+            context.now >= self.proven_at(ready_since, self.active.spec(context.release_manager))
+        };
+        let is_serving = self.installed_ready_since().is_some_and(is_proven)
             && self.receives_traffic(context.now);
         self.active.is_instructed(&BalancerInstruction::Up)
-            && (is_seen || mutant::active(Mutant::RetireUnseen))
+            && (is_serving || mutant::active(Mutant::RetireUnseen))
     }
 
     fn take_spare_out(&mut self, context: ControllerContext<'_>) {
@@ -123,7 +132,7 @@ impl ServiceController {
         let drain = self.check_drain(drain, &self.spare, context);
         self.spare_state = SpareState::Draining(drain);
         if let DrainProgress::Ended { left_open } = drain.progress {
-            self.left_open = left_open;
+            self.connections_left_open = left_open;
         }
         // A crashed instance is drained as well. Otherwise its successor could get requests that
         // were meant for it.
@@ -145,22 +154,29 @@ impl ServiceController {
 
     /// Stops an instance that is no longer wanted, and starts one that is.
     fn supervise_spare(&mut self, context: ControllerContext<'_>) {
-        let desired = self.desired_spare(context.now);
-        let is_off = matches!(self.spare.process, InstanceProcess::SwitchedOff { .. });
+        let desired_release = self.desired_spare(context.now);
+        let is_switched_off = matches!(self.spare.process, InstanceProcess::SwitchedOff { .. });
         // Switching back to an outdated spare could bring back a password that has been replaced.
         let is_outdated = self.runs_other_settings(&self.spare);
-        if is_outdated || self.spare_release().map_or(is_off, |release| Some(release) != desired) {
+        if is_outdated
+            || self
+                .spare_release()
+                .map_or(is_switched_off, |release| Some(release) != desired_release)
+        {
             // If the active instance has failed since it took over, the rollback needs this one.
-            let is_last = self.active.ready_since().is_none() && self.spare.ready_since().is_some();
-            if !is_last || desired.is_some() || matches!(self.state, ServiceState::Preparing { .. })
+            let is_only_ready_instance =
+                self.active.ready_since().is_none() && self.spare.ready_since().is_some();
+            if !is_only_ready_instance
+                || desired_release.is_some()
+                || matches!(self.state, ServiceState::Preparing { .. })
             {
                 self.outputs.push_back(self.spare.action(ServiceAction::Retire));
                 self.spare_state = SpareState::Retiring;
             }
-        } else if self.journal.spare != desired {
-            self.record_spare(desired);
+        } else if self.journal.spare != desired_release {
+            self.record_spare(desired_release);
         } else if let Some(release) =
-            desired.filter(|release| context.release_manager.is_staged(*release))
+            desired_release.filter(|release| context.release_manager.is_staged(*release))
             && (self.shares_socket() || !self.awaits_hook(&self.spare, TrafficHook::BeforeDrain))
             && self.spare.try_start(context.now, release)
         {
@@ -170,7 +186,7 @@ impl ServiceController {
 
     fn record_spare(&mut self, release: Option<ReleaseId>) {
         self.journal.spare = release;
-        self.spare.restart.reset();
+        self.spare.restart_policy.reset();
         self.persist();
     }
 
@@ -182,10 +198,10 @@ impl ServiceController {
         {
             return None;
         }
-        if let ServiceState::Preparing { cleared, .. } = self.state {
+        if let ServiceState::Preparing { is_slot_cleared: cleared, .. } = self.state {
             return self.target.filter(|_| cleared);
         }
-        self.switched_to()
+        self.pending_switch_release()
             .or(self.spare_release().filter(|release| self.keeps_spare(now, *release)))
     }
 
@@ -193,15 +209,16 @@ impl ServiceController {
     /// rollback.
     fn is_spare_dispensable(&self) -> bool {
         self.spare.process.is_failing()
-            || (self.assignment.attempt.is_none() && self.switched_to().is_none())
+            || (self.assignment.attempt.is_none() && self.pending_switch_release().is_none())
     }
 
     /// Returns whether a spare that runs `release` is still needed.
     fn keeps_spare(&self, now: Instant, release: ReleaseId) -> bool {
-        let is_target = self.assignment.held.as_ref().is_some_and(|held| held.release == release);
+        let is_target =
+            self.assignment.held_permit.as_ref().is_some_and(|held| held.release == release);
         let is_standby = match (self.assignment.standby, self.spare_state) {
-            (Some(Standby::Blue(_, keep)), SpareState::Idle { since })
-                if now.since(since) >= keep =>
+            (Some(Standby::Blue(_, keep_for)), SpareState::Idle { since })
+                if now.since(since) >= keep_for =>
             {
                 false
             }
@@ -223,7 +240,7 @@ impl ServiceController {
     }
 
     /// Returns whether the balancers may still send to the spare's own port.
-    pub(super) fn is_spare_balanced(&self) -> bool {
+    pub(super) fn may_spare_get_traffic(&self) -> bool {
         let has_port = self.assignment.side_by_side.is_some() && !self.shares_socket();
         has_port && matches!(self.spare_state, SpareState::InUse | SpareState::Draining { .. })
     }
@@ -239,7 +256,7 @@ impl ServiceController {
                 || self.spare_weight_beside_canary().is_some();
         };
         // On a shared socket, the old instance may have answered all earlier probes.
-        let is_probed = matches!(self.active.process, InstanceProcess::Running { probed_at: looked_at, .. } if looked_at > since);
+        let is_probed = matches!(self.active.process, InstanceProcess::Running { probed_at: last_probe_at, .. } if last_probe_at > since);
         self.spare_release() == self.desired_spare(now) && (is_probed || !self.shares_socket())
     }
 
@@ -253,7 +270,7 @@ impl ServiceController {
     }
 
     /// Returns when the spare slot must be checked again.
-    pub(super) fn spare_due(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn next_spare_check_at(&self, now: Instant) -> Option<Instant> {
         let is_busy =
             self.spare_release().is_some() || matches!(self.state, ServiceState::Preparing { .. });
         is_busy.then(|| now.after(CHECK_INTERVAL))
@@ -261,12 +278,14 @@ impl ServiceController {
 
     pub(super) fn spare_report(&self, now: Instant) -> Option<SpareReport> {
         let release = self.spare_release()?;
-        let proven_at =
-            self.spare.ready_since().map(|ready| ready.after(self.assignment.min_healthy));
+        let proven_at = self
+            .spare
+            .ready_since()
+            .map(|ready_since| ready_since.after(self.assignment.min_healthy));
         let condition = match self.spare_state {
             SpareState::Retiring => ServiceCondition::Moving { step: "stopping".to_owned() },
             _ if proven_at.is_some() && self.awaits_visit(&self.spare) => {
-                ServiceCondition::Moving { step: self.spare.visits.step() }
+                ServiceCondition::Moving { step: self.spare.visits.describe_step() }
             }
             _ => self.spare.condition(now, proven_at),
         };

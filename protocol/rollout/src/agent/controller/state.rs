@@ -6,7 +6,8 @@
 //! side by side:         Recording → Preparing → Recording → Probing → Steady
 //! ```
 //! [`ServiceState::may_become`] has the complete list. Every change of state goes through
-//! [`ServiceController::enter`].
+//! [`ServiceController::enter`]. A permit is the leader's permission to take the service out of
+//! use, and the node that has it is its holder. The journal is the controller's state on disk.
 
 use baton_base::assertion;
 use baton_base::backoff::Backoff;
@@ -25,9 +26,9 @@ pub(super) enum ServiceState {
         permit: PermitId,
         nonce: Nonce,
         /// Time of the first request under this permit.
-        first: Instant,
+        first_requested_at: Instant,
         /// Time of the first request with this nonce.
-        since: Instant,
+        nonce_requested_at: Instant,
         retry_at: Instant,
         /// Backoff after rejections by the leader.
         rejections: Backoff,
@@ -38,7 +39,7 @@ pub(super) enum ServiceState {
     Preparing {
         since: Instant,
         /// Whether the slot is free of the instance that it had before.
-        cleared: bool,
+        is_slot_cleared: bool,
     },
     /// The balancers send no new requests, and running ones end.
     Draining(Drain),
@@ -50,7 +51,7 @@ pub(super) enum ServiceState {
     Probing {
         since: Instant,
         /// Whether it was ready for long enough. The log does not know it yet.
-        proven: bool,
+        is_proven: bool,
     },
     /// The holder could not bring the target release into service.
     Failed {
@@ -70,7 +71,7 @@ pub(super) enum AfterRecording {
     /// Take the first disruptive step.
     Move {
         requested_at: Instant,
-        /// Whether nothing was moved before, in any incarnation.
+        /// Whether nothing was changed under this permit before, in any run of the daemon.
         untouched: bool,
     },
     /// Start the release that the journal names.
@@ -86,7 +87,7 @@ impl ServiceState {
     fn may_become(&self, next: &Self) -> bool {
         use AfterRecording::{Adopt, Move, Request, Shift, Start};
         let next_is_steady = matches!(next, Self::Steady);
-        let replaces = matches!(
+        let next_is_replacement_step = matches!(
             next,
             Self::Preparing { .. }
                 | Self::Draining { .. }
@@ -96,9 +97,10 @@ impl ServiceState {
         );
         match self {
             Self::Steady => {
-                let records = matches!(next, Self::Recording(Request | Adopt | Start | Shift));
+                let next_is_recording =
+                    matches!(next, Self::Recording(Request | Adopt | Start | Shift));
                 next_is_steady
-                    || records
+                    || next_is_recording
                     || matches!(next, Self::Requesting { .. } | Self::Stopping)
             }
             Self::Requesting { .. } => {
@@ -106,24 +108,26 @@ impl ServiceState {
                     || matches!(next, Self::Requesting { .. } | Self::Recording(Move { .. }))
             }
             Self::Recording(Request | Adopt) => next_is_steady,
-            Self::Recording(Move { .. }) => next_is_steady || replaces,
+            Self::Recording(Move { .. }) => next_is_steady || next_is_replacement_step,
             Self::Recording(Start) => next_is_steady || matches!(next, Self::Starting),
             Self::Recording(Shift) => next_is_steady || matches!(next, Self::Probing { .. }),
             Self::Preparing { .. } => {
                 next_is_steady
-                    || replaces
+                    || next_is_replacement_step
                     || matches!(next, Self::Recording(Shift) | Self::Failed { .. })
             }
             Self::Draining { .. } => {
-                next_is_steady || replaces || matches!(next, Self::Stopping | Self::Failed { .. })
+                next_is_steady
+                    || next_is_replacement_step
+                    || matches!(next, Self::Stopping | Self::Failed { .. })
             }
             Self::Stopping => matches!(next, Self::Recording(Start) | Self::Vacant),
-            Self::Vacant => next_is_steady || replaces,
+            Self::Vacant => next_is_steady || next_is_replacement_step,
             Self::Starting => {
                 next_is_steady || matches!(next, Self::Probing { .. } | Self::Failed { .. })
             }
             Self::Probing { .. } | Self::Failed { .. } => {
-                next_is_steady || replaces || matches!(next, Self::Failed { .. })
+                next_is_steady || next_is_replacement_step || matches!(next, Self::Failed { .. })
             }
         }
     }
@@ -164,22 +168,24 @@ impl ServiceController {
     /// Takes every step that is due now.
     pub fn advance(&mut self, context: ControllerContext<'_>) {
         self.expire_readiness(context);
-        self.follow_weight(context);
+        self.update_weights(context);
         self.retarget(context);
-        self.follow_withdrawal(context);
-        self.follow_visit(context);
+        self.advance_withdrawal(context);
+        self.visit_new_instance(context);
         match self.state.clone() {
-            _ if self.awaits_correction(context) => self.follow_relapse(context),
+            _ if self.awaits_correction(context) => self.handle_relapse(context),
             ServiceState::Steady => self.advance_steady(context),
             ServiceState::Requesting { .. } => self.advance_request(context),
             ServiceState::Recording(AfterRecording::Request) => {
                 self.advance_recording_request(context)
             }
-            ServiceState::Recording(AfterRecording::Adopt) => self.follow_readiness(context),
+            ServiceState::Recording(AfterRecording::Adopt) => {
+                self.sync_balancers_with_readiness(context)
+            }
             ServiceState::Recording(
                 AfterRecording::Move { .. } | AfterRecording::Start | AfterRecording::Shift,
             ) => {}
-            ServiceState::Preparing { since, cleared } => {
+            ServiceState::Preparing { since, is_slot_cleared: cleared } => {
                 self.advance_preparing(context, since, cleared)
             }
             ServiceState::Draining(drain) => self.advance_draining(context, drain),
@@ -187,16 +193,16 @@ impl ServiceController {
             ServiceState::Vacant => self.advance_vacant(context),
             ServiceState::Starting => self.advance_starting(context),
             ServiceState::Probing { since, .. } => self.advance_probing(context, since),
-            ServiceState::Failed { reason, is_logged: told } => {
-                self.advance_failed(context, reason, told)
+            ServiceState::Failed { reason, is_logged: is_failure_logged } => {
+                self.advance_failed(context, reason, is_failure_logged)
             }
         }
-        self.follow_spare(context);
+        self.advance_spare(context);
         self.share_assets(context);
-        self.copy_ahead(context.release_manager);
-        self.follow_hooks(context.now);
+        self.copy_upcoming_release(context.release_manager);
+        self.start_due_hooks(context.now);
         self.update_files_report(context.release_manager);
-        self.wake_at = self.next_wake(context);
+        self.wake_at = self.next_wake_at(context);
     }
 
     /// Panics if the state contradicts the journal.
@@ -205,8 +211,8 @@ impl ServiceController {
             !self.state.is_under_permit() || self.journal.begun_permit().is_some(),
             || format!("{} is in {:?} without a permit that has begun", self.group, self.state),
         );
-        let records = matches!(self.state, ServiceState::Recording(_));
-        assertion::invariant(!records || self.writes > 0, || {
+        let is_recording = matches!(self.state, ServiceState::Recording(_));
+        assertion::invariant(!is_recording || self.pending_writes > 0, || {
             format!("{} waits for a journal that is on disk", self.group)
         });
     }

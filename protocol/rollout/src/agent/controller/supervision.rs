@@ -1,5 +1,6 @@
-//! Supervision without a permit: keeps the service running, installs the release of a new member,
-//! and enrolls that member in the log once it is available.
+//! Supervision without a permit (the leader's permission to take the service out of use): keeps the
+//! service running, installs the release of a new member, and enrolls that member in the log once
+//! it is available.
 
 use crate::agent::journal::{Journal, JournalStep};
 use crate::agent::service::InstanceProcess;
@@ -13,7 +14,7 @@ use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
     pub(super) fn has_pending_proposal(&self) -> bool {
-        self.assignment.held.is_some() || self.may_enroll() || self.is_outdated_unrecorded()
+        self.assignment.held_permit.is_some() || self.may_enroll() || self.is_outdated_unrecorded()
     }
 
     fn may_enroll(&self) -> bool {
@@ -22,18 +23,19 @@ impl ServiceController {
     }
 
     pub(super) fn advance_steady(&mut self, context: ControllerContext<'_>) {
-        self.follow_readiness(context);
-        if let Some(held) = self.assignment.held.clone() {
+        self.sync_balancers_with_readiness(context);
+        if let Some(held) = self.assignment.held_permit.clone() {
             return self.advance_permit(context, &held);
         }
-        // Until the log has confirmed this incarnation, its state is stale: a permit may have been
-        // granted since, and the node may already count in its group.
+        // Until the log has confirmed this incarnation (run of the daemon), this node's copy of it
+        // may be stale: a permit may have been granted since, and the node may already count in its
+        // group.
         if context.incarnation.is_some() {
-            // The permit is closed, so the journal must not show a request or a move under it.
+            // The permit is closed, so the journal must not show any step under it.
             let journal = Journal {
                 step: JournalStep::Nothing,
                 weight: self.active.weight,
-                old_front_page: None,
+                old_front_page_status: None,
                 ..self.journal
             };
             if self.journal != journal {
@@ -53,13 +55,13 @@ impl ServiceController {
         self.propose_outdated(context);
     }
 
-    pub(super) fn follow_readiness(&mut self, context: ControllerContext<'_>) {
+    pub(super) fn sync_balancers_with_readiness(&mut self, context: ControllerContext<'_>) {
         match &self.active.process {
             InstanceProcess::Running { ready_since: Some(_), .. } => {
                 self.instruct_balancer(context.now, context.round, BalancerInstruction::Up);
             }
             InstanceProcess::Running { unready: Some(reason), .. } => {
-                self.follow_probe_failure(context, reason.clone())
+                self.handle_probe_failure(context, reason.clone())
             }
             InstanceProcess::Stopped { reason: Some(reason) }
             | InstanceProcess::SwitchedOff { reason } => {
@@ -79,20 +81,22 @@ impl ServiceController {
 
     /// Installs the release of a new member, which needs no permit.
     fn try_install_without_permit(&mut self, context: ControllerContext<'_>) -> bool {
-        let desired = self
+        let desired_release = self
             .assignment
-            .installable
+            .installable_release
             .filter(|release| context.release_manager.is_startable(*release));
-        let Some(desired) = desired else { return false };
+        let Some(desired_release) = desired_release else { return false };
         let is_new = self.assignment.member_state == MemberState::New;
-        let other_runs = self.active.process.release().is_some_and(|release| release != desired);
+        let runs_other_release =
+            self.active.process.release().is_some_and(|release| release != desired_release);
         // A service that works may have users already, as after its adoption. It gets new settings
         // under a permit.
         let restart_may_help = self.active.process.is_failing()
-            && (self.has_other_settings(&self.active, desired)
+            && (self.has_other_settings(&self.active, desired_release)
                 || (self.assignment.is_retry && self.active.may_be_outdated()));
-        let is_installed =
-            self.journal.installed == Some(desired) && !other_runs && !restart_may_help;
+        let is_installed = self.journal.installed == Some(desired_release)
+            && !runs_other_release
+            && !restart_may_help;
         if !is_new
             || is_installed
             || self.assignment.access != VariableAccess::Open
@@ -100,7 +104,7 @@ impl ServiceController {
         {
             return false;
         }
-        self.target = Some(desired);
+        self.target = Some(desired_release);
         if self.active.process.release().is_some() {
             self.stop()
         } else {
@@ -116,13 +120,16 @@ impl ServiceController {
         // A new member may only run the release that it is to install, for example that of an
         // adopted service.
         let is_new = self.assignment.member_state == MemberState::New;
-        let is_other = is_new && self.assignment.installable != Some(release);
-        let known = self.journal.installed == Some(release);
-        if is_other || known || !context.release_manager.is_staged(release) {
+        let is_unexpected_release = is_new && self.assignment.installable_release != Some(release);
+        let is_already_installed = self.journal.installed == Some(release);
+        if is_unexpected_release
+            || is_already_installed
+            || !context.release_manager.is_staged(release)
+        {
             return false;
         }
         self.journal.installed = Some(release);
-        self.record(AfterRecording::Adopt);
+        self.write_journal_then(AfterRecording::Adopt);
         true
     }
 
@@ -139,22 +146,28 @@ impl ServiceController {
         else {
             return;
         };
-        if self.take_repeat(context.now) {
-            let (group, changed) = (self.group.clone(), self.outdated());
-            self.propose(ClusterCommand::Outdated { group, changed, incarnation });
+        if self.try_reserve_proposal(context.now) {
+            let (group, changed) = (self.group.clone(), self.outdated_settings());
+            self.propose(ClusterCommand::Outdated {
+                group,
+                changed_settings: changed,
+                incarnation,
+            });
         }
     }
 
     /// Whether the log's record of this service's changed settings differs from the facts.
     fn is_outdated_unrecorded(&self) -> bool {
-        let running = matches!(self.active.process, InstanceProcess::Running { .. });
-        running && self.outdated() != self.assignment.outdated
+        let is_running = matches!(self.active.process, InstanceProcess::Running { .. });
+        is_running && self.outdated_settings() != self.assignment.outdated_settings
     }
 
     fn enroll(&mut self, context: ControllerContext<'_>) {
         let Some(incarnation) = context.incarnation else { return };
         let Some(release) = self.journal.installed.filter(|_| self.may_enroll()) else { return };
-        if self.steady_condition(context.now).is_available() && self.take_repeat(context.now) {
+        if self.steady_condition(context.now).is_available()
+            && self.try_reserve_proposal(context.now)
+        {
             let (group, rollout) = (self.group.clone(), self.assignment.last_rollout);
             self.propose(ClusterCommand::Enroll { group, release, rollout, incarnation });
         }

@@ -31,12 +31,12 @@ impl ServiceController {
     /// Returns the traffic since the last instruction to the balancers; unknown without a recent
     /// update.
     pub(super) fn traffic(&self, instance: &Instance, now: Instant) -> InstanceTraffic {
-        let instructed_in =
+        let instruction_round =
             instance.instruction.as_ref().map(|(_, round)| *round).unwrap_or_default();
         match self.traffic_update {
             Some((received_at, update))
                 if now.since(received_at) < HEALTH_REPORT_AGE_MAX
-                    && update.round > instructed_in =>
+                    && update.round > instruction_round =>
             {
                 update.for_slot(instance.slot)
             }
@@ -45,8 +45,8 @@ impl ServiceController {
     }
 
     /// Whether any balancer or hook is known to follow this node's instructions.
-    pub(super) fn is_balanced(&self, release_manager: &ReleaseManager) -> bool {
-        self.assignment.watched
+    pub(super) fn has_known_balancer(&self, release_manager: &ReleaseManager) -> bool {
+        self.assignment.is_watched
             || self.assignment.has_hooks
             || !balancer_delay(self.target_spec(release_manager)).is_zero()
                 && !self.is_checked_as_whole
@@ -57,8 +57,8 @@ impl ServiceController {
         self.advance(context);
     }
 
-    /// Instructs the balancers. During maintenance, and for a stale service after it, they are
-    /// never told to send.
+    /// Instructs the balancers. They are never told to send during maintenance, or after it if the
+    /// service has missed a rollout.
     pub(super) fn instruct_balancer(
         &mut self,
         now: Instant,
@@ -67,6 +67,7 @@ impl ServiceController {
     ) {
         let instruction = match (self.usage, instruction) {
             (ServiceUsage::Undecided, BalancerInstruction::Up) => return,
+            // A new instance gets no users until it has passed baton's own test requests.
             (_, BalancerInstruction::Up) if self.awaits_visit(&self.active) => return,
             _ if self.stays_withdrawn() => return,
             // A drain would let the clients with a cookie back in.

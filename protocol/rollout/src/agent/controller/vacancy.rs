@@ -1,8 +1,10 @@
-//! A slot is vacant when no user depends on it. Only then may it change its port, or its server
-//! leave the group (rules Ports and Leaving of `docs/safety.md`).
+//! A slot (one of the two places in which a server runs a service) is vacant when no user depends
+//! on it. Only then may it change its port, or its server leave the group (rules Ports and Leaving
+//! of `docs/safety.md`).
 //!
-//! A new port takes effect with a restart of the daemon, which continues under the same permit as
-//! after a crash. Until then, nothing starts in the slot.
+//! A new port takes effect with a restart of the daemon. As after a crash, the daemon continues
+//! under the same permit (the leader's permission to take the service out of use). Until then,
+//! nothing starts in the slot.
 
 use crate::agent::balancer::InstanceTraffic;
 use crate::agent::service::InstanceProcess;
@@ -18,12 +20,12 @@ use super::{ControllerContext, ServiceController};
 impl ServiceController {
     /// Whether a slot must get another port, or be removed.
     pub(super) fn is_changing_port(&self, slot: Slot) -> bool {
-        slot.pick(self.assignment.moving_slots)
+        slot.pick(self.assignment.slots_changing_port)
     }
 
-    /// Whether the holder of a permit starts nothing after its drain.
+    /// Whether the active slot stays empty after its drain under a permit.
     pub(super) fn stays_vacant(&self) -> bool {
-        self.moving_under().is_some()
+        self.begun_permit().is_some()
             && (self.assignment.leaves_group
                 || (self.is_changing_port(self.active.slot) && !self.loses_active_slot()))
     }
@@ -34,12 +36,12 @@ impl ServiceController {
         self.active.slot == Slot::Second && self.assignment.loses_second_port
     }
 
-    /// Whether the holder changes its port before it begins. For a release without a process, the
-    /// web server has both ports open, so the change takes no capacity away.
-    pub(super) fn awaits_port_of_files(&self) -> bool {
+    /// Whether the node changes its port before it begins under its permit. For a release without a
+    /// process, the web server has both ports open, so the change takes no capacity away.
+    pub(super) fn changes_port_before_begin(&self) -> bool {
         self.is_changing_port(self.active.slot)
-            && self.files.switches_to.is_some()
-            && self.assignment.held.is_some()
+            && self.files_report.file_switch_target.is_some()
+            && self.assignment.held_permit.is_some()
     }
 
     /// Returns whether a slot may change its port now.
@@ -48,15 +50,15 @@ impl ServiceController {
             return true;
         }
         if slot != self.active.slot {
-            // After the shift, a new daemon would restart the service once more.
-            let is_harmless = self.assignment.held.is_none()
+            // Once the slots have swapped roles, a new daemon would restart the service once more.
+            let is_daemon_restart_harmless = self.assignment.held_permit.is_none()
                 || matches!(
                     self.state,
                     ServiceState::Preparing { .. } | ServiceState::Failed { .. }
                 );
-            return self.is_spare_empty() && self.writes == 0 && is_harmless;
+            return self.is_spare_empty() && self.pending_writes == 0 && is_daemon_restart_harmless;
         }
-        let gets_nothing =
+        let gets_no_traffic =
             matches!(self.traffic(&self.active, now), InstanceTraffic::Nowhere { .. });
         match self.state {
             _ if self.loses_active_slot() => false,
@@ -64,14 +66,14 @@ impl ServiceController {
             // The new port does not work, and an admin has corrected it.
             ServiceState::Failed { .. } => {
                 self.active.process.is_failing()
-                    || (gets_nothing && self.active.ready_since().is_none())
+                    || (gets_no_traffic && self.active.ready_since().is_none())
             }
-            ServiceState::Probing { .. } => gets_nothing && self.waits_for_balancer(now),
+            ServiceState::Probing { .. } => gets_no_traffic && self.waits_for_balancer(now),
             _ if self.assignment.member_state == MemberState::New => {
                 self.active.process.is_failing()
                     || matches!(self.active.process, InstanceProcess::Stopped { .. })
             }
-            _ => self.awaits_port_of_files(),
+            _ => self.changes_port_before_begin(),
         }
     }
 
@@ -81,7 +83,7 @@ impl ServiceController {
         }
         if let Some((permit, incarnation)) = self.permit().zip(context.incarnation)
             && self.assignment.leaves_group
-            && self.take_repeat(context.now)
+            && self.try_reserve_proposal(context.now)
         {
             self.propose(ClusterCommand::Close {
                 permit,
@@ -92,10 +94,10 @@ impl ServiceController {
     }
 
     /// Returns the names of the settings that a restart would apply.
-    pub(super) fn outdated(&self) -> Option<String> {
-        let port = self
+    pub(super) fn outdated_settings(&self) -> Option<String> {
+        let port_setting = self
             .is_changing_port(self.active.slot)
             .then(|| self.active.slot.pick(["port", "second_port"]).to_owned());
-        self.active.outdated.clone().or(port)
+        self.active.outdated_settings.clone().or(port_setting)
     }
 }

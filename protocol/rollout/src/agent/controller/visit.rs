@@ -54,7 +54,7 @@ pub(super) enum VisitState {
     #[default]
     Pending,
     /// The last visit has found faults.
-    Doubted { verdict: VisitAssessment, blame: FailureScope, retry_at: Instant },
+    Doubted { assessment: VisitAssessment, scope: FailureScope, retry_at: Instant },
     /// The process may have users since this time.
     Passed(Instant),
     /// The release has failed, for this reason.
@@ -72,7 +72,7 @@ pub(super) enum FailureScope {
 #[derive(Clone, Copy, Debug)]
 struct RunningVisit {
     number: u64,
-    began: Instant,
+    began_at: Instant,
     purpose: VisitPurpose,
 }
 
@@ -102,6 +102,8 @@ pub(super) struct ServiceVisits {
     last_number: u64,
     /// Visit of the old instance under a permit.
     baseline: Option<(PermitId, VisitResult)>,
+    /// Pages that failed when the leader had the instance in service visited again, with the round
+    /// in which that visit began.
     recheck: Option<(Round, Vec<String>)>,
     next_recheck_at: Instant,
     warnings: Option<(RolloutId, Vec<String>)>,
@@ -111,7 +113,8 @@ pub(super) struct ServiceVisits {
     broken_on_arrival: Vec<String>,
     /// Files that the real site serves by itself, so that the instances need not have them.
     served_by_site: BTreeSet<String>,
-    is_on: bool,
+    is_enabled: bool,
+    /// Whether the last new instance got users although no visit reached a page there.
     lacks_page: bool,
 }
 
@@ -163,15 +166,15 @@ impl InstanceVisits {
     }
 
     /// Returns the time of the next try.
-    pub(super) fn due(&self) -> Option<Instant> {
-        let VisitState::Doubted { retry_at: again_at, .. } = self.state else { return None };
-        Some(again_at)
+    pub(super) fn next_visit_at(&self) -> Option<Instant> {
+        let VisitState::Doubted { retry_at: next_visit_at, .. } = self.state else { return None };
+        Some(next_visit_at)
     }
 
     /// Returns the step of a service that waits for this instance.
-    pub(super) fn step(&self) -> String {
+    pub(super) fn describe_step(&self) -> String {
         match &self.state {
-            VisitState::Doubted { verdict, .. } => {
+            VisitState::Doubted { assessment: verdict, .. } => {
                 format!("{FAILING_VISIT} ({})", summarize(&verdict.faults).join("; "))
             }
             _ => "being visited".to_owned(),
@@ -183,13 +186,13 @@ impl ServiceController {
     /// Returns the pages to request; `None` if there is no visit, for example because the service
     /// does not speak HTTP.
     fn pages(&self, release_manager: &ReleaseManager) -> Option<Vec<String>> {
-        let held = self.assignment.held.as_ref().map(|it| it.release);
-        let spec = release_manager.service(held.or(self.assignment.target)?)?;
-        let is_on = self.assignment.visit != VisitRule::Off;
+        let permit_release = self.assignment.held_permit.as_ref().map(|it| it.release);
+        let spec = release_manager.service(permit_release.or(self.assignment.target)?)?;
+        let is_enabled = self.assignment.visit_rule != VisitRule::Off;
         let site = self.assignment.site.as_ref();
         spec.ready
             .pages_to_visit(BalancerSite::front_page_of(site), site.is_some())
-            .filter(|_| is_on)
+            .filter(|_| is_enabled)
     }
 
     fn instance_in(&mut self, slot: Slot) -> &mut Instance {
@@ -199,28 +202,30 @@ impl ServiceController {
     /// Returns the instance that runs the release of the permit, or the first release of a new
     /// member.
     fn new_instance(&self) -> Option<&Instance> {
-        let Some(held) = self.moving_under() else {
+        let Some(held) = self.begun_permit() else {
             let is_first = self.assignment.member_state == MemberState::New
-                && self.assignment.installable.is_some()
-                && self.active.process.release() == self.assignment.installable;
+                && self.assignment.installable_release.is_some()
+                && self.active.process.release() == self.assignment.installable_release;
             return is_first.then_some(&self.active);
         };
-        let runs_it = |instance: &&Instance| {
+        let runs_permit_release = |instance: &&Instance| {
             instance.process.release() == Some(held.release) && !self.runs_other_settings(instance)
         };
         match self.state {
-            ServiceState::Preparing { cleared, .. } => Some(&self.spare).filter(|_| cleared),
+            ServiceState::Preparing { is_slot_cleared: cleared, .. } => {
+                Some(&self.spare).filter(|_| cleared)
+            }
             ServiceState::Draining(_) | ServiceState::Stopping => None,
-            _ if runs_it(&&self.active) && !self.needs_restart() => Some(&self.active),
+            _ if runs_permit_release(&&self.active) && !self.needs_restart() => Some(&self.active),
             _ => Some(&self.spare),
         }
-        .filter(runs_it)
+        .filter(runs_permit_release)
     }
 
     /// Whether an instance must not get users yet.
     pub(super) fn awaits_visit(&self, instance: &Instance) -> bool {
-        self.assignment.visit == VisitRule::Decides
-            && self.moving_under().is_some()
+        self.assignment.visit_rule == VisitRule::Decides
+            && self.begun_permit().is_some()
             && !matches!(instance.visits.state, VisitState::Passed(_))
             && self.new_instance().is_some_and(|it| it.slot == instance.slot)
             && !mutant::active(Mutant::VisitIgnored)
@@ -233,7 +238,7 @@ impl ServiceController {
         context: ControllerContext<'_>,
         held: &HeldPermit,
     ) -> bool {
-        let is_due = self.assignment.visit == VisitRule::Decides
+        let is_due = self.assignment.visit_rule == VisitRule::Decides
             && self.active.ready_since().is_some()
             && self.visits.baseline.as_ref().is_none_or(|(permit, _)| *permit != held.id);
         let Some(pages) = self.pages(context.release_manager).filter(|_| is_due) else {
@@ -245,25 +250,32 @@ impl ServiceController {
 
     /// Returns the status that the old instance has given its front page under this permit.
     pub(super) fn old_front_page(&self, permit: PermitId) -> Option<u16> {
-        self.visits.baseline.as_ref().filter(|(of, _)| *of == permit)?.1.front_page_status()
+        self.visits
+            .baseline
+            .as_ref()
+            .filter(|(baseline_permit, _)| *baseline_permit == permit)?
+            .1
+            .front_page_status()
     }
 
     /// Visits a new instance that is ready, and again after a failure.
-    pub(super) fn follow_visit(&mut self, context: ControllerContext<'_>) {
-        self.visits.is_on = self.pages(context.release_manager).is_some();
-        let Some(new) = self.new_instance().filter(|it| it.ready_since().is_some()) else { return };
-        let is_due = match new.visits.state {
+    pub(super) fn visit_new_instance(&mut self, context: ControllerContext<'_>) {
+        self.visits.is_enabled = self.pages(context.release_manager).is_some();
+        let Some(instance) = self.new_instance().filter(|it| it.ready_since().is_some()) else {
+            return;
+        };
+        let is_due = match instance.visits.state {
             VisitState::Pending => true,
-            VisitState::Doubted { retry_at: again_at, .. } => context.now >= again_at,
+            VisitState::Doubted { retry_at: next_visit_at, .. } => context.now >= next_visit_at,
             VisitState::Passed(_) | VisitState::Failed(_) => false,
         };
-        let (slot, is_known) = (new.slot, new.spec(context.release_manager).is_some());
+        let (slot, has_spec) = (instance.slot, instance.spec(context.release_manager).is_some());
         match self.pages(context.release_manager) {
             Some(pages) if is_due => {
                 self.start_visit(context.now, slot, pages, VisitPurpose::NewInstance)
             }
-            None if is_due && is_known => {
-                self.visits.lacks_page = self.assignment.visit != VisitRule::Off;
+            None if is_due && has_spec => {
+                self.visits.lacks_page = self.assignment.visit_rule != VisitRule::Off;
                 self.instance_in(slot).visits.state = VisitState::Passed(Instant::ZERO);
             }
             _ => {}
@@ -277,7 +289,7 @@ impl ServiceController {
         if running.is_some() {
             return;
         }
-        *running = Some(RunningVisit { number, began: now, purpose });
+        *running = Some(RunningVisit { number, began_at: now, purpose });
         self.visits.last_number = number;
         let timeout = match purpose {
             VisitPurpose::NewInstance => NEW_RESPONSE_TIMEOUT,
@@ -293,21 +305,21 @@ impl ServiceController {
         context: ControllerContext<'_>,
         slot: Slot,
         number: u64,
-        tour: &VisitResult,
+        result: &VisitResult,
     ) {
         let running = self.instance_in(slot).visits.running.take_if(|it| it.number == number);
-        let Some(RunningVisit { began, purpose, .. }) = running else { return };
+        let Some(RunningVisit { began_at: began, purpose, .. }) = running else { return };
         match purpose {
-            VisitPurpose::Baseline(permit) => self.visits.baseline = Some((permit, tour.clone())),
+            VisitPurpose::Baseline(permit) => self.visits.baseline = Some((permit, result.clone())),
             VisitPurpose::Recheck(round) => {
-                let mut broken = tour.broken_pages();
-                broken.retain(|page| !self.visits.broken_on_arrival.contains(page));
-                self.visits.recheck = Some((round, broken));
+                let mut broken_pages = result.broken_pages();
+                broken_pages.retain(|page| !self.visits.broken_on_arrival.contains(page));
+                self.visits.recheck = Some((round, broken_pages));
                 self.visits.next_recheck_at = context.now.after(RETRY_DELAY);
             }
             VisitPurpose::NewInstance if self.new_instance().is_some_and(|it| it.slot == slot) => {
                 self.instance_in(slot).visits.state =
-                    self.evaluate_visit(context, slot, began, tour);
+                    self.evaluate_visit(context, slot, began, result);
             }
             VisitPurpose::NewInstance => {}
         }
@@ -317,84 +329,103 @@ impl ServiceController {
         &mut self,
         context: ControllerContext<'_>,
         slot: Slot,
-        began: Instant,
-        tour: &VisitResult,
+        began_at: Instant,
+        result: &VisitResult,
     ) -> VisitState {
-        let permit = self.moving_under().map(|it| it.id);
-        let permit = permit.filter(|_| self.assignment.visit == VisitRule::Decides);
+        let permit = self.begun_permit().map(|it| it.id);
+        let permit = permit.filter(|_| self.assignment.visit_rule == VisitRule::Decides);
         // After a restart of the daemon, only the journal knows of the old instance.
-        let front = BalancerSite::front_page_of(self.assignment.site.as_ref());
-        let recorded = self
+        let front_page = BalancerSite::front_page_of(self.assignment.site.as_ref());
+        let journal_baseline = self
             .journal
-            .old_front_page
-            .map(|status| VisitResult::from_front_page(front, VisitResponse::Status(status)));
-        let before = self.visits.baseline.as_ref().filter(|(of, _)| Some(*of) == permit);
-        let before = permit.and(before.map(|(_, tour)| tour).or(recorded.as_ref()));
+            .old_front_page_status
+            .map(|status| VisitResult::from_front_page(front_page, VisitResponse::Status(status)));
+        let baseline = self
+            .visits
+            .baseline
+            .as_ref()
+            .filter(|(baseline_permit, _)| Some(*baseline_permit) == permit);
+        let baseline = permit.and(baseline.map(|(_, result)| result).or(journal_baseline.as_ref()));
         let instance = if slot == self.active.slot { &self.active } else { &self.spare };
-        let named = instance.spec(context.release_manager).and_then(|it| it.ready.pages.as_deref());
-        let has_balancer = self.assignment.watched;
-        let comparison = VisitComparison { before, named: named.unwrap_or_default(), has_balancer };
+        let configured_pages =
+            instance.spec(context.release_manager).and_then(|it| it.ready.pages.as_deref());
+        let has_balancer = self.assignment.is_watched;
+        let comparison = VisitComparison {
+            baseline,
+            configured_pages: configured_pages.unwrap_or_default(),
+            has_balancer,
+        };
         let intended = instance.spec(context.release_manager).map(|spec| &spec.ready.intended);
-        let mut judged = tour.clone();
-        judged.stops.retain(|stop| {
-            !self.visits.served_by_site.contains(&stop.path)
-                && !intended.is_some_and(|intended| stop.is_intended(intended))
+        let mut filtered_result = result.clone();
+        filtered_result.resources.retain(|resource| {
+            !self.visits.served_by_site.contains(&resource.path)
+                && !intended.is_some_and(|intended| resource.is_intended(intended))
         });
-        let mut verdict = comparison.evaluate(&judged);
+        let mut assessment = comparison.evaluate(&filtered_result);
         if let Some(spec) = instance.spec(context.release_manager)
             && self.assignment.mixes_files
             && spec.assets.is_empty()
         {
-            verdict.warnings.splice(
+            assessment.warnings.splice(
                 ..0,
-                comparison.renamed_file_warning(tour, spec.container.is_some(), spec.is_files),
+                comparison.renamed_file_warning(
+                    result,
+                    spec.container.is_some(),
+                    spec.is_files_only,
+                ),
             );
         }
-        if verdict.faults.is_empty() {
-            let warnings = summarize(&verdict.warnings);
+        if assessment.faults.is_empty() {
+            let warnings = summarize(&assessment.warnings);
             self.visits.warnings = self.assignment.last_rollout.map(|it| (it, warnings));
             self.visits.redirects_since =
-                self.assignment.last_rollout.filter(|_| verdict.redirects_more);
-            self.visits.lacks_page = tour.front_page_status().is_none_or(|status| status == 429);
-            self.visits.broken_on_arrival = tour.broken_pages();
+                self.assignment.last_rollout.filter(|_| assessment.redirects_more);
+            self.visits.lacks_page = result.front_page_status().is_none_or(|status| status == 429);
+            self.visits.broken_on_arrival = result.broken_pages();
             return VisitState::Passed(if permit.is_some() { context.now } else { Instant::ZERO });
         }
-        let blame = match instance.visits.state {
-            VisitState::Doubted { blame: own @ FailureScope::LocalSince(_), .. } => own,
-            _ if verdict.doubted.is_empty() => FailureScope::LocalSince(context.now),
-            VisitState::Doubted { blame, .. } => blame,
+        let scope = match instance.visits.state {
+            VisitState::Doubted { scope: local_scope @ FailureScope::LocalSince(_), .. } => {
+                local_scope
+            }
+            _ if assessment.failing_pages.is_empty() => FailureScope::LocalSince(context.now),
+            VisitState::Doubted { scope: blame, .. } => blame,
             _ => FailureScope::Unknown,
         };
         // With 503, a service says that it needs more time.
-        let mut broken = tour.stops.iter().filter(|it| it.answer.is_broken()).peekable();
-        let is_early =
-            broken.peek().is_some() && broken.all(|it| it.answer == VisitResponse::Status(503));
+        let mut broken_resources =
+            result.resources.iter().filter(|it| it.response.is_broken()).peekable();
+        let needs_more_time = broken_resources.peek().is_some()
+            && broken_resources.all(|it| it.response == VisitResponse::Status(503));
         let grace_period = match instance.spec(context.release_manager) {
-            Some(spec) if spec.is_files => FILES_GRACE_PERIOD,
-            Some(spec) if is_early => spec.ready.deadline.max(GRACE_PERIOD),
+            Some(spec) if spec.is_files_only => FILES_GRACE_PERIOD,
+            Some(spec) if needs_more_time => spec.ready.deadline.max(GRACE_PERIOD),
             _ => GRACE_PERIOD,
         };
-        match blame {
-            FailureScope::LocalSince(since) if began >= since.after(grace_period) => {
-                let reason = format!("{}\n{}", summarize(&verdict.faults).join("; "), tour.output);
-                let (reason, tried) = (reason.trim_end(), context.now.since(since).as_secs());
+        match scope {
+            FailureScope::LocalSince(since) if began_at >= since.after(grace_period) => {
+                let reason =
+                    format!("{}\n{}", summarize(&assessment.faults).join("; "), result.output);
+                let (reason, tried_secs) = (reason.trim_end(), context.now.since(since).as_secs());
                 let reason = format!(
-                    "{reason}\nbaton has tried for {tried} s. If this answer is meant, name it in `intended` under [ready], or use --no-error-guard"
+                    "{reason}\nbaton has tried for {tried_secs} s. If this answer is meant, name it in `intended` under [ready], or use --no-error-guard"
                 );
                 VisitState::Failed(text::shorten(&reason, REASON_BYTES_MAX))
             }
             FailureScope::Shared => VisitState::Doubted {
-                verdict,
-                blame,
+                assessment,
+                scope,
                 retry_at: context.now.after(SHARED_RETRY_DELAY),
             },
-            _ => VisitState::Doubted { verdict, blame, retry_at: context.now.after(RETRY_DELAY) },
+            _ => {
+                VisitState::Doubted { assessment, scope, retry_at: context.now.after(RETRY_DELAY) }
+            }
         }
     }
 
     pub fn on_visit_message(&mut self, context: ControllerContext<'_>, message: VisitMessage) {
-        let new = self.new_instance().map(|it| it.slot);
-        match (message, new) {
+        let new_slot = self.new_instance().map(|it| it.slot);
+        match (message, new_slot) {
             (VisitMessage::LookAgain, _) => {
                 let is_due = self.active.ready_since().is_some()
                     && context.now >= self.visits.next_recheck_at;
@@ -404,18 +435,19 @@ impl ServiceController {
                 }
             }
             (message @ (VisitMessage::Shared | VisitMessage::Own), Some(slot)) => {
-                if let VisitState::Doubted { blame, .. } = &mut self.instance_in(slot).visits.state
+                if let VisitState::Doubted { scope: blame, .. } =
+                    &mut self.instance_in(slot).visits.state
                 {
                     *blame = match (message, *blame) {
                         (VisitMessage::Shared, _) => FailureScope::Shared,
-                        (_, own @ FailureScope::LocalSince(_)) => own,
+                        (_, local_scope @ FailureScope::LocalSince(_)) => local_scope,
                         _ => FailureScope::LocalSince(context.now),
                     };
                 }
             }
             (VisitMessage::Unreached(balancer), Some(slot)) => {
-                let visitor = &mut self.instance_in(slot).visits;
-                visitor.unreachable_reason = visitor.local_address.map(|address| {
+                let visits = &mut self.instance_in(slot).visits;
+                visits.unreachable_reason = visits.local_address.map(|address| {
                     format!(
                         "it listens on {address} only, so the balancer on {} cannot reach it. Let it listen on 0.0.0.0",
                         text::shorten(&balancer, PROBLEM_BYTES_MAX)
@@ -436,30 +468,36 @@ impl ServiceController {
     }
 
     pub(super) fn visit_report(&self) -> VisitReport {
-        let new = self.new_instance().map(|it| &it.visits);
-        let (doubted, missing_files) = match new.map(|it| &it.state) {
-            Some(VisitState::Doubted { verdict, .. }) => {
-                (verdict.doubted.clone(), verdict.missing_files.clone())
+        let new_visits = self.new_instance().map(|it| &it.visits);
+        let (failing_pages, missing_files) = match new_visits.map(|it| &it.state) {
+            Some(VisitState::Doubted { assessment: verdict, .. }) => {
+                (verdict.failing_pages.clone(), verdict.missing_files.clone())
             }
             _ => Default::default(),
         };
         VisitReport {
-            doubted,
+            failing_pages,
             missing_files,
-            is_on: self.visits.is_on,
+            is_enabled: self.visits.is_enabled,
             lacks_page: self.visits.lacks_page,
-            second_look: self.visits.recheck.clone(),
-            warnings: self.visits.warnings.clone().filter(|(_, all)| !all.is_empty()),
+            recheck: self.visits.recheck.clone(),
+            warnings: self.visits.warnings.clone().filter(|(_, warnings)| !warnings.is_empty()),
             redirects_since: self.visits.redirects_since,
-            local_address: new.and_then(|it| it.local_address),
-            is_unreached: new.is_some_and(|it| it.unreachable_reason.is_some()),
+            local_address: new_visits.and_then(|it| it.local_address),
+            is_unreached: new_visits.is_some_and(|it| it.unreachable_reason.is_some()),
         }
     }
 }
 
 /// Returns the first few problems, followed by a count of the rest.
 fn summarize(problems: &[String]) -> Vec<String> {
-    let more = problems.len().saturating_sub(PROBLEMS_MAX);
-    let first = problems.iter().take(PROBLEMS_MAX).map(|it| text::shorten(it, PROBLEM_BYTES_MAX));
-    first.chain((more > 0).then(|| format!("the visit has {more} more such findings"))).collect()
+    let omitted_count = problems.len().saturating_sub(PROBLEMS_MAX);
+    let first_problems =
+        problems.iter().take(PROBLEMS_MAX).map(|it| text::shorten(it, PROBLEM_BYTES_MAX));
+    first_problems
+        .chain(
+            (omitted_count > 0)
+                .then(|| format!("the visit has {omitted_count} more such findings")),
+        )
+        .collect()
 }

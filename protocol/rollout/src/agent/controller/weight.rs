@@ -8,23 +8,24 @@ use super::spare::SpareState;
 use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
-    /// Continues with the weight of the previous incarnation. The log on this node's disk may be
-    /// older than the rollout.
+    /// Continues with the weight from the previous run of the daemon. The log on this node's disk
+    /// may be older than the rollout.
     pub(super) fn restore_weight(&mut self) {
         if !mutant::active(Mutant::WeightForgotten) {
             self.set_weight(self.journal.weight);
         }
     }
 
-    /// Passes on the weight that follows from the log, once this incarnation knows the log.
-    pub(super) fn follow_weight(&mut self, context: ControllerContext<'_>) {
+    /// Passes on the weight that follows from the log, once the log has confirmed this run of the
+    /// daemon.
+    pub(super) fn update_weights(&mut self, context: ControllerContext<'_>) {
         if context.incarnation.is_some() {
             self.set_weight(self.assigned_weight());
-            if let Some(rest) =
+            if let Some(spare_weight) =
                 self.spare_weight_beside_canary().filter(|it| *it != self.spare.weight)
             {
-                self.spare.weight = rest;
-                self.outputs.push_back(self.spare.action(ServiceAction::SetWeight(rest)));
+                self.spare.weight = spare_weight;
+                self.outputs.push_back(self.spare.action(ServiceAction::SetWeight(spare_weight)));
             }
         }
     }
@@ -32,11 +33,11 @@ impl ServiceController {
     /// While a canary runs in the active slot, returns the weight with which the spare serves this
     /// server's remaining users.
     pub(super) fn spare_weight_beside_canary(&self) -> Option<Weight> {
-        let is_stable = |stage: &CanaryStage| {
+        let spare_runs_stable_release = |stage: &CanaryStage| {
             self.spare.process.release() == Some(stage.stable) && !self.spare.process.is_failing()
         };
-        let rest = self.assignment.canary.filter(is_stable)?.stable_weight;
-        rest.filter(|_| {
+        let spare_weight = self.assignment.canary.filter(spare_runs_stable_release)?.stable_weight;
+        spare_weight.filter(|_| {
             self.spare_state == SpareState::InUse && self.assigned_weight() < Weight::FULL
         })
     }

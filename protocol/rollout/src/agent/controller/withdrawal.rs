@@ -17,8 +17,8 @@ use super::{ControllerContext, ServiceController};
 pub enum ServiceUsage {
     /// Balancers send requests while the service is ready.
     InUse,
-    /// An earlier incarnation may have withdrawn the service. Its balancers are not told to send
-    /// again.
+    /// An earlier run of the daemon may have withdrawn the service. Its balancers are not told to
+    /// send again.
     Undecided,
     /// Balancers send no new requests.
     Withdrawn,
@@ -31,20 +31,20 @@ impl ServiceController {
             return;
         }
         self.usage = usage;
-        let watched = self.withdrawal.take().is_some();
+        let was_watching_connections = self.withdrawal.take().is_some();
         match usage {
             ServiceUsage::Withdrawn => {
                 self.withdrawal = Some(Drain::new(context.now));
                 self.instruct_balancer(context.now, context.round, BalancerInstruction::Drain);
                 self.act_on_active(ServiceAction::WatchConnections(true));
             }
-            ServiceUsage::InUse | ServiceUsage::Undecided if watched => {
+            ServiceUsage::InUse | ServiceUsage::Undecided if was_watching_connections => {
                 self.act_on_active(ServiceAction::WatchConnections(false));
             }
             ServiceUsage::InUse | ServiceUsage::Undecided => {}
         }
         if usage == ServiceUsage::InUse {
-            self.active.restart.reset(); // a person has worked on the server, so a dead service is worth another start
+            self.active.restart_policy.reset(); // a person has worked on the server, so a dead service is worth another start
         }
         self.advance(context);
     }
@@ -56,7 +56,9 @@ impl ServiceController {
 
     /// Returns whether nobody uses the service any more.
     pub fn is_withdrawn(&self) -> bool {
-        self.withdrawal.is_some() && self.open_withdrawal().is_none() && !self.is_spare_balanced()
+        self.withdrawal.is_some()
+            && self.unfinished_withdrawal().is_none()
+            && !self.may_spare_get_traffic()
     }
 
     /// Returns whether the service is proven ready, and used by its balancers again. A service that
@@ -66,15 +68,18 @@ impl ServiceController {
         let spec = self.active.spec(context.release_manager);
         // A service that has run all along may be about to restart, so only the time since its
         // return counts.
-        let ready = self.installed_ready_since().map(|ready| ready.max(self.active.instructed_at));
-        let proven = ready.is_some_and(|ready| {
-            context.now >= self.proven_at(ready, spec)
+        let ready_since = self
+            .installed_ready_since()
+            .map(|ready_since| ready_since.max(self.active.instructed_at));
+        // An external balancer needs extra time to take a withdrawn server back.
+        let is_proven = ready_since.is_some_and(|ready_since| {
+            context.now >= self.proven_at(ready_since, spec)
                 && !(was_withdrawn
                     && self.assignment.has_external_balancer
-                    && context.now < ready.after(self.time_to_return(context)))
+                    && context.now < ready_since.after(self.time_to_return(context)))
         });
-        // A server that has missed a switch shifts as it returns. Its balancers know nothing of the
-        // new slot yet.
+        // A server that has missed a blue-green switch swaps its two slots as it returns. Its
+        // balancers know nothing of the new slot yet.
         let is_shifting = self.state == ServiceState::Recording(AfterRecording::Shift);
         let is_used = self.usage == ServiceUsage::InUse
             && !is_shifting
@@ -84,13 +89,13 @@ impl ServiceController {
         // An absent member is waited for, because it counts again as soon as the leader hears from
         // it.
         matches!(self.assignment.member_state, MemberState::New | MemberState::Quarantined)
-            || (proven && is_used)
+            || (is_proven && is_used)
     }
 
     /// Returns the time that an unmonitored balancer needs to take this server back.
     pub fn time_to_return(&self, context: ControllerContext<'_>) -> Duration {
         let spec = self.active.spec(context.release_manager);
-        match (self.assignment.has_external_balancer, self.assignment.watched) {
+        match (self.assignment.has_external_balancer, self.assignment.is_watched) {
             (true, _) => spec.and_then(|it| it.drain.return_delay).unwrap_or(REGISTRATION_DELAY),
             (false, true) => Duration::ZERO,
             (false, false) => return_delay(spec),
@@ -98,12 +103,12 @@ impl ServiceController {
     }
 
     /// Returns the drain for maintenance, unless it has ended.
-    fn open_withdrawal(&self) -> Option<Drain> {
+    fn unfinished_withdrawal(&self) -> Option<Drain> {
         self.withdrawal.filter(|drain| !matches!(drain.progress, DrainProgress::Ended { .. }))
     }
 
-    pub(super) fn follow_withdrawal(&mut self, context: ControllerContext<'_>) {
-        let Some(mut drain) = self.open_withdrawal() else { return };
+    pub(super) fn advance_withdrawal(&mut self, context: ControllerContext<'_>) {
+        let Some(mut drain) = self.unfinished_withdrawal() else { return };
         if self.move_sticky_clients(context) {
             drain.restart_wait(context.now);
         }
@@ -112,15 +117,15 @@ impl ServiceController {
             drain.progress = DrainProgress::Ended { left_open: 0 };
         }
         self.withdrawal = Some(drain);
-        if self.open_withdrawal().is_none() {
+        if self.unfinished_withdrawal().is_none() {
             self.act_on_active(ServiceAction::WatchConnections(false));
             self.instruct_balancer(context.now, context.round, BalancerInstruction::Out);
         }
     }
 
     /// Returns when a withdrawal must be checked again.
-    pub(super) fn withdrawal_due(&self, now: Instant) -> Option<Instant> {
-        self.open_withdrawal().map(|_| now.after(CHECK_INTERVAL))
+    pub(super) fn next_withdrawal_check_at(&self, now: Instant) -> Option<Instant> {
+        self.unfinished_withdrawal().map(|_| now.after(CHECK_INTERVAL))
     }
 
     /// Returns the status of the service during maintenance.
@@ -135,8 +140,8 @@ impl ServiceController {
             DrainProgress::AwaitsBalancers | DrainProgress::AwaitsConnections(_) => {
                 ServiceCondition::moving(&drain.describe("draining for maintenance"), 0)
             }
-            DrainProgress::Stuck(obstacle) => ServiceCondition::Undrained {
-                obstacle: self.describe_blocker(obstacle, &self.active),
+            DrainProgress::Stuck(blocker) => ServiceCondition::Undrained {
+                obstacle: self.describe_blocker(blocker, &self.active),
             },
         }
     }

@@ -1,8 +1,8 @@
 //! Health of a service's workers: background processes of its release that get no requests.
 //!
-//! A permit closes only after the workers have run for `min_healthy`. A later failure is reported,
-//! but takes no server out of use: a broken queue would otherwise take down all web servers at
-//! once.
+//! A server's update completes only after the workers are proven, that is, have run for
+//! `min_healthy`. A later failure is reported, but takes no server out of use: a broken queue would
+//! otherwise take down all web servers at once.
 
 use core::time::Duration;
 
@@ -81,21 +81,25 @@ pub(super) struct RecurringWorkerFailures {
     has_run_since: bool,
     /// Reason of the recurring failure, and the time at which it expires unless another failure
     /// follows.
-    repeated: Option<(String, Instant)>,
+    recurring_failure: Option<(String, Instant)>,
 }
 
 impl RecurringWorkerFailures {
     pub(super) fn observe(&mut self, now: Instant, state: &WorkerState) {
-        self.repeated.take_if(|(_, until)| now >= *until);
+        self.recurring_failure.take_if(|(_, until)| now >= *until);
         match state {
             WorkerState::Failed(reason) => {
-                let run = self.failed_at.replace(now).map(|last| now.since(last));
+                let failure_interval =
+                    self.failed_at.replace(now).map(|last_failure_at| now.since(last_failure_at));
                 if core::mem::take(&mut self.has_run_since)
-                    && let Some(run) = run.filter(|run| *run <= REPEATED_FAILURE_WINDOW)
+                    && let Some(failure_interval) = failure_interval
+                        .filter(|failure_interval| *failure_interval <= REPEATED_FAILURE_WINDOW)
                 {
                     let reason = format!("again and again, {reason}");
-                    self.repeated =
-                        Some((text::shorten(&reason, REASON_BYTES_MAX), now.after(run * 2)));
+                    self.recurring_failure = Some((
+                        text::shorten(&reason, REASON_BYTES_MAX),
+                        now.after(failure_interval * 2),
+                    ));
                 }
             }
             WorkerState::Running => self.has_run_since = true,
@@ -104,7 +108,7 @@ impl RecurringWorkerFailures {
     }
 
     pub(super) fn failure(&self) -> Option<String> {
-        self.repeated.as_ref().map(|(reason, _)| reason.clone())
+        self.recurring_failure.as_ref().map(|(reason, _)| reason.clone())
     }
 }
 
@@ -113,8 +117,9 @@ impl ServiceController {
     /// permit that could fail.
     pub(super) fn worker_condition(&self) -> Option<ServiceCondition> {
         let workers = &self.active.workers;
-        let waits = self.assignment.member_state == MemberState::New && !workers.is_proven();
-        waits.then(|| {
+        let awaits_workers =
+            self.assignment.member_state == MemberState::New && !workers.is_proven();
+        awaits_workers.then(|| {
             workers
                 .failure()
                 .map_or(ServiceCondition::Settling, |reason| ServiceCondition::Dead { reason })

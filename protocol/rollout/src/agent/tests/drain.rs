@@ -17,7 +17,7 @@ fn draining(watched: bool, drain: &str) -> Holder {
     let text =
         format!("[run]\ncommand = ['./web']\n[ready]\ncommand = ['./check']\n[drain]\n{drain}");
     let mut holder = Holder::with_spec(None, parse(&text).unwrap().spec.as_ref());
-    (holder.assignment.watched, holder.assignment.has_port) = (watched, true);
+    (holder.assignment.is_watched, holder.assignment.has_port) = (watched, true);
     holder.sync_log();
     holder.find_running(Some(Holder::old_release()));
     holder.grant();
@@ -30,7 +30,8 @@ fn draining(watched: bool, drain: &str) -> Holder {
 /// Lets seconds pass in which the balancer is seen with this traffic.
 fn run_with_traffic(holder: &mut Holder, traffic: InstanceTraffic, seconds: u64) {
     let round = Round { term: Term(1), number: 1 };
-    let update = TrafficUpdate { traffic: [traffic; 2], round, agent: AgentCheckState::Works };
+    let update =
+        TrafficUpdate { traffic: [traffic; 2], round, agent_check: AgentCheckState::Works };
     for _ in 0..seconds {
         holder.handle(Input::TrafficUpdate(Some(PERMIT), web(), update));
         holder.run_seconds(1);
@@ -131,7 +132,7 @@ fn a_timeout_of_zero_waits_for_no_connection() {
 fn release_can_keep_its_connections_except_in_a_rollback() {
     for goes_back in [false, true] {
         let mut holder = draining(true, "on_timeout = 'fail'");
-        holder.assignment.held.as_mut().unwrap().is_rollback = goes_back;
+        holder.assignment.held_permit.as_mut().unwrap().is_rollback = goes_back;
         holder.sync_log();
         run_with_traffic(&mut holder, STREAMS, 32);
         assert_eq!((stops(&holder), holder.has_failed()), (goes_back, !goes_back));

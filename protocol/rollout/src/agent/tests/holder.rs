@@ -46,14 +46,14 @@ pub(super) fn signed(sequence: u64) -> SignedHeader {
         version: format!("v{sequence}").parse().unwrap(),
         sequence: Sequence(sequence),
         expires: None,
-        manifest: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 10 }],
+        manifest_pieces: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 10 }],
         size_bytes: 0,
-        files: 0,
+        file_count: 0,
         ready_path: None,
         is_grpc: false,
-        has_once: false,
-        closed: Vec::new(),
-        intended: Default::default(),
+        has_once_worker: false,
+        blocked_paths: Vec::new(),
+        intended_responses: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,
@@ -71,11 +71,11 @@ pub(super) fn held_permit(phase: PermitPhase) -> HeldPermit {
         rollout,
         release,
         phase,
-        failed: false,
+        has_failed: false,
         may_start: true,
-        restart: false,
+        forces_restart: false,
         is_rollback: false,
-        prepares: false,
+        only_prepares: false,
     }
 }
 
@@ -140,37 +140,37 @@ impl Holder {
             now: Instant::ZERO,
             assignment: Assignment {
                 member_state: MemberState::Counted,
-                installable: Some(old.id()),
+                installable_release: Some(old.id()),
                 catch_up_release: None,
                 last_rollout: None,
                 min_healthy: Duration::from_secs(1),
                 attempt: None,
-                held: None,
-                watched: false,
+                held_permit: None,
+                is_watched: false,
                 has_external_balancer: false,
                 may_be_down: false,
                 is_retry: false,
                 has_hooks: false,
                 mixes_files: false,
                 target: None,
-                persist: Vec::new(),
+                persist_paths: Vec::new(),
                 has_port: false,
                 canary: None,
-                outdated: None,
+                outdated_settings: None,
                 settings: Default::default(),
                 access: Default::default(),
                 side_by_side: None,
-                moving_slots: [false; 2],
+                slots_changing_port: [false; 2],
                 loses_second_port: false,
                 leaves_group: false,
-                running: None,
+                running_release: None,
                 standby: None,
-                assets_of: None,
-                upcoming: None,
+                assets_release: None,
+                upcoming_release: None,
                 is_rollback: false,
                 shares_failures: false,
                 is_last_server: false,
-                visit: Default::default(),
+                visit_rule: Default::default(),
                 site: None,
             },
             incarnation: INCARNATION,
@@ -256,7 +256,7 @@ impl Holder {
     }
 
     pub(super) fn grant_in_phase(&mut self, phase: PermitPhase) {
-        self.assignment.held = Some(held_permit(phase));
+        self.assignment.held_permit = Some(held_permit(phase));
         self.sync_log();
     }
 
@@ -295,8 +295,11 @@ impl Holder {
     /// Reports open connections. `newest` is the age in seconds of the newest one, if it arrived
     /// during the drain.
     pub(super) fn report_connections(&mut self, open: u32, newest: Option<u64>) {
-        let count =
-            Connections { open, newest: newest.map(Duration::from_secs), last_request: None };
+        let count = Connections {
+            open,
+            newest_age: newest.map(Duration::from_secs),
+            last_request_age: None,
+        };
         self.handle(Input::Service(
             Slot::First.with_name(&web()),
             ServiceEvent::Connections(count),
@@ -317,7 +320,7 @@ impl Holder {
 
     pub(super) fn echo_begin(&mut self) {
         let nonce = self.begin_nonce().unwrap();
-        if let Some(held) = &mut self.assignment.held {
+        if let Some(held) = &mut self.assignment.held_permit {
             held.phase = PermitPhase::Begun { incarnation: self.incarnation, nonce };
         }
         self.sync_log();
@@ -368,9 +371,10 @@ impl Holder {
     /// Returns the release and the nonce of a proposed `CloseProof::Serves`.
     pub(super) fn closed_as_serving(&self) -> Option<(ReleaseId, Nonce)> {
         self.proposals.iter().find_map(|command| match command {
-            ClusterCommand::Close { proof: CloseProof::Serves { release, begun }, .. } => {
-                Some((*release, *begun))
-            }
+            ClusterCommand::Close {
+                proof: CloseProof::Serves { release, begin_nonce: begun },
+                ..
+            } => Some((*release, *begun)),
             _ => None,
         })
     }

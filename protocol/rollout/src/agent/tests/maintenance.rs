@@ -39,7 +39,7 @@ impl Holder {
     }
 
     fn is_out(&self) -> bool {
-        self.agent.report(self.now).out_under == Some(PERMIT)
+        self.agent.report(self.now).withdrawn_under == Some(PERMIT)
     }
 
     fn last_balance(&self) -> Option<&BalancerInstruction> {

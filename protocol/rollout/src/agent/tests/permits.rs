@@ -64,7 +64,8 @@ fn replacement_permit_needs_its_own_request() {
     assert!(holder.begin_nonce().is_some());
     holder.proposals.clear();
     let other = PermitId { granted_at: LogIndex(12), ordinal: 0 };
-    holder.assignment.held = Some(HeldPermit { id: other, ..held_permit(PermitPhase::Granted) });
+    holder.assignment.held_permit =
+        Some(HeldPermit { id: other, ..held_permit(PermitPhase::Granted) });
     holder.sync_log();
     holder.run_seconds(3);
     assert!(holder.begin_nonce().is_none(), "this question is not on disk");
@@ -138,7 +139,7 @@ fn new_member_stops_a_wrong_release_regardless_of_its_journal() {
 /// Whether a holder with this journal hands its permit back.
 fn hands_back_with_journal(step: JournalStep, running: ReleaseId) -> bool {
     let mut holder = Holder::with_journal_step(step, None);
-    holder.assignment.held = Some(HeldPermit { may_start: false, ..held_permit(EARLIER) });
+    holder.assignment.held_permit = Some(HeldPermit { may_start: false, ..held_permit(EARLIER) });
     holder.sync_log();
     holder.find_running(Some(running));
     holder.run_seconds(20);
@@ -250,7 +251,7 @@ fn stale_log_does_not_clear_the_journal() {
 fn stale_log_installs_nothing() {
     let mut holder = Holder::new(None);
     holder.assignment.member_state = MemberState::New;
-    holder.assignment.installable = Some(Holder::new_release());
+    holder.assignment.installable_release = Some(Holder::new_release());
     holder.incarnation = Incarnation(1);
     holder.sync_log();
     holder.find_running(Some(Holder::old_release()));
@@ -342,7 +343,7 @@ fn permit_that_replaces_a_begun_one_needs_its_own_handshake() {
     holder.actions.clear();
     let other = PermitId { granted_at: LogIndex(12), ordinal: 0 };
     let release = signed(3).id();
-    holder.assignment.held =
+    holder.assignment.held_permit =
         Some(HeldPermit { id: other, release, ..held_permit(PermitPhase::Granted) });
     holder.sync_log();
     holder.run_seconds(30);
@@ -381,7 +382,7 @@ fn a_holder_whose_release_is_damaged_moves_nothing_and_hands_its_permit_back() {
     holder.run_seconds(1);
     assert!(holder.handed_back() && holder.begin_nonce().is_none() && !holder.has_drained());
     let report = holder.agent.report(holder.now);
-    assert_eq!(report.troubles[&Holder::new_release()], "damage in bin/web");
+    assert_eq!(report.fetch_errors[&Holder::new_release()], "damage in bin/web");
     assert!(!report.staged.contains(&Holder::new_release()));
 }
 
@@ -427,8 +428,8 @@ fn service_that_gets_ready_after_a_failure_is_still_proven() {
     holder.start_new_release();
     holder.run_seconds(64);
     assert!(holder.has_failed());
-    if let Some(held) = &mut holder.assignment.held {
-        (held.failed, held.may_start) = (true, false);
+    if let Some(held) = &mut holder.assignment.held_permit {
+        (held.has_failed, held.may_start) = (true, false);
     }
     holder.sync_log();
     holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Probed(Ok(()))));
@@ -489,8 +490,8 @@ fn a_service_that_died_after_it_failed_is_started_again() {
         ServiceEvent::Exited { reason: "killed".into() },
     ));
     assert!(holder.has_failed());
-    if let Some(held) = &mut holder.assignment.held {
-        (held.failed, held.may_start) = (true, false);
+    if let Some(held) = &mut holder.assignment.held_permit {
+        (held.has_failed, held.may_start) = (true, false);
     }
     holder.sync_log();
     holder.actions.clear();
@@ -518,7 +519,7 @@ fn unmonitored_balancer_gets_its_delay_after_a_canceled_drain() {
     holder.echo_begin();
     holder.persist_journal(0);
     assert!(holder.has_drained());
-    if let Some(held) = &mut holder.assignment.held {
+    if let Some(held) = &mut holder.assignment.held_permit {
         held.release = Holder::old_release();
     }
     holder.sync_log();
@@ -533,8 +534,8 @@ fn restart_permit_restarts_the_same_release_exactly_once() {
     let (release, mut holder) = (Holder::old_release(), Holder::new(None));
     holder.sync_log();
     holder.find_running(Some(release));
-    let held = HeldPermit { release, restart: true, ..held_permit(PermitPhase::Granted) };
-    holder.assignment.held = Some(held);
+    let held = HeldPermit { release, forces_restart: true, ..held_permit(PermitPhase::Granted) };
+    holder.assignment.held_permit = Some(held);
     holder.sync_log();
     holder.persist_request();
     holder.echo_begin();
@@ -558,7 +559,7 @@ fn a_holder_waits_for_a_correction_that_has_not_arrived_yet() {
 
     let (mut holder, header) = (Holder::new(None), signed(3));
     holder.start_new_release();
-    holder.assignment.held.as_mut().unwrap().release = header.id();
+    holder.assignment.held_permit.as_mut().unwrap().release = header.id();
     let (actions, journals) = (holder.actions.len(), holder.journals.len());
     holder.sync_log();
     holder.run_seconds(90);

@@ -78,7 +78,7 @@ fn full_disk_evicts_failed_releases_first_and_then_the_oldest() {
     let mut went = Vec::new();
     loop {
         let before: BTreeSet<u64> = kept(&agent).into_iter().collect();
-        agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoomToSeed { missing: 1 }));
+        agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoomToSeed { missing_bytes: 1 }));
         let after = kept(&agent).into_iter().collect();
         let Some(gone) = before.difference(&after).next() else { break };
         went.push(*gone);
@@ -89,9 +89,9 @@ fn full_disk_evicts_failed_releases_first_and_then_the_oldest() {
 #[test]
 fn nothing_is_evicted_for_a_release_that_would_not_fit_anyway() {
     let mut agent = agent_with([1, 2, 5], history(6, &[5, 2, 1], &[]));
-    agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoomToSeed { missing: 4 }));
+    agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoomToSeed { missing_bytes: 4 }));
     assert_eq!(kept(&agent), [1, 2, 5]);
-    agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoomToSeed { missing: 2 }));
+    agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoomToSeed { missing_bytes: 2 }));
     assert_eq!(kept(&agent), [5]);
 }
 
@@ -101,14 +101,18 @@ fn release_evicts_only_lower_ranked_releases() {
     let mut agent = agent_with([1, 7], history(6, &[1], &[]));
     agent.handle(Instant::ZERO, Input::Announced(signed(8)));
     let release: ReleaseId = signed(8).id();
-    let full = || Input::Store(StoreEvent::NoRoom { release, missing: 1, reason: "full".into() });
+    let full =
+        || Input::Store(StoreEvent::NoRoom { release, missing_bytes: 1, reason: "full".into() });
     agent.handle(Instant::ZERO, full());
     assert_eq!(kept(&agent), [7]);
     agent.handle(Instant::ZERO, full());
     assert!(kept(&agent).is_empty());
     agent.handle(Instant::ZERO, Input::Announced(signed(7)));
     let (release, reason) = (signed(7).id(), "full".to_owned());
-    agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoom { release, missing: 1, reason }));
+    agent.handle(
+        Instant::ZERO,
+        Input::Store(StoreEvent::NoRoom { release, missing_bytes: 1, reason }),
+    );
     let fetching: Vec<_> = agent.report(Instant::ZERO).fetching.into_keys().collect();
     assert!(fetching.contains(&signed(8).id()), "{fetching:?}");
 }
@@ -147,7 +151,7 @@ fn a_seed_sends_its_release_once_and_counts_it_as_staged_only_after_the_sync() {
         let outputs = Vec::from_iter(std::iter::from_fn(|| agent.poll_output()));
         let sent = outputs
             .iter()
-            .filter(|output| matches!(output, Output::Want(want) if want.origin))
+            .filter(|output| matches!(output, Output::Want(want) if want.is_origin))
             .count();
         let is_published = outputs.iter().any(|it| matches!(it, Output::Publish(_)));
         (sent, is_published, agent.report(Instant::ZERO).staged.len())

@@ -30,7 +30,7 @@ fn service_stopped_by_an_admin_stays_stopped() {
     holder.run_seconds(2);
     assert!(holder.handed_back() && !was_started_or_stopped(&holder), "{:?}", holder.actions);
 
-    holder.assignment.held = None;
+    holder.assignment.held_permit = None;
     holder.sync_log();
     holder.handle(Input::Service(
         Slot::First.with_name(&web()),
@@ -65,7 +65,7 @@ fn a_service_that_its_supervisor_has_given_up_waits_for_a_permit() {
 fn a_new_member_whose_service_already_runs_the_groups_release_is_not_restarted() {
     let mut holder = Holder::new(None);
     holder.assignment.member_state = MemberState::New;
-    holder.assignment.installable = Some(Holder::new_release());
+    holder.assignment.installable_release = Some(Holder::new_release());
     holder.sync_log();
     holder.find_running(Some(Holder::new_release()));
     holder.persist_journal(0);

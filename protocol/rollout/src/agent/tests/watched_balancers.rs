@@ -16,7 +16,7 @@ use baton_base::id::{LogIndex, PermitId, Round, Term};
 /// Creates a holder that has instructed the balancer to drain, after report round 5.
 fn draining() -> Holder {
     let mut holder = Holder::new(None);
-    holder.assignment.watched = true;
+    holder.assignment.is_watched = true;
     holder.sync_log();
     holder.handle(Input::ReportRequested(round(5)));
     holder.find_running(Some(Holder::old_release()));
@@ -37,15 +37,18 @@ fn receive_update(holder: &mut Holder, round_number: u64, traffic: InstanceTraff
     holder.handle(Input::TrafficUpdate(
         Some(PERMIT),
         web(),
-        TrafficUpdate { traffic: [traffic; 2], round: round(round_number), agent },
+        TrafficUpdate { traffic: [traffic; 2], round: round(round_number), agent_check: agent },
     ));
 }
 
 /// Returns why the holder gave up the drain while every balancer kept sending to it.
 fn failure(agent: AgentCheckState) -> String {
     let mut holder = draining();
-    let update =
-        TrafficUpdate { traffic: [InstanceTraffic::Everywhere; 2], round: round(6), agent };
+    let update = TrafficUpdate {
+        traffic: [InstanceTraffic::Everywhere; 2],
+        round: round(6),
+        agent_check: agent,
+    };
     for _ in 0..45 {
         holder.handle(Input::TrafficUpdate(Some(PERMIT), web(), update));
         holder.run_seconds(1);
@@ -132,7 +135,7 @@ fn update_for_another_permit_and_old_rounds_are_ignored() {
     let other = PermitId { granted_at: LogIndex(8), ordinal: 0 };
     let (traffic, agent) =
         (InstanceTraffic::Nowhere { sessions: 0, waiting: 0 }, AgentCheckState::Works);
-    let update = TrafficUpdate { traffic: [traffic; 2], round: round(6), agent };
+    let update = TrafficUpdate { traffic: [traffic; 2], round: round(6), agent_check: agent };
     holder.handle(Input::TrafficUpdate(Some(other), web(), update));
     holder.run_seconds(1);
     assert!(!stops(&holder));

@@ -1,5 +1,5 @@
-//! Compares the visit of a new release with that of the old one. Only a change for the worse fails
-//! a release.
+//! Compares the visit (baton's own test requests for pages and their files) of a new release with
+//! that of the old one. Only a change for the worse fails a release.
 
 use super::{ResourceKind, VisitResponse, VisitResult, VisitedResource};
 use crate::monitor::problems::UsualStatus;
@@ -12,7 +12,7 @@ pub struct VisitAssessment {
     pub faults: Vec<String>,
     /// Paths of the faults, but only if all of them are broken pages, a failure that other servers
     /// may share.
-    pub doubted: Vec<String>,
+    pub failing_pages: Vec<String>,
     /// Paths of the faults that are files.
     pub missing_files: Vec<String>,
     /// Problems that do not fail the release.
@@ -25,9 +25,9 @@ pub struct VisitAssessment {
 #[derive(Clone, Copy, Debug)]
 pub struct VisitComparison<'a> {
     /// Visit of the old instance, if there was one.
-    pub before: Option<&'a VisitResult>,
+    pub baseline: Option<&'a VisitResult>,
     /// Paths of `[ready] pages`.
-    pub named: &'a [String],
+    pub configured_pages: &'a [String],
     /// Whether a balancer may serve files that the instance does not have.
     pub has_balancer: bool,
 }
@@ -38,31 +38,32 @@ enum VisitProblem {
 }
 
 impl VisitComparison<'_> {
-    pub fn evaluate(self, tour: &VisitResult) -> VisitAssessment {
+    pub fn evaluate(self, visit: &VisitResult) -> VisitAssessment {
         let (mut assessment, mut may_be_shared) = (VisitAssessment::default(), true);
-        for stop in &tour.stops {
-            match if stop.kind == ResourceKind::Page {
-                self.check_page(stop, tour)
+        for resource in &visit.resources {
+            match if resource.kind == ResourceKind::Page {
+                self.check_page(resource, visit)
             } else {
-                self.check_file(stop)
+                self.check_file(resource)
             } {
                 Some(VisitProblem::Fault(fault)) => {
                     assessment.faults.push(fault);
-                    assessment.doubted.push(stop.path.clone());
-                    assessment
-                        .missing_files
-                        .extend((stop.kind != ResourceKind::Page).then(|| stop.path.clone()));
-                    may_be_shared &= stop.kind == ResourceKind::Page && stop.answer.is_broken();
+                    assessment.failing_pages.push(resource.path.clone());
+                    assessment.missing_files.extend(
+                        (resource.kind != ResourceKind::Page).then(|| resource.path.clone()),
+                    );
+                    may_be_shared &=
+                        resource.kind == ResourceKind::Page && resource.response.is_broken();
                 }
                 Some(VisitProblem::Warning(warning)) => assessment.warnings.push(warning),
                 None => {}
             }
         }
-        assessment.doubted.retain(|_| may_be_shared);
-        let front = tour.stops.first().filter(|it| it.answer.works());
-        let old = self.before.and_then(|it| it.stops.first());
-        assessment.redirects_more = front.zip(old).is_some_and(|(new, old)| {
-            (new.led_to.is_some() && old.led_to.is_none())
+        assessment.failing_pages.retain(|_| may_be_shared);
+        let new_front_page = visit.resources.first().filter(|it| it.response.works());
+        let old_front_page = self.baseline.and_then(|it| it.resources.first());
+        assessment.redirects_more = new_front_page.zip(old_front_page).is_some_and(|(new, old)| {
+            (new.redirect_target.is_some() && old.redirect_target.is_none())
                 || (new.has_validator && !old.has_validator)
         });
         assessment
@@ -72,86 +73,90 @@ impl VisitComparison<'_> {
     /// lacks a file of the other's pages.
     pub fn renamed_file_warning(
         self,
-        tour: &VisitResult,
-        is_image: bool,
+        visit: &VisitResult,
+        is_container_image: bool,
         is_files: bool,
     ) -> Option<String> {
         let only_in = |one: &'_ VisitResult, other: &VisitResult| {
-            let is_needed = |stop: &&VisitedResource| {
-                matches!(stop.kind, ResourceKind::Style | ResourceKind::Script)
-                    && stop.answer.works()
+            let is_needed = |resource: &&VisitedResource| {
+                matches!(resource.kind, ResourceKind::Style | ResourceKind::Script)
+                    && resource.response.works()
             };
-            one.stops
+            one.resources
                 .iter()
                 .filter(is_needed)
-                .find(|stop| other.find(&stop.path).is_none())
+                .find(|resource| other.find(&resource.path).is_none())
                 .cloned()
         };
-        let before = self.before?;
-        let (_, new) = (only_in(before, tour)?, only_in(tour, before)?);
-        let (assets, site) = (
+        let baseline = self.baseline?;
+        let (_, new_file) = (only_in(baseline, visit)?, only_in(visit, baseline)?);
+        let (assets_hint, site_hint) = (
             "name their directory under `assets` in baton.toml",
             "let baton write the site, with --domain",
         );
-        let cure = match (is_image, is_files) {
-            (true, _) => site.to_owned(),
+        let remedy = match (is_container_image, is_files) {
+            (true, _) => site_hint.to_owned(),
             // The balancer hears of a switch only after it.
-            (_, true) => assets.to_owned(),
-            _ => format!("{assets}, or {site}"),
+            (_, true) => assets_hint.to_owned(),
+            _ => format!("{assets_hint}, or {site_hint}"),
         };
         Some(format!(
-            "pages can lack their files during a rollout, because names change. To prevent that, {cure}. New is {}",
-            new.path
+            "pages can lack their files during a rollout, because names change. To prevent that, {remedy}. New is {}",
+            new_file.path
         ))
     }
 
-    fn check_page(self, stop: &VisitedResource, tour: &VisitResult) -> Option<VisitProblem> {
-        if stop.answer.works() {
+    fn check_page(self, resource: &VisitedResource, visit: &VisitResult) -> Option<VisitProblem> {
+        if resource.response.works() {
             return None;
         }
-        let old = self.before.and_then(|it| it.find(&stop.path)).map(|it| &it.answer);
-        let is_named = self.named.contains(&stop.path);
-        let refuses_name =
-            |page: &VisitedResource| matches!(page.answer, VisitResponse::Status(400 | 421));
-        let fronts = [Some(tour), self.before].map(|it| it?.stops.first());
-        match old {
+        let old_response =
+            self.baseline.and_then(|it| it.find(&resource.path)).map(|it| &it.response);
+        let is_configured = self.configured_pages.contains(&resource.path);
+        let rejects_host_name =
+            |page: &VisitedResource| matches!(page.response, VisitResponse::Status(400 | 421));
+        let front_pages = [Some(visit), self.baseline].map(|it| it?.resources.first());
+        match old_response {
             // Users may well use another host name than the visit does.
-            _ if refuses_name(stop) && fronts.iter().flatten().all(|it| refuses_name(it)) => {
+            _ if rejects_host_name(resource)
+                && front_pages.iter().flatten().all(|it| rejects_host_name(it)) =>
+            {
                 let hint = "so the visit sees nothing. If the service accepts only its own names, set host under [ready]";
-                (fronts[0] == Some(stop)).then(|| VisitProblem::Warning(format!("{stop}, {hint}")))
+                (front_pages[0] == Some(resource))
+                    .then(|| VisitProblem::Warning(format!("{resource}, {hint}")))
             }
-            Some(VisitResponse::Status(status @ ..500)) if stop.answer.is_broken() => {
-                Some(VisitProblem::Fault(format!("{stop}, and answered {status} before")))
+            Some(VisitResponse::Status(status @ ..500)) if resource.response.is_broken() => {
+                Some(VisitProblem::Fault(format!("{resource}, and answered {status} before")))
             }
-            _ if is_named => {
-                let finding = format!("{stop}, and [ready] pages names it");
-                Some(match self.before {
-                    Some(_) => VisitProblem::Fault(finding),
-                    None => VisitProblem::Warning(finding),
+            _ if is_configured => {
+                let problem = format!("{resource}, and [ready] pages names it");
+                Some(match self.baseline {
+                    Some(_) => VisitProblem::Fault(problem),
+                    None => VisitProblem::Warning(problem),
                 })
             }
             Some(VisitResponse::Status(status @ 200..400)) => {
-                Some(VisitProblem::Warning(format!("{stop}, and answered {status} before")))
+                Some(VisitProblem::Warning(format!("{resource}, and answered {status} before")))
             }
-            _ => stop.answer.is_broken().then(|| VisitProblem::Warning(stop.to_string())),
+            _ => resource.response.is_broken().then(|| VisitProblem::Warning(resource.to_string())),
         }
     }
 
     /// The instance is responsible for a file if the old instance served other files under the same
     /// top-level directory.
-    fn check_file(self, stop: &VisitedResource) -> Option<VisitProblem> {
-        let old = self.before.and_then(|it| it.find(&stop.path));
-        if stop.answer.works() || old.is_some_and(|it| !it.answer.works()) {
+    fn check_file(self, resource: &VisitedResource) -> Option<VisitProblem> {
+        let old_resource = self.baseline.and_then(|it| it.find(&resource.path));
+        if resource.response.works() || old_resource.is_some_and(|it| !it.response.works()) {
             return None;
         }
-        let mut beside = self.before.into_iter().flat_map(|it| &it.stops).filter(|other| {
+        let mut siblings = self.baseline.into_iter().flat_map(|it| &it.resources).filter(|other| {
             other.kind != ResourceKind::Page
-                && first_directory(&other.path) == first_directory(&stop.path)
+                && first_directory(&other.path) == first_directory(&resource.path)
         });
-        match beside.any(|sibling| matches!(sibling.answer, VisitResponse::Status(200..300))) {
-            true if stop.is_missing_file() => Some(VisitProblem::Fault(stop.to_string())),
+        match siblings.any(|sibling| matches!(sibling.response, VisitResponse::Status(200..300))) {
+            true if resource.is_missing_file() => Some(VisitProblem::Fault(resource.to_string())),
             false if self.has_balancer => None,
-            _ => Some(VisitProblem::Warning(stop.to_string())),
+            _ => Some(VisitProblem::Warning(resource.to_string())),
         }
     }
 }
@@ -160,45 +165,52 @@ impl VisitComparison<'_> {
 #[derive(Clone, Copy, Debug)]
 pub struct SiteComparison<'a> {
     /// Visit with the previous release.
-    pub before: &'a VisitResult,
+    pub baseline: &'a VisitResult,
     /// Responses that the new release gives on purpose.
     pub intended: &'a IntendedResponses,
     /// Whether the visit used the host name that users know.
-    pub has_name: bool,
+    pub uses_public_host_name: bool,
 }
 
 impl SiteComparison<'_> {
     /// Describes the first change for the worse.
-    pub fn fault(self, tour: &VisitResult) -> Option<String> {
-        let (usual, (page, files)) = (self.before.front_page_status()?, tour.stops.split_first()?);
-        let is_worse = match page.answer {
-            VisitResponse::Status(400 | 421) => self.has_name && !matches!(usual, 400 | 421),
+    pub fn fault(self, visit: &VisitResult) -> Option<String> {
+        let (baseline_status, (page, files)) =
+            (self.baseline.front_page_status()?, visit.resources.split_first()?);
+        let is_worse = match page.response {
+            VisitResponse::Status(400 | 421) => {
+                self.uses_public_host_name && !matches!(baseline_status, 400 | 421)
+            }
             VisitResponse::Status(status @ ..500) => {
-                UsualStatus(Some(usual)).is_rejection(status, false)
+                UsualStatus(Some(baseline_status)).is_rejection(status, false)
             }
             _ => true,
         };
         if is_worse && !page.is_intended(self.intended) {
-            return Some(format!("{page}, and answered {usual} before"));
+            return Some(format!("{page}, and answered {baseline_status} before"));
         }
         // A file that was missing before may have another name now.
-        let missing = |tour: &VisitResult, like: &VisitedResource| {
-            tour.stops
+        let count_missing_siblings = |visit: &VisitResult, reference_file: &VisitedResource| {
+            visit
+                .resources
                 .iter()
                 .filter(|file| {
                     file.is_missing_file()
-                        && first_directory(&file.path) == first_directory(&like.path)
+                        && first_directory(&file.path) == first_directory(&reference_file.path)
                 })
                 .count()
         };
-        let is_new = |file: &VisitedResource| {
-            self.before
-                .find(&file.path)
-                .map_or(missing(tour, file) > missing(self.before, file), |old| old.answer.works())
+        let is_newly_missing = |file: &VisitedResource| {
+            self.baseline.find(&file.path).map_or(
+                count_missing_siblings(visit, file) > count_missing_siblings(self.baseline, file),
+                |old| old.response.works(),
+            )
         };
         files
             .iter()
-            .find(|file| file.is_missing_file() && is_new(file) && !file.is_intended(self.intended))
+            .find(|file| {
+                file.is_missing_file() && is_newly_missing(file) && !file.is_intended(self.intended)
+            })
             .map(ToString::to_string)
     }
 }
@@ -206,16 +218,16 @@ impl SiteComparison<'_> {
 impl VisitedResource {
     /// Whether the release gives this response on purpose.
     pub fn is_intended(&self, intended: &IntendedResponses) -> bool {
-        let mut paths = self.led_to.iter().chain([&self.path]);
-        matches!(self.answer, VisitResponse::Status(status) if paths.any(|path| intended.covers_page(path, status)))
+        let mut paths = self.redirect_target.iter().chain([&self.path]);
+        matches!(self.response, VisitResponse::Status(status) if paths.any(|path| intended.covers_page(path, status)))
     }
 
     /// Whether a page lacks this style sheet or script. A rejection does not count, because it may
     /// be meant for visitors without a login.
     fn is_missing_file(&self) -> bool {
         matches!(self.kind, ResourceKind::Style | ResourceKind::Script)
-            && !self.answer.works()
-            && !matches!(self.answer, VisitResponse::Status(401 | 403 | 429))
+            && !self.response.works()
+            && !matches!(self.response, VisitResponse::Status(401 | 403 | 429))
     }
 }
 
@@ -230,7 +242,7 @@ mod tests {
 
     /// Parses text such as `/=200 /a.css=404`.
     fn tour(text: &str) -> VisitResult {
-        let stop = |word: &str| {
+        let resource = |word: &str| {
             let (path, response) = word.split_once('=').unwrap();
             let kind = match path.rsplit_once('.').map(|(_, end)| end) {
                 Some("css") => ResourceKind::Style,
@@ -246,12 +258,15 @@ mod tests {
             VisitedResource {
                 path: path.to_owned(),
                 kind,
-                answer: response,
-                led_to: None,
+                response,
+                redirect_target: None,
                 has_validator: false,
             }
         };
-        VisitResult { stops: text.split_whitespace().map(stop).collect(), output: String::new() }
+        VisitResult {
+            resources: text.split_whitespace().map(resource).collect(),
+            output: String::new(),
+        }
     }
 
     #[test]
@@ -268,8 +283,9 @@ mod tests {
             ("/=200", "/=503", false),
             ("/=500", "/=500", false),
         ] {
-            let fault = SiteComparison { before: &tour(before), intended, has_name: true }
-                .fault(&tour(now));
+            let fault =
+                SiteComparison { baseline: &tour(before), intended, uses_public_host_name: true }
+                    .fault(&tour(now));
             assert_eq!(fault.is_some(), is_fault, "{before} {now}");
         }
     }
@@ -277,7 +293,8 @@ mod tests {
     #[test]
     fn renamed_style_sheet_causes_a_warning_and_an_added_one_does_not() {
         let old = tour("/=200 /1.css=200");
-        let comparison = VisitComparison { before: Some(&old), named: &[], has_balancer: true };
+        let comparison =
+            VisitComparison { baseline: Some(&old), configured_pages: &[], has_balancer: true };
         let warning =
             comparison.renamed_file_warning(&tour("/=200 /2.css=200"), false, false).unwrap();
         assert!(warning.contains("`assets`") && warning.ends_with("/2.css"), "{warning}");
@@ -314,9 +331,13 @@ mod tests {
             (Some("/=200 /s/1.css=200 /s/2.css=404"), "/=200 /s/2.css=404", "well"),
         ] {
             let (old, named) = (before.map(tour), ["/cart".to_owned()]);
-            let comparison =
-                VisitComparison { before: old.as_ref(), named: &named, has_balancer: true };
-            let VisitAssessment { faults, doubted, warnings, .. } = comparison.evaluate(&tour(now));
+            let comparison = VisitComparison {
+                baseline: old.as_ref(),
+                configured_pages: &named,
+                has_balancer: true,
+            };
+            let VisitAssessment { faults, failing_pages: doubted, warnings, .. } =
+                comparison.evaluate(&tour(now));
             let found = [("doubt", doubted), ("fault", faults), ("warning", warnings)];
             let found = found.iter().find(|(_, all)| !all.is_empty());
             assert_eq!(found.map_or("well", |(name, _)| name), expected, "{before:?} {now}");

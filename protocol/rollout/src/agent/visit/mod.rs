@@ -71,7 +71,8 @@ pub struct VisitRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VisitResult {
     /// The pages in order, followed by the files that they refer to.
-    pub stops: Vec<VisitedResource>,
+    #[serde(rename = "stops")]
+    pub resources: Vec<VisitedResource>,
     /// Last lines of the service's output, if a page has failed.
     pub output: String,
 }
@@ -84,9 +85,11 @@ pub struct VisitedResource {
     /// How a browser would use the response.
     pub kind: ResourceKind,
     /// Final response.
-    pub answer: VisitResponse,
+    #[serde(rename = "answer")]
+    pub response: VisitResponse,
     /// Path to which redirects have led, without its query.
-    pub led_to: Option<String>,
+    #[serde(rename = "led_to")]
+    pub redirect_target: Option<String>,
     /// Whether the final response has a cache validator, with which a browser can get a 304.
     pub has_validator: bool,
 }
@@ -134,10 +137,12 @@ pub enum VisitMessage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VisitReport {
     /// Pages that fail on the new instance, which therefore gets no users.
-    pub doubted: Vec<String>,
+    #[serde(rename = "doubted")]
+    pub failing_pages: Vec<String>,
     /// Pages that failed in the visit after [`VisitMessage::LookAgain`], with the round in which
     /// that visit began.
-    pub second_look: Option<(Round, Vec<String>)>,
+    #[serde(rename = "second_look")]
+    pub recheck: Option<(Round, Vec<String>)>,
     /// Problems that do not block the rollout, with the rollout in which they were found.
     pub warnings: Option<(RolloutId, Vec<String>)>,
     /// Rollout since which the front page redirects to a working page, or allows 304, which HAProxy
@@ -148,8 +153,8 @@ pub struct VisitReport {
     /// Whether the instance counts as not ready because a balancer cannot reach `local_address`.
     pub is_unreached: bool,
     /// Whether visits are enabled for the release being rolled out.
-    #[serde(with = "Field::<6>")]
-    pub is_on: bool,
+    #[serde(rename = "is_on", with = "Field::<6>")]
+    pub is_enabled: bool,
     /// Whether the last new instance has got users although no visit has reached a page there.
     #[serde(with = "Field::<6>")]
     pub lacks_page: bool,
@@ -181,16 +186,15 @@ impl VisitResponse {
 
 impl VisitResult {
     pub fn broken_pages(&self) -> Vec<String> {
-        let broken = self
-            .stops
-            .iter()
-            .filter(|resource| resource.kind == ResourceKind::Page && resource.answer.is_broken());
-        broken.map(|it| it.path.clone()).collect()
+        let broken_resources = self.resources.iter().filter(|resource| {
+            resource.kind == ResourceKind::Page && resource.response.is_broken()
+        });
+        broken_resources.map(|it| it.path.clone()).collect()
     }
 
     /// Returns the status of the front page, unless that page is broken.
     pub fn front_page_status(&self) -> Option<u16> {
-        match self.stops.first()?.answer {
+        match self.resources.first()?.response {
             VisitResponse::Status(status @ ..500) => Some(status),
             _ => None,
         }
@@ -202,15 +206,15 @@ impl VisitResult {
         let resource = VisitedResource {
             path,
             kind: ResourceKind::Page,
-            answer: response,
-            led_to: None,
+            response,
+            redirect_target: None,
             has_validator: false,
         };
-        Self { stops: vec![resource], output: String::new() }
+        Self { resources: vec![resource], output: String::new() }
     }
 
     fn find(&self, path: &str) -> Option<&VisitedResource> {
-        self.stops.iter().find(|it| it.path == path)
+        self.resources.iter().find(|it| it.path == path)
     }
 }
 
@@ -221,7 +225,7 @@ impl fmt::Display for VisitResponse {
             Self::Status(status) => write!(f, "answers {status}"),
             Self::Page => f.write_str("answers with a page in place of the file"),
             Self::Loop => f.write_str("redirects in a loop"),
-            Self::Silence(why) => write!(f, "does not answer ({why})"),
+            Self::Silence(reason) => write!(f, "does not answer ({reason})"),
         }
     }
 }
@@ -229,19 +233,21 @@ impl fmt::Display for VisitResponse {
 /// Writes a sentence such as "the script /app.js answers 404".
 impl fmt::Display for VisitedResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = match self.kind {
+        let kind_prefix = match self.kind {
             ResourceKind::Page => "",
             ResourceKind::Style => "the style sheet ",
             ResourceKind::Script => "the script ",
             ResourceKind::Image => "the image ",
         };
-        match self
-            .led_to
-            .as_ref()
-            .filter(|destination| **destination != self.path && self.answer != VisitResponse::Loop)
-        {
-            Some(end) => write!(f, "{what}{} leads to {end}, which {}", self.path, self.answer),
-            None => write!(f, "{what}{} {}", self.path, self.answer),
+        match self.redirect_target.as_ref().filter(|destination| {
+            **destination != self.path && self.response != VisitResponse::Loop
+        }) {
+            Some(destination) => write!(
+                f,
+                "{kind_prefix}{} leads to {destination}, which {}",
+                self.path, self.response
+            ),
+            None => write!(f, "{kind_prefix}{} {}", self.path, self.response),
         }
     }
 }

@@ -26,9 +26,11 @@ pub struct SiteVisitRequest {
     /// Id that the result repeats.
     pub id: (Term, u64),
     /// Addresses to which the balancer sends, by the release that answers there.
-    pub sides: BTreeMap<ServingRelease, BTreeSet<SocketAddr>>,
+    #[serde(rename = "sides")]
+    pub addresses_by_release: BTreeMap<ServingRelease, BTreeSet<SocketAddr>>,
     /// Whether results are wanted even if it is unknown which release served them.
-    pub takes_any: bool,
+    #[serde(rename = "takes_any")]
+    pub accepts_unknown_release: bool,
     /// Files that a new instance lacks.
     pub files: BTreeSet<String>,
 }
@@ -49,11 +51,14 @@ pub struct SiteVisitResult {
     /// Id of the request.
     pub id: (Term, u64),
     /// The front page and its files, as each release served them.
-    pub tours: Vec<(ServingRelease, VisitResult)>,
+    #[serde(rename = "tours")]
+    pub results: Vec<(ServingRelease, VisitResult)>,
     /// Requested files that the site serves by itself, without the group.
-    pub own_files: BTreeSet<String>,
+    #[serde(rename = "own_files")]
+    pub files_served_by_site: BTreeSet<String>,
     /// Requests of the visit that the balancer has counted as user requests.
-    pub counted: u64,
+    #[serde(rename = "counted")]
+    pub counted_requests: u64,
 }
 
 #[derive(Debug)]
@@ -77,7 +82,9 @@ impl SiteVisits {
     ) -> bool {
         match self.0.get_mut(group) {
             Some(State::Running) => {}
-            Some(State::Reported(since, visit)) if visit.id == request.id => *since = now,
+            Some(State::Reported(requested_at, visit)) if visit.id == request.id => {
+                *requested_at = now
+            }
             _ => {
                 self.0.insert(group.clone(), State::Running);
                 return true;
@@ -96,12 +103,12 @@ impl SiteVisits {
     }
 
     pub(in crate::agent) fn report(&self, now: Instant) -> BTreeMap<GroupName, SiteVisitResult> {
-        let fresh = self.0.iter().filter_map(|(group, state)| match state {
-            State::Reported(since, visit) if now.since(*since) < RESULT_RETENTION => {
+        let recent_results = self.0.iter().filter_map(|(group, state)| match state {
+            State::Reported(requested_at, visit) if now.since(*requested_at) < RESULT_RETENTION => {
                 Some((group.clone(), visit.clone()))
             }
             _ => None,
         });
-        fresh.collect_map()
+        recent_results.collect_map()
     }
 }

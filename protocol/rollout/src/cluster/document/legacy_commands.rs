@@ -11,7 +11,7 @@ use crate::cluster::settings::definition::{DefineGroup, GroupDefinition, Service
 use baton_base::codec;
 use baton_base::level::Level;
 
-fn changed<T: PartialEq + Clone>(old: &T, new: &T) -> Option<T> {
+fn value_if_changed<T: PartialEq + Clone>(old: &T, new: &T) -> Option<T> {
     (old != new).then(|| new.clone())
 }
 
@@ -25,8 +25,8 @@ impl GroupDefinition {
             },
             servers: &self.servers - &old.servers,
             balancers: &self.balancers - &old.balancers,
-            builder: changed(&old.builder, &self.builder).flatten(),
-            domains: changed(&old.domains, &self.domains).flatten(),
+            builder: value_if_changed(&old.builder, &self.builder).flatten(),
+            domains: value_if_changed(&old.domains, &self.domains).flatten(),
             ..self.clone()
         }
     }
@@ -34,28 +34,28 @@ impl GroupDefinition {
 
 fn policy_change(old: &Policy, new: &Policy) -> PolicyChange {
     let millis = |time: core::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let cap = changed(&old.max_unavailable, &new.max_unavailable);
+    let cap = value_if_changed(&old.max_unavailable, &new.max_unavailable);
     PolicyChange {
         max_unavailable: cap,
         allow_half: cap.map(|cap| cap.allow_half),
         allow_downtime: cap.map(|cap| cap.allow_downtime),
-        min_healthy: changed(&old.min_healthy, &new.min_healthy),
-        allow_unproven: changed(&old.allow_unproven, &new.allow_unproven),
-        strategy: changed(&old.strategy, &new.strategy),
-        stages: changed(&old.stages, &new.stages),
-        soak: changed(&old.soak, &new.soak),
-        keep: changed(&old.keep, &new.keep),
-        gates: changed(&old.gates, &new.gates),
-        on_failure: changed(&old.on_failure, &new.on_failure),
-        freeze: changed(&old.freeze, &new.freeze),
-        time_zone: changed(&old.time_zone, &new.time_zone),
-        jobs: changed(&!old.jobs_off, &!new.jobs_off),
+        min_healthy: value_if_changed(&old.min_healthy, &new.min_healthy),
+        allow_unproven: value_if_changed(&old.allow_unproven, &new.allow_unproven),
+        strategy: value_if_changed(&old.strategy, &new.strategy),
+        stages: value_if_changed(&old.stages, &new.stages),
+        soak: value_if_changed(&old.soak, &new.soak),
+        keep: value_if_changed(&old.keep_blue, &new.keep_blue),
+        gates: value_if_changed(&old.gates, &new.gates),
+        on_failure: value_if_changed(&old.on_failure, &new.on_failure),
+        freeze: value_if_changed(&old.freeze, &new.freeze),
+        time_zone: value_if_changed(&old.time_zone, &new.time_zone),
+        jobs: value_if_changed(&!old.jobs_off, &!new.jobs_off),
         service: None,
-        error_guard: changed(&!old.error_guard_off, &!new.error_guard_off),
-        watch_ms: changed(&old.watch, &new.watch).map(millis),
-        absent_after_ms: changed(&old.absent_after, &new.absent_after)
-            .map(|after| after.duration().map_or(0, millis)),
-        zones: changed(&old.zones, &new.zones),
+        error_guard: value_if_changed(&!old.error_guard_off, &!new.error_guard_off),
+        watch_ms: value_if_changed(&old.watch_period, &new.watch_period).map(millis),
+        absent_after_ms: value_if_changed(&old.absent_after, &new.absent_after)
+            .map(|absent_after| absent_after.duration().map_or(0, millis)),
+        zones: value_if_changed(&old.zones, &new.zones),
     }
 }
 
@@ -75,27 +75,29 @@ impl ClusterState {
         }
         self.check_change(replacement)?;
         let ReplaceDocument { group, definition, policy, person, .. } = replacement.clone();
-        let (current, mut commands) = (self.group_or_default(&group), Vec::new());
-        if policy != current.policy || !self.groups.contains_key(&group) {
+        let (current_group, mut commands) = (self.group_or_default(&group), Vec::new());
+        if policy != current_group.policy || !self.groups.contains_key(&group) {
             commands.push(ClusterCommand::SetGroup {
                 group: group.clone(),
-                change: policy_change(&current.policy, &policy),
+                change: policy_change(&current_group.policy, &policy),
                 person: person.clone(),
             });
         }
-        if definition != current.desired_definition() {
+        if definition != current_group.desired_definition() {
             let addition = DefineGroup {
                 group,
-                added: definition.additions_to(&current.desired_definition()),
+                added: definition.additions_to(&current_group.desired_definition()),
                 person,
             };
-            let mut trial = self.clone();
-            if trial.define(&addition).is_err()
-                || trial.group(&replacement.group)?.desired_definition() != definition
+            // Try the addition on a copy: if it does not produce the document, the change needs
+            // level 6.
+            let mut trial_state = self.clone();
+            if trial_state.define(&addition).is_err()
+                || trial_state.group(&replacement.group)?.desired_definition() != definition
             {
                 return Err(CommandRejection::NeedsLevel {
                     needed: Level::SIXTH,
-                    present: self.level,
+                    current: self.level,
                 });
             }
             commands.push(ClusterCommand::Settings(SettingsCommand::Define(addition)));

@@ -114,9 +114,9 @@ impl GroupDocument {
         })
     }
 
-    pub fn set_external_balancer(&mut self, behind: Option<ExternalBalancer>) {
-        self.front_port = behind.as_ref().map(|behind| behind.port);
-        self.behind = behind.map(|behind| behind.networks).unwrap_or_default();
+    pub fn set_external_balancer(&mut self, balancer: Option<ExternalBalancer>) {
+        self.front_port = balancer.as_ref().map(|behind| behind.port);
+        self.behind = balancer.map(|behind| behind.networks).unwrap_or_default();
     }
 
     /// Returns whether baton writes the whole site on the balancers.
@@ -176,8 +176,8 @@ impl ClusterState {
             balancers,
             builder,
             domains,
-            behind,
-            disposable,
+            external_balancer: behind,
+            disposable_paths: disposable,
             site,
         } = definition.clone();
         let domains = domains.unwrap_or_default();

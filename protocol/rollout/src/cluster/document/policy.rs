@@ -74,15 +74,15 @@ pub struct PolicyTable {
     pub allow_unproven: bool,
 }
 
-fn write_absence<S: Serializer>(value: &AbsentAfter, to: S) -> Result<S::Ok, S::Error> {
+fn write_absence<S: Serializer>(value: &AbsentAfter, serializer: S) -> Result<S::Ok, S::Error> {
     value
         .duration()
         .map_or_else(|| "never".to_owned(), |time| ConfigDuration(time).to_string())
-        .serialize(to)
+        .serialize(serializer)
 }
 
-fn read_absence<'de, D: Deserializer<'de>>(input: D) -> Result<AbsentAfter, D::Error> {
-    match one::<_, String>(input)? {
+fn read_absence<'de, D: Deserializer<'de>>(deserializer: D) -> Result<AbsentAfter, D::Error> {
+    match one::<_, String>(deserializer)? {
         text if text.eq_ignore_ascii_case("never") => Ok(AbsentAfter::Never),
         text => ConfigDuration::parse_value(&text)
             .map(|ConfigDuration(time)| AbsentAfter::Silence(time))
@@ -107,10 +107,10 @@ impl From<&Policy> for PolicyTable {
             stages: policy.stages.clone(),
             soak: ConfigDuration(policy.soak),
             gates: policy.gates.clone(),
-            keep: ConfigDuration(policy.keep),
+            keep: ConfigDuration(policy.keep_blue),
             on_failure: policy.on_failure,
             error_guard: !policy.error_guard_off,
-            watch: ConfigDuration(policy.watch),
+            watch: ConfigDuration(policy.watch_period),
             absent_after: policy.absent_after,
             zones: policy.zones,
             freeze: policy.freeze.clone(),
@@ -138,14 +138,14 @@ impl PolicyTable {
             strategy: self.strategy,
             stages: self.stages.clone(),
             soak: self.soak.0,
-            keep: self.keep.0,
+            keep_blue: self.keep.0,
             gates: self.gates.clone(),
             on_failure: self.on_failure,
             freeze: self.freeze.clone(),
             time_zone,
             jobs_off: !self.jobs,
             error_guard_off: !self.error_guard,
-            watch: self.watch.0,
+            watch_period: self.watch.0,
             absent_after: self.absent_after,
             zones: self.zones,
         }

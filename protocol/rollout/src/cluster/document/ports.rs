@@ -11,17 +11,19 @@ pub fn slot_ports(ports: Ports) -> [Option<u16>; 2] {
 }
 
 impl ServiceLayout {
-    /// Returns, for each slot, whether it must give up its `current` port. `fixed` marks the ports
-    /// that `node.toml` sets, which never move.
-    pub fn moving_slots(&self, current: Ports, fixed: [bool; 2]) -> [bool; 2] {
+    /// Returns, for each slot, whether it must give up its `current_ports` port. `is_fixed` marks
+    /// the ports that `node.toml` sets, which never move.
+    pub fn moving_slots(&self, current_ports: Ports, is_fixed: [bool; 2]) -> [bool; 2] {
         Slot::BOTH.map(|slot| {
-            let port = slot.pick(slot_ports(current));
-            port.is_some() && port != slot.pick([self.port, self.second_port]) && !slot.pick(fixed)
+            let port = slot.pick(slot_ports(current_ports));
+            port.is_some()
+                && port != slot.pick([self.port, self.second_port])
+                && !slot.pick(is_fixed)
         })
     }
 
-    /// Lets a slot keep its `current` port.
-    pub fn keep_port(&mut self, slot: Slot, current: Ports) {
-        *slot.pick([&mut self.port, &mut self.second_port]) = slot.pick(slot_ports(current));
+    /// Lets a slot keep its `current_ports` port.
+    pub fn keep_port(&mut self, slot: Slot, current_ports: Ports) {
+        *slot.pick([&mut self.port, &mut self.second_port]) = slot.pick(slot_ports(current_ports));
     }
 }

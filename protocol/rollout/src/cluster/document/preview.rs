@@ -1,5 +1,9 @@
-//! Previews the effect of applying a document, from the cluster state and the servers' preflight
-//! responses. For the current document, the preview is the work that is still left.
+//! Previews the effect of applying a document (a group's whole configuration), from the cluster
+//! state and the servers' preflight responses. For the current document, the preview is the work
+//! that is still left.
+//!
+//! A server has up to two slots, each with its own port, so that a new release can start beside the
+//! old one.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,17 +31,19 @@ pub struct ServerPreflight {
     /// Slot that currently gets the traffic.
     pub slot: Slot,
     /// Those of `ports` on which some process already listens.
-    pub listening: BTreeSet<u16>,
+    #[serde(rename = "listening")]
+    pub listening_ports: BTreeSet<u16>,
     /// Whether root has provisioned the server for its roles.
     pub is_prepared: bool,
     /// Whether the service has its own systemd unit, which baton does not stop.
     pub is_adopted: bool,
     /// Whether the server is to be a balancer, and runs no nginx or HAProxy that an admin has set
     /// up.
-    #[serde(default)]
-    pub is_bare: bool,
+    #[serde(rename = "is_bare", default)]
+    pub lacks_balancer_program: bool,
     /// Paths with user data of the group. Set if the change removes the server or a path.
-    pub data: Vec<String>,
+    #[serde(rename = "data")]
+    pub data_paths: Vec<String>,
 }
 
 /// Part that a change takes away, and that needs a person's consent.
@@ -131,20 +137,22 @@ impl ClusterState {
     ) -> Result<ChangePreview, CommandRejection> {
         self.check_change(replacement)?;
         let (name, group) = (&replacement.group, self.group_or_default(&replacement.group));
-        let (before, after) = (
+        let (old_document, new_document) = (
             self.document(name),
             self.build_document(name, &replacement.definition, &replacement.policy),
         );
         let (edits, creates) = (&group.settings.edits, !self.groups.contains_key(name));
-        let gone = &(&group.desired_definition().servers | &edits.leaving)
+        let removed_servers = &(&group.desired_definition().servers | &edits.leaving)
             - &replacement.definition.servers;
-        let staying = group.members.iter().filter(|(node, _)| !gone.contains(node));
+        let staying_members =
+            group.members.iter().filter(|(node, _)| !removed_servers.contains(node));
         let mut preview = ChangePreview {
             creates,
-            differences: before.differences(&after),
-            removals: self.removals(&group, replacement, [&before, &after]),
-            leaves: self.names_of(&gone),
-            joined: &self.names_of(staying.clone().map(|(node, _)| node)) - &after.servers,
+            differences: old_document.differences(&new_document),
+            removals: self.removals(&group, replacement, [&old_document, &new_document]),
+            leaves: self.names_of(&removed_servers),
+            joined: &self.names_of(staying_members.clone().map(|(node, _)| node))
+                - &new_document.servers,
             prepared: self.names_of(
                 responses
                     .iter()
@@ -158,7 +166,10 @@ impl ClusterState {
                     .map(|(node, _)| node),
             ),
             bare: self.names_of(
-                responses.iter().filter(|(_, preflight)| preflight.is_bare).map(|(node, _)| node),
+                responses
+                    .iter()
+                    .filter(|(_, preflight)| preflight.lacks_balancer_program)
+                    .map(|(node, _)| node),
             ),
             silent: self.names_of(
                 group
@@ -168,50 +179,57 @@ impl ClusterState {
             ),
             data: responses
                 .iter()
-                .filter(|(_, preflight)| !preflight.data.is_empty())
+                .filter(|(_, preflight)| !preflight.data_paths.is_empty())
                 .filter_map(|(node, preflight)| {
-                    Some((self.members.get(node)?.name.clone(), preflight.data.clone()))
+                    Some((self.members.get(node)?.name.clone(), preflight.data_paths.clone()))
                 })
                 .collect_map(),
             ..ChangePreview::default()
         };
         preview.overwrites = !creates
             && !preview.differences.is_empty()
-            && replacement.printed_at.is_some_and(|printed| {
-                printed != edits.generation
-                    && edits.last_file != Some((printed, replacement.person.clone()))
+            && replacement.printed_generation.is_some_and(|printed_generation| {
+                printed_generation != edits.generation
+                    && edits.last_applied_file
+                        != Some((printed_generation, replacement.person.clone()))
             });
-        let mut in_service = Vec::new();
-        for (node, member) in staying.filter(|(node, _)| group.counts(**node)) {
+        let mut in_service_preflights = Vec::new();
+        for (node, member) in staying_members.filter(|(node, _)| group.counts(**node)) {
             let Some(preflight) = responses.get(node) else { continue };
-            let (current, desired) = (slot_ports(member.ports), slot_ports(preflight.ports));
-            if preflight.slot.pick(current).is_some()
-                && preflight.slot.pick(current) != preflight.slot.pick(desired)
+            let (current_ports, desired_ports) =
+                (slot_ports(member.ports), slot_ports(preflight.ports));
+            if preflight.slot.pick(current_ports).is_some()
+                && preflight.slot.pick(current_ports) != preflight.slot.pick(desired_ports)
             {
                 preview.restarts.extend(self.names_of([node]));
             }
-            if preflight.slot.other().pick(current) != preflight.slot.other().pick(desired) {
+            if preflight.slot.other().pick(current_ports)
+                != preflight.slot.other().pick(desired_ports)
+            {
                 preview.adjusts.extend(self.names_of([node]));
             }
             // nginx opens the port of a site in advance.
             let is_taken = |port: &&u16| {
                 member.ports.service.is_some()
-                    && !group.switches_files
-                    && ![current, [before.port, before.second_port]]
+                    && !group.can_switch_files
+                    && ![current_ports, [old_document.port, old_document.second_port]]
                         .concat()
                         .contains(&Some(**port))
             };
-            if let Some(port) =
-                preflight.listening.iter().filter(is_taken).find(|_| group.active().is_none())
+            if let Some(port) = preflight
+                .listening_ports
+                .iter()
+                .filter(is_taken)
+                .find(|_| group.active_rollout().is_none())
             {
                 return Err(CommandRejection::InvalidState(format!(
                     "another program has port {port} on {}. Choose a free one",
                     self.node_name(*node)
                 )));
             }
-            in_service.push(preflight);
+            in_service_preflights.push(preflight);
         }
-        check_feasible(&group, [&before, &after], &in_service, &preview)
+        check_feasible(&group, [&old_document, &new_document], &in_service_preflights, &preview)
             .map_err(CommandRejection::InvalidState)?;
         Ok(preview)
     }
@@ -220,44 +238,53 @@ impl ClusterState {
         &self,
         group: &Group,
         replacement: &ReplaceDocument,
-        [before, after]: [&GroupDocument; 2],
+        [old_document, new_document]: [&GroupDocument; 2],
     ) -> Vec<RemovedItem> {
-        let has_balancer = group.is_watched() || !after.balancers.is_empty();
-        let ports = [
-            before.front_port.filter(|_| before.front_port != after.front_port),
-            before.port.filter(|_| before.port != after.port && !has_balancer),
+        let has_balancer = group.is_watched() || !new_document.balancers.is_empty();
+        let closed_ports = [
+            old_document.front_port.filter(|_| old_document.front_port != new_document.front_port),
+            old_document.port.filter(|_| old_document.port != new_document.port && !has_balancer),
         ];
         // A container has volumes in place of the directories of a process.
         let moves_to_container = group.stable.is_some()
-            && before.kind.is_none()
-            && after.kind.is_some_and(|kind| !kind.is_site());
-        let taken = self.domains_of_other_groups(&replacement.group, &replacement.definition);
-        (before.servers.difference(&after.servers).cloned().map(RemovedItem::Server))
+            && old_document.kind.is_none()
+            && new_document.kind.is_some_and(|kind| !kind.is_site());
+        let taken_domains =
+            self.domains_of_other_groups(&replacement.group, &replacement.definition);
+        (old_document.servers.difference(&new_document.servers).cloned().map(RemovedItem::Server))
             .chain(
-                before.balancers.difference(&after.balancers).cloned().map(RemovedItem::Balancer),
+                old_document
+                    .balancers
+                    .difference(&new_document.balancers)
+                    .cloned()
+                    .map(RemovedItem::Balancer),
             )
             .chain(
-                before
+                old_document
                     .domains
                     .iter()
-                    .filter(|domain| !after.domains.contains(domain))
+                    .filter(|domain| !new_document.domains.contains(domain))
                     .cloned()
                     .map(RemovedItem::Domain),
             )
-            .chain(taken.into_iter().map(|(other, domain)| RemovedItem::TakenDomain(other, domain)))
             .chain(
-                before
+                taken_domains
+                    .into_iter()
+                    .map(|(other, domain)| RemovedItem::TakenDomain(other, domain)),
+            )
+            .chain(
+                old_document
                     .persist
                     .iter()
-                    .filter(|path| moves_to_container || !after.persist.contains(*path))
+                    .filter(|path| moves_to_container || !new_document.persist.contains(*path))
                     .cloned()
                     .map(RemovedItem::Path),
             )
             .chain(
-                ports
+                closed_ports
                     .into_iter()
                     .flatten()
-                    .filter(|_| group.counted().next().is_some())
+                    .filter(|_| group.counted_members().next().is_some())
                     .map(RemovedItem::Port),
             )
             .collect()
@@ -267,17 +294,18 @@ impl ClusterState {
 /// Rejects a change that the servers in service cannot carry out.
 fn check_feasible(
     group: &Group,
-    [before, after]: [&GroupDocument; 2],
+    [old_document, new_document]: [&GroupDocument; 2],
     servers: &[&ServerPreflight],
     preview: &ChangePreview,
 ) -> Result<(), String> {
-    let name = &after.name;
-    let moves = before.port.is_some() && before.port != after.port;
-    let drains = moves
-        || (before.second_port.is_some() && before.second_port != after.second_port)
-        || !before.servers.is_subset(&after.servers);
-    if let Some(server) = preview.silent.first().filter(|_| drains) {
-        let alternative = match group.present().count() {
+    let name = &new_document.name;
+    let changes_port = old_document.port.is_some() && old_document.port != new_document.port;
+    let needs_drain = changes_port
+        || (old_document.second_port.is_some()
+            && old_document.second_port != new_document.second_port)
+        || !old_document.servers.is_subset(&new_document.servers);
+    if let Some(server) = preview.silent.first().filter(|_| needs_drain) {
+        let alternative = match group.present_members().count() {
             0 | 1 => String::new(),
             _ => format!(", or go on without it: baton server quarantine {server} -g {name}"),
         };
@@ -285,7 +313,7 @@ fn check_feasible(
             "{server} does not answer, so the servers of {name} cannot take turns. Bring it back{alternative}"
         ));
     }
-    if drains && group.active().is_none() && group.runs_several_releases() {
+    if needs_drain && group.active_rollout().is_none() && group.runs_several_releases() {
         return Err(format!(
             "{name} runs more than one release, so its servers cannot take turns. First deploy one of them everywhere"
         ));
@@ -293,24 +321,26 @@ fn check_feasible(
     if servers.is_empty() || !preview.silent.is_empty() {
         return Ok(());
     }
-    let becomes_site = before.kind.is_none()
-        && after.kind.is_some_and(GroupKind::is_site)
-        && !group.switches_files;
+    let becomes_site = old_document.kind.is_none()
+        && new_document.kind.is_some_and(GroupKind::is_site)
+        && !group.can_switch_files;
     if becomes_site
-        && servers.iter().any(|preflight| !preflight.is_prepared && !preflight.listening.is_empty())
+        && servers
+            .iter()
+            .any(|preflight| !preflight.is_prepared && !preflight.listening_ports.is_empty())
     {
         return Err(format!(
             "the process of {name} has the port that nginx would need. Create another group on another port, deploy there, and give it the domain, which moves in one step"
         ));
     }
-    let needs_two = after.policy.strategy == RolloutStrategy::BlueGreen
-        && (before.policy.strategy != RolloutStrategy::BlueGreen
-            || before.second_port != after.second_port);
-    if needs_two
-        && (group.switches_files
+    let needs_two_ports = new_document.policy.strategy == RolloutStrategy::BlueGreen
+        && (old_document.policy.strategy != RolloutStrategy::BlueGreen
+            || old_document.second_port != new_document.second_port);
+    if needs_two_ports
+        && (group.can_switch_files
             || servers.iter().all(|preflight| !preflight.ports.has_second_port()))
     {
-        let reason = if group.switches_files {
+        let reason = if group.can_switch_files {
             "Its files switch in one step anyway"
         } else if servers.iter().any(|preflight| preflight.is_adopted) {
             "An adopted unit runs only once, unless it is a template such as shop@8000.service"
@@ -321,7 +351,8 @@ fn check_feasible(
             "blue-green needs two ports on each server, and no server of {name} would have them. {reason}"
         ));
     }
-    if moves && servers.iter().all(|preflight| preflight.ports.service != after.port) {
+    if changes_port && servers.iter().all(|preflight| preflight.ports.service != new_document.port)
+    {
         return Err(format!(
             "each server of {name} has its port in node.toml, which overrides that of the group. Remove it there first"
         ));
@@ -329,14 +360,14 @@ fn check_feasible(
     let is_seamless = |preflight: &ServerPreflight| {
         preflight.ports.has_second_port()
             || preflight.slot == Slot::Second
-            || after.kind.is_some_and(GroupKind::is_site)
+            || new_document.kind.is_some_and(GroupKind::is_site)
     };
     match servers {
-        [only]
-            if moves
-                && !is_seamless(only)
-                && !after.policy.allow_downtime
-                && after.servers.is_subset(&before.servers) =>
+        [only_server]
+            if changes_port
+                && !is_seamless(only_server)
+                && !new_document.policy.allow_downtime
+                && new_document.servers.is_subset(&old_document.servers) =>
         {
             Err(format!(
                 "{name} has one server, so a new port means downtime. Add --second-port PORT, or --allow-downtime"

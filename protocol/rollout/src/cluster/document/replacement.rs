@@ -25,9 +25,11 @@ pub struct ReplaceDocument {
     /// Group to create or change.
     pub group: GroupName,
     /// Generation that the new document was compared with, for compare-and-set.
-    pub expected: u64,
+    #[serde(rename = "expected")]
+    pub expected_generation: u64,
     /// The `generation` in the admin's file: the one at which the file was printed.
-    pub printed_at: Option<u64>,
+    #[serde(rename = "printed_at")]
+    pub printed_generation: Option<u64>,
     pub definition: GroupDefinition,
     pub policy: Policy,
     pub person: String,
@@ -40,7 +42,8 @@ pub struct DocumentEdits {
     pub generation: u64,
     /// The generation in the file that made the last change, and the admin who applied it. That
     /// admin's file is still up to date.
-    pub(super) last_file: Option<(u64, String)>,
+    #[serde(rename = "last_file")]
+    pub(super) last_applied_file: Option<(u64, String)>,
     /// Servers that were removed from the document, and keep serving until they are drained.
     pub leaving: BTreeSet<NodeId>,
     /// Servers that have left this way. Their `node.toml` does not bring them back.
@@ -50,28 +53,28 @@ pub struct DocumentEdits {
 }
 
 impl ClusterState {
-    /// Builds the command that replaces generation `expected` with `document`. `time_zone` looks up
-    /// a time zone by name.
+    /// Builds the command that replaces generation `expected_generation` with `document`.
+    /// `find_time_zone` looks up a time zone by name.
     ///
     /// # Errors
     /// The document names a server or a time zone that does not exist.
     pub fn build_replacement(
         &self,
-        (document, expected): (&GroupDocument, u64),
-        time_zone: impl FnOnce(&str) -> Result<TimeZone, String>,
+        (document, expected_generation): (&GroupDocument, u64),
+        find_time_zone: impl FnOnce(&str) -> Result<TimeZone, String>,
         person: String,
     ) -> Result<ReplaceDocument, CommandRejection> {
-        let (group, before) =
+        let (group, old_document) =
             (self.group_or_default(&document.name), self.document(&document.name));
-        let id = |name: &NodeName| {
-            let found = self.members.iter().find(|(_, member)| member.name == *name);
-            found.map(|(node, _)| *node).ok_or_else(|| {
-                let mut known =
+        let resolve_node_id = |name: &NodeName| {
+            let entry = self.members.iter().find(|(_, member)| member.name == *name);
+            entry.map(|(node, _)| *node).ok_or_else(|| {
+                let mut server_names =
                     Vec::from_iter(self.members.values().map(|member| member.name.as_str()));
-                known.sort_unstable();
+                server_names.sort_unstable();
                 CommandRejection::InvalidState(format!(
                     "there is no server {name}. The mesh has {}",
-                    baton_base::text::shorten(&known.join(", "), 300)
+                    baton_base::text::shorten(&server_names.join(", "), 300)
                 ))
             })
         };
@@ -80,45 +83,45 @@ impl ClusterState {
         }
         let GroupDocument { port, second_port, persist, kind, disposable, site, .. } =
             document.clone();
-        let old = group.desired_definition();
+        let old_definition = group.desired_definition();
         // Some empty values have two representations in the log. An unchanged setting keeps the one
         // that it has.
         let mut definition = GroupDefinition {
-            layout: ServiceLayout { port, second_port, persist, kind, ..old.layout },
-            servers: document.servers.iter().map(id).collect::<Result<_, _>>()?,
-            balancers: document.balancers.iter().map(id).collect::<Result<_, _>>()?,
-            behind: document.external_balancer(),
-            disposable: Some(disposable).filter(|paths| !paths.is_empty()),
+            layout: ServiceLayout { port, second_port, persist, kind, ..old_definition.layout },
+            servers: document.servers.iter().map(resolve_node_id).collect::<Result<_, _>>()?,
+            balancers: document.balancers.iter().map(resolve_node_id).collect::<Result<_, _>>()?,
+            external_balancer: document.external_balancer(),
+            disposable_paths: Some(disposable).filter(|paths| !paths.is_empty()),
             site,
-            ..old
+            ..old_definition
         };
         definition.layout.keeps_directory |=
-            !before.persist.is_empty() && document.persist.is_empty();
-        if document.separate_files != before.separate_files {
+            !old_document.persist.is_empty() && document.persist.is_empty();
+        if document.separate_files != old_document.separate_files {
             definition.layout.separate_files = Some(document.separate_files);
         }
-        if document.builder != before.builder {
+        if document.builder != old_document.builder {
             definition.builder = Some(
                 document
                     .builder
                     .as_ref()
-                    .map(id)
+                    .map(resolve_node_id)
                     .transpose()?
                     .map_or(BuildLocation::Any, BuildLocation::Server),
             );
         }
-        if document.served_domains() != before.served_domains() {
+        if document.served_domains() != old_document.served_domains() {
             definition.domains = Some(document.served_domains());
         }
         let zone = match &document.policy.time_zone {
             name if *name == group.policy.time_zone.name => group.policy.time_zone,
-            name => time_zone(name)
+            name => find_time_zone(name)
                 .map_err(|reason| CommandRejection::Policy(format!("time_zone: {reason}")))?,
         };
         Ok(ReplaceDocument {
             group: document.name.clone(),
-            expected,
-            printed_at: document.generation,
+            expected_generation,
+            printed_generation: document.generation,
             definition,
             policy: document.policy.to_policy(zone),
             person,
@@ -142,7 +145,7 @@ impl ClusterState {
         self.check_operator(now, operator, keeps_servers.then_some(&replacement.group))?;
         self.domains_of_other_groups(&replacement.group, new)
             .iter()
-            .try_for_each(|(other, _)| self.check_operator(now, operator, Some(other)))
+            .try_for_each(|(other_group, _)| self.check_operator(now, operator, Some(other_group)))
     }
 
     /// Describes the command for the audit log. Call this before applying it.
@@ -171,11 +174,11 @@ impl ClusterState {
         file: Option<(u64, String)>,
         apply: impl FnOnce(&mut Self) -> Result<Vec<ClusterEvent>, CommandRejection>,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let before = self.document(name);
+        let old_document = self.document(name);
         let events = apply(self)?;
-        if self.level >= Level::SIXTH && self.document(name) != before {
+        if self.level >= Level::SIXTH && self.document(name) != old_document {
             let edits = &mut self.group_mut(name)?.settings.edits;
-            (edits.generation, edits.last_file) = (edits.generation + 1, file);
+            (edits.generation, edits.last_applied_file) = (edits.generation + 1, file);
         }
         Ok(events)
     }
@@ -185,16 +188,17 @@ impl ClusterState {
         replacement: &ReplaceDocument,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         self.check_change(replacement)?;
-        let file =
-            replacement.printed_at.map(|generation| (generation, replacement.person.clone()));
+        let file = replacement
+            .printed_generation
+            .map(|generation| (generation, replacement.person.clone()));
         let mut events = self.edit_document(&replacement.group, file, |cluster| {
             cluster.store_document(replacement)
         })?;
-        for (other, domain) in
+        for (other_group, domain) in
             self.domains_of_other_groups(&replacement.group, &replacement.definition)
         {
-            events.extend(self.edit_document(&other, None, |cluster| {
-                let (index, group) = (cluster.applied, cluster.group_mut(&other)?);
+            events.extend(self.edit_document(&other_group, None, |cluster| {
+                let (index, group) = (cluster.applied_index, cluster.group_mut(&other_group)?);
                 for domains in group
                     .settings
                     .definition
@@ -205,7 +209,7 @@ impl ClusterState {
                     domains.has_own_certificate &= !domains.names.is_empty();
                     group.balancers.request_reports(index, &domains.names);
                 }
-                Ok(vec![ClusterEvent::GroupChanged(other.clone())])
+                Ok(vec![ClusterEvent::GroupChanged(other_group.clone())])
             })?);
         }
         Ok(events)
@@ -215,7 +219,7 @@ impl ClusterState {
         &mut self,
         replacement: &ReplaceDocument,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let (name, new, index) = (&replacement.group, &replacement.definition, self.applied);
+        let (name, new, index) = (&replacement.group, &replacement.definition, self.applied_index);
         let group = self.group_or_new(name)?;
         let old = group.desired_definition();
         if old != *new || group.policy != replacement.policy {
@@ -228,7 +232,7 @@ impl ClusterState {
                 group.watchers.remove(node);
                 group.balancers.remove_node(*node, None);
             }
-            if old.behind.is_some() && new.behind.is_none() {
+            if old.external_balancer.is_some() && new.external_balancer.is_none() {
                 group.watchers.clear();
             }
             if let Some(domains) = new
@@ -240,8 +244,9 @@ impl ClusterState {
             }
             let edits = &mut group.settings.edits;
             if old.layout.loses_port(&new.layout) {
-                let announced = group.members.values().flat_map(|member| slot_ports(member.ports));
-                edits.former_ports = announced
+                let reported_ports =
+                    group.members.values().flat_map(|member| slot_ports(member.ports));
+                edits.former_ports = reported_ports
                     .chain([old.layout.port, old.layout.second_port])
                     .flatten()
                     .collect_set();

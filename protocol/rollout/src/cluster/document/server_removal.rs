@@ -1,8 +1,9 @@
 //! Servers that were removed from a group's document (rule Leaving of `docs/safety.md`).
 //!
-//! A counted server leaves through a restart of only that server: it drains under the permit, and
-//! closes the permit without starting the service again. Any other server leaves at once. In both
-//! cases the server then stops the service, as it does for a removed group.
+//! A counted server (one that has proved ready, and is neither quarantined nor absent) leaves
+//! through a restart of only that server: it drains under the restart's permit, and closes the
+//! permit without starting the service again. Any other server leaves at once. In both cases the
+//! server then stops the service, as it does for a removed group.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +30,8 @@ impl Group {
     pub fn is_draining_to_leave(&self, node: NodeId) -> bool {
         let leaving = &self.settings.edits.leaving;
         leaving.contains(&node)
-            && self.rollouts.last().is_some_and(|rollout| rollout.only == Some(node))
-            && self.counted().any(|other| !leaving.contains(&other))
+            && self.rollouts.last().is_some_and(|rollout| rollout.only_node == Some(node))
+            && self.counted_members().any(|other| !leaving.contains(&other))
     }
 }
 
@@ -65,15 +66,19 @@ impl ClusterState {
     /// Removes the leaving servers that do not count, and so need no permit. Any command can cause
     /// that, such as a quarantine.
     pub(in crate::cluster) fn dismiss_uncounted(&mut self) -> Vec<ClusterEvent> {
-        let leaving = self.groups.iter().flat_map(|(name, group)| {
+        let leaving_servers = self.groups.iter().flat_map(|(name, group)| {
             group.settings.edits.leaving.iter().map(move |node| (name, group, *node))
         });
-        let due = leaving.filter(|(name, group, node)| {
+        let dismissible_servers = leaving_servers.filter(|(name, group, node)| {
             (!group.counts(*node) || mutant::active(Mutant::LeavesUndrained))
                 && self.permit_in(name, *node).is_none()
         });
-        let due = Vec::from_iter(due.map(|(name, _, node)| (name.clone(), node)));
-        due.into_iter().filter_map(|(name, node)| self.dismiss(&name, node).ok()).collect()
+        let dismissible_servers =
+            Vec::from_iter(dismissible_servers.map(|(name, _, node)| (name.clone(), node)));
+        dismissible_servers
+            .into_iter()
+            .filter_map(|(name, node)| self.dismiss(&name, node).ok())
+            .collect()
     }
 
     fn dismiss(
@@ -84,7 +89,7 @@ impl ClusterState {
         self.member_mut(node)?.admitted_to.remove(name);
         // Grants decided before this entry still counted the server as a member, so they must be
         // rejected.
-        self.closed_unproven = self.applied;
+        self.unproven_close_index = self.applied_index;
         let group = self.group_mut(name)?;
         group.settings.remove_server(node);
         group.settings.edits.dismissed.insert(node);

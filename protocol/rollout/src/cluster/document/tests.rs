@@ -240,9 +240,9 @@ fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
         1,
         ClusterCommand::Restart {
             group: group.clone(),
-            expected,
+            expected_generation: expected,
             person: String::new(),
-            only: Some(node(3)),
+            only_node: Some(node(3)),
         },
     );
     mesh.rollout = mesh.cluster.groups()[&group].last_rollout().unwrap();

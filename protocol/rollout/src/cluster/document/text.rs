@@ -54,22 +54,23 @@ impl GroupDocument {
     pub fn differences(&self, after: &Self) -> Vec<KeyDifference> {
         let (before, after) = (self.flattened_values(), after.flattened_values());
         let keys = before.keys().chain(after.keys()).collect_set();
-        let all = keys.into_iter().map(|key| KeyDifference {
+        let pairs = keys.into_iter().map(|key| KeyDifference {
             key: key.clone(),
             before: before.get(key).cloned(),
             after: after.get(key).cloned(),
         });
-        all.filter(|key| key.before != key.after).collect()
+        pairs.filter(|key| key.before != key.after).collect()
     }
 
     fn flattened_values(&self) -> BTreeMap<String, String> {
-        let top = Table::try_from(Self { generation: None, ..self.clone() }).unwrap_or_default();
-        let flat = top.into_iter().flat_map(|(name, value)| match value {
+        let root_table =
+            Table::try_from(Self { generation: None, ..self.clone() }).unwrap_or_default();
+        let entries = root_table.into_iter().flat_map(|(name, value)| match value {
             Value::Table(table) => {
                 table.into_iter().map(|(key, value)| (format!("{name}.{key}"), value)).collect()
             }
             value => vec![(name, value)],
         });
-        flat.map(|(key, value)| (key, value.to_string())).collect_map()
+        entries.map(|(key, value)| (key, value.to_string())).collect_map()
     }
 }

@@ -26,7 +26,7 @@ impl ClusterState {
     pub fn check_change(&self, replacement: &ReplaceDocument) -> Result<(), CommandRejection> {
         let (name, new) = (&replacement.group, &replacement.definition);
         let generation = self.document_generation(name);
-        if replacement.expected != generation {
+        if replacement.expected_generation != generation {
             return Err(CommandRejection::Stale(Generation(generation)));
         }
         let group = self.group_or_default(name);
@@ -55,7 +55,7 @@ impl ClusterState {
         )?;
         self.check_domains(name, &old, new)?;
         self.check_servers(&group, &old, replacement)?;
-        match group.counted().next() {
+        match group.counted_members().next() {
             Some(_) => self.check_in_service((name, &group), &old, new),
             None => Ok(()),
         }
@@ -67,13 +67,16 @@ impl ClusterState {
         name: &GroupName,
         new: &GroupDefinition,
     ) -> Vec<(GroupName, Domain)> {
-        let beside = self.groups.iter().filter(|(other, group)| {
+        let groups_sharing_balancer = self.groups.iter().filter(|(other, group)| {
             *other != name && new.balancers.iter().any(|node| group.lists_balancer(*node))
         });
-        let all = beside.flat_map(|(other, group)| {
+        let other_domains = groups_sharing_balancer.flat_map(|(other, group)| {
             group.domains().iter().map(move |domain| (other.clone(), domain.clone()))
         });
-        all.filter(|(_, domain)| new.domains.as_ref().is_some_and(|own| own.names.contains(domain)))
+        other_domains
+            .filter(|(_, domain)| {
+                new.domains.as_ref().is_some_and(|domains| domains.names.contains(domain))
+            })
             .collect()
     }
 
@@ -94,31 +97,31 @@ impl ClusterState {
             )
         })?;
         for (other, domain) in self.domains_of_other_groups(name, new) {
-            let (current_owner, has) =
+            let (current_owner, ownership_text) =
                 (self.group(&other)?, format!("the group {other} has {domain}"));
-            let theirs = current_owner.desired_definition();
-            if let Some(node) = theirs.balancers.difference(&new.balancers).next() {
+            let owner_definition = current_owner.desired_definition();
+            if let Some(node) = owner_definition.balancers.difference(&new.balancers).next() {
                 return Err(CommandRejection::InvalidState(format!(
-                    "{has} also on {}. To move it, name that balancer for {name}, too",
+                    "{ownership_text} also on {}. To move it, name that balancer for {name}, too",
                     self.node_name(*node)
                 )));
             }
-            let serves = self.groups.get(name).is_some_and(|group| {
+            let has_serving_server = self.groups.get(name).is_some_and(|group| {
                 group
-                    .counted()
+                    .counted_members()
                     .any(|node| new.servers.contains(&node) || !old.servers.contains(&node))
             });
-            reject_if(current_owner.stable.is_some() && !serves, || {
+            reject_if(current_owner.stable.is_some() && !has_serving_server, || {
                 format!(
-                    "{has}, and {name} has no release for its users. Create {name} without the domain, deploy to it, and then add the domain"
+                    "{ownership_text}, and {name} has no release for its users. Create {name} without the domain, deploy to it, and then add the domain"
                 )
             })?;
             reject_if(
-                theirs.domains.is_some_and(|domains| domains.has_own_certificate)
+                owner_definition.domains.is_some_and(|domains| domains.has_own_certificate)
                     && !domains.has_own_certificate,
                 || {
                     format!(
-                        "{has} with a certificate of your own. To move both, add --certificate FILE"
+                        "{ownership_text} with a certificate of your own. To move both, add --certificate FILE"
                     )
                 },
             )?;
@@ -133,16 +136,18 @@ impl ClusterState {
         replacement: &ReplaceDocument,
     ) -> Result<(), CommandRejection> {
         let (name, new) = (&replacement.group, &replacement.definition);
-        let gone = &old.servers - &new.servers;
-        if !gone.iter().any(|node| group.counts(*node)) {
+        let removed_servers = &old.servers - &new.servers;
+        if !removed_servers.iter().any(|node| group.counts(*node)) {
             return Ok(());
         }
-        group.active().map_or(Ok(()), |rollout| Err(rollout.conflict()))?;
-        let staying = group
-            .present()
-            .filter(|node| !gone.contains(node) && !group.settings.edits.leaving.contains(node));
-        let count =
-            staying.chain(new.servers.difference(&old.servers).copied()).collect_set().len();
+        group.active_rollout().map_or(Ok(()), |rollout| Err(rollout.conflict()))?;
+        let staying_servers = group.present_members().filter(|node| {
+            !removed_servers.contains(node) && !group.settings.edits.leaving.contains(node)
+        });
+        let count = staying_servers
+            .chain(new.servers.difference(&old.servers).copied())
+            .collect_set()
+            .len();
         reject_if(count == 0, || {
             format!("{name} would have no server. To stop its service: baton group remove {name}")
         })?;
@@ -158,12 +163,14 @@ impl ClusterState {
         old: &GroupDefinition,
         new: &GroupDefinition,
     ) -> Result<(), CommandRejection> {
-        let has_two = group.members.values().any(|member| member.ports.has_second_port())
+        let has_two_ports = group.members.values().any(|member| member.ports.has_second_port())
             || new.layout.second_port.is_some();
         reject_if(
-            old.behind.is_some()
-                && new.behind.is_none()
-                && (has_two || !new.balancers.is_empty() || old.layout.port != new.layout.port),
+            old.external_balancer.is_some()
+                && new.external_balancer.is_none()
+                && (has_two_ports
+                    || !new.balancers.is_empty()
+                    || old.layout.port != new.layout.port),
             || {
                 format!(
                     "each server's own nginx leads the users of {name} to the slot in use. {SINGLE_PORT_ADVICE}. Then remove behind alone"
@@ -174,7 +181,7 @@ impl ClusterState {
             !old.balancers.is_empty()
                 && new.balancers.is_empty()
                 && group.watchers.is_subset(&old.balancers)
-                && has_two,
+                && has_two_ports,
             || {
                 format!(
                     "only its balancer leads the users of {name} to the slot in use. First: baton group set {name} --second-port none"
@@ -186,28 +193,29 @@ impl ClusterState {
         }
         reject_if(new.layout.port.is_none(), || format!("the service of {name} needs its port"))?;
         // A paused or blocked rollout may need a port to be fixed, so it is no conflict.
-        if let Some(rollout) = group.active().filter(|rollout| {
+        if let Some(rollout) = group.active_rollout().filter(|rollout| {
             !matches!(rollout.phase, RolloutPhase::Paused { .. } | RolloutPhase::Blocked { .. })
         }) {
             return Err(rollout.conflict());
         }
-        let current = group
+        let current_ports = group
             .members
             .values()
             .map(|member| slot_ports(member.ports))
             .chain([[old.layout.port, old.layout.second_port]]);
-        let mut crossed = current.filter_map(|[first, second]| {
+        // A slot cannot take the port that the other slot has now.
+        let mut swapped_ports = current_ports.filter_map(|[first, second]| {
             second
                 .filter(|_| second == new.layout.port)
                 .or(first.filter(|_| first == new.layout.second_port))
         });
-        if let Some(port) = crossed.next() {
+        if let Some(port) = swapped_ports.next() {
             return Err(CommandRejection::InvalidState(format!(
                 "the other slot of {name} has port {port}. Move or remove that one first"
             )));
         }
-        let is_new = old.layout.port != new.layout.port || new.layout.second_port.is_some();
-        match group.shared_watchers().find(|node| is_new && !new.balancers.contains(node)) {
+        let has_new_port = old.layout.port != new.layout.port || new.layout.second_port.is_some();
+        match group.shared_watchers().find(|node| has_new_port && !new.balancers.contains(node)) {
             Some(node) => Err(CommandRejection::InvalidState(format!(
                 "the balancer on {0} follows a new port only while the group names it: baton group create {name} --balancer {0}",
                 self.node_name(node)

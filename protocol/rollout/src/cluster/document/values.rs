@@ -79,9 +79,9 @@ impl ConfigValue for Domain {
             .unwrap_or(&lowercase);
         let name = name.strip_suffix('/').unwrap_or(name);
         let name = name.strip_suffix('.').unwrap_or(name);
-        let in_ascii =
+        let punycode_name =
             url::Host::parse(name).ok().filter(|_| !name.is_ascii()).map(|host| host.to_string());
-        in_ascii.as_deref().unwrap_or(name).parse()
+        punycode_name.as_deref().unwrap_or(name).parse()
     }
 }
 
@@ -105,7 +105,7 @@ pub struct ByteSize {
 impl ConfigValue for ByteSize {
     fn parse_value(text: &str) -> Result<Self, String> {
         let lowercase = text.to_ascii_lowercase();
-        let read = |(unit, factor): (&str, u64)| {
+        let parse_with_unit = |(unit, factor): (&str, u64)| {
             let number = ["ib", "b", ""]
                 .iter()
                 .find_map(|end| lowercase.strip_suffix(end)?.strip_suffix(unit))?
@@ -116,7 +116,7 @@ impl ConfigValue for ByteSize {
             let digits = u64::from(format!("{whole}{fraction}").parse::<u32>().ok()?);
             u32::try_from((digits * factor).div_ceil(*scale)).ok().filter(|size| *size > 0)
         };
-        let size = [("k", 1), ("m", 1 << 10), ("g", 1 << 20)].into_iter().find_map(read);
+        let size = [("k", 1), ("m", 1 << 10), ("g", 1 << 20)].into_iter().find_map(parse_with_unit);
         size.map(|kibibytes| Self { kibibytes }).ok_or_else(|| {
             "write a size from 1KB to 4095GB with its unit, such as 500MB".to_owned()
         })
@@ -129,8 +129,9 @@ fn write_with_unit(
     number: u128,
     units: &[(u128, &str)],
 ) -> fmt::Result {
-    let mut fitting = units.iter().filter(|(factor, _)| number.is_multiple_of(*factor)).take(1);
-    fitting.try_for_each(|(factor, unit)| write!(f, "{}{unit}", number / factor))
+    let mut matching_unit =
+        units.iter().filter(|(factor, _)| number.is_multiple_of(*factor)).take(1);
+    matching_unit.try_for_each(|(factor, unit)| write!(f, "{}{unit}", number / factor))
 }
 
 impl fmt::Display for ConfigDuration {
@@ -220,7 +221,7 @@ where
             Value::Array(items) => {
                 items.into_iter().map(|item| L::Item::parse_value(&text_of(item)?)).collect()
             }
-            single => text_of(single).and_then(|text| {
+            single_value => text_of(single_value).and_then(|text| {
                 text.split_terminator(',')
                     .filter_map(|item| L::Item::parse_or_none(item).transpose())
                     .collect()

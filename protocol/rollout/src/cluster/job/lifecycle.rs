@@ -22,7 +22,7 @@ const CLOCK_LEAD_SECS_MAX: u64 = 3_600;
 
 /// Log entry that is being applied.
 #[derive(Clone, Copy)]
-struct EntryStamp {
+struct CurrentEntry {
     index: LogIndex,
     at: UnixTime,
 }
@@ -34,20 +34,20 @@ impl ClusterState {
         by: NodeId,
         command: &JobCommand,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let entry = EntryStamp { index, at };
+        let entry = CurrentEntry { index, at };
         let id = match command {
             JobCommand::Plan(name) => return self.plan_jobs(name, at).map(|()| Vec::new()),
             JobCommand::Decide(id, _) | JobCommand::Report(id, ..) => id,
         };
         let group = self.group_mut(&id.group)?;
-        let (is_member, timetable) = (group.members.contains_key(&by), &mut group.timetable);
-        let job = timetable.jobs.get_mut(&id.job).ok_or_else(|| already_decided(id))?;
-        let before = job.run.map(|run| run.node);
+        let (is_member, schedule) = (group.members.contains_key(&by), &mut group.job_schedule);
+        let job = schedule.jobs.get_mut(&id.job).ok_or_else(|| already_decided(id))?;
+        let previous_node = job.run.map(|run| run.node);
         let is_applied = match command {
             JobCommand::Decide(_, RunDecision::Assign(node)) => {
-                let (due, node, timeout) = (id.due, *node, job.title.timeout);
-                let run = |release| OpenRun { due, node, release, timeout, begun: None };
-                job.assign(due, node, timetable.release.map(run))
+                let (due, node, timeout) = (id.due, *node, job.summary.timeout);
+                let run = |release| OpenRun { due, node, release, timeout, begin_nonce: None };
+                job.assign(due, node, schedule.release.map(run))
             }
             JobCommand::Decide(_, RunDecision::Skip) => job.skip(entry, id.due),
             JobCommand::Decide(_, RunDecision::Miss(missed)) => job.miss(entry, id.due, missed),
@@ -59,8 +59,8 @@ impl ClusterState {
                     due: id.due,
                     node: by,
                     release: *release,
-                    timeout: job.title.timeout,
-                    begun: None,
+                    timeout: job.summary.timeout,
+                    begin_nonce: None,
                 };
                 let is_applied = is_member && job.interrupt(entry, run, reason);
                 return is_applied
@@ -70,7 +70,7 @@ impl ClusterState {
             JobCommand::Report(_, nonce, report) => job.report(entry, id.due, (by, *nonce), report),
             JobCommand::Plan(_) => false,
         };
-        let servers = before.into_iter().chain(job.run.map(|run| run.node));
+        let servers = previous_node.into_iter().chain(job.run.map(|run| run.node));
         is_applied
             .then(|| servers.map(ClusterEvent::RunChanged).collect())
             .ok_or_else(|| already_decided(id))
@@ -81,35 +81,37 @@ impl ClusterState {
     fn plan_jobs(&mut self, name: &GroupName, now: UnixTime) -> Result<(), CommandRejection> {
         let group =
             self.groups.get(name).ok_or(CommandRejection::Unknown(format!("group {name}")))?;
-        let (desired, mut timetable) = (self.desired_jobs(group), group.timetable.clone());
-        for job in timetable.jobs.values_mut() {
-            if !group.timetable.is_unchanged(job, desired) {
-                let is_wrong =
-                    !job.is_planned && job.until.0 > now.0.saturating_add(CLOCK_LEAD_SECS_MAX);
-                job.until = if is_wrong { now } else { job.until.max(now) };
+        let (desired, mut schedule) = (self.desired_jobs(group), group.job_schedule.clone());
+        for job in schedule.jobs.values_mut() {
+            if !group.job_schedule.is_unchanged(job, desired) {
+                let is_clock_error = !job.is_planned
+                    && job.decided_until.0 > now.0.saturating_add(CLOCK_LEAD_SECS_MAX);
+                job.decided_until = if is_clock_error { now } else { job.decided_until.max(now) };
                 job.is_planned = false;
             }
         }
-        for title in desired.titles {
-            let job = timetable.jobs.entry(title.name.clone()).or_insert_with(|| ScheduledJob {
-                title: title.clone(),
+        for summary in desired.summaries {
+            let job = schedule.jobs.entry(summary.name.clone()).or_insert_with(|| ScheduledJob {
+                summary: summary.clone(),
                 is_planned: true,
-                until: now,
+                decided_until: now,
                 run: None,
-                past: VecDeque::new(),
+                past_runs: VecDeque::new(),
             });
-            (job.title, job.is_planned) = (title.clone(), true);
+            (job.summary, job.is_planned) = (summary.clone(), true);
         }
         // Removed jobs stay for a while, because a rollback brings them back and admins look for
         // their results.
-        let removed = timetable.jobs.values().filter(|job| !job.is_planned && job.run.is_none());
-        let mut removed: Vec<_> = removed.map(|job| (job.until, job.title.name.clone())).collect();
-        removed.sort();
-        for (_, name) in removed.iter().rev().skip(JOBS_MAX) {
-            timetable.jobs.remove(name);
+        let removed_jobs =
+            schedule.jobs.values().filter(|job| !job.is_planned && job.run.is_none());
+        let mut removed_by_age: Vec<_> =
+            removed_jobs.map(|job| (job.decided_until, job.summary.name.clone())).collect();
+        removed_by_age.sort();
+        for (_, name) in removed_by_age.iter().rev().skip(JOBS_MAX) {
+            schedule.jobs.remove(name);
         }
-        (timetable.release, timetable.zone) = (desired.release, desired.zone.clone());
-        self.group_mut(name)?.timetable = timetable;
+        (schedule.release, schedule.zone) = (desired.release, desired.zone.clone());
+        self.group_mut(name)?.job_schedule = schedule;
         Ok(())
     }
 }
@@ -122,36 +124,40 @@ fn already_decided(id: &RunId) -> CommandRejection {
 /// nothing.
 impl ScheduledJob {
     fn is_undecided(&self, due: UnixTime) -> bool {
-        self.is_planned && due > self.until
+        self.is_planned && due > self.decided_until
     }
 
-    fn assign(&mut self, due: UnixTime, node: NodeId, new: Option<OpenRun>) -> bool {
+    fn assign(&mut self, due: UnixTime, node: NodeId, new_run: Option<OpenRun>) -> bool {
         let is_undecided = self.is_undecided(due);
         match &mut self.run {
             // The server of a begun run may be unreachable and still be running the job.
-            Some(run) if run.begun.is_some() && !mutant::active(Mutant::JobTwice) => return false,
-            Some(run) if run.due == due => (run.node, run.begun) = (node, None),
-            None if is_undecided && new.is_some() => (self.run, self.until) = (new, due),
+            Some(run) if run.begin_nonce.is_some() && !mutant::active(Mutant::JobTwice) => {
+                return false;
+            }
+            Some(run) if run.due == due => (run.node, run.begin_nonce) = (node, None),
+            None if is_undecided && new_run.is_some() => {
+                (self.run, self.decided_until) = (new_run, due)
+            }
             _ => return false,
         }
         true
     }
 
-    fn skip(&mut self, entry: EntryStamp, due: UnixTime) -> bool {
-        let fits = self.is_undecided(due) && self.run.is_some();
-        if fits {
-            self.until = due;
+    fn skip(&mut self, entry: CurrentEntry, due: UnixTime) -> bool {
+        let is_valid = self.is_undecided(due) && self.run.is_some();
+        if is_valid {
+            self.decided_until = due;
             self.record(entry, due, RunResult::Skipped);
         }
-        fits
+        is_valid
     }
 
-    fn miss(&mut self, entry: EntryStamp, due: UnixTime, missed: &MissedRuns) -> bool {
-        let unbegun = self.run.take_if(|run| run.due == due && run.begun.is_none());
-        if unbegun.is_none() && !self.is_undecided(due) {
+    fn miss(&mut self, entry: CurrentEntry, due: UnixTime, missed: &MissedRuns) -> bool {
+        let unstarted_run = self.run.take_if(|run| run.due == due && run.begin_nonce.is_none());
+        if unstarted_run.is_none() && !self.is_undecided(due) {
             return false;
         }
-        self.until = self.until.max(due).max(missed.until);
+        self.decided_until = self.decided_until.max(due).max(missed.until);
         if !mutant::active(Mutant::JobMissedSilently) {
             let reason = text::shorten(&missed.reason, REASON_BYTES_MAX / 2);
             self.record(entry, due, RunResult::Missed(MissedRuns { reason, ..missed.clone() }));
@@ -161,7 +167,7 @@ impl ScheduledJob {
 
     fn report(
         &mut self,
-        entry: EntryStamp,
+        entry: CurrentEntry,
         due: UnixTime,
         (by, nonce): (NodeId, Nonce),
         report: &RunReport,
@@ -170,10 +176,12 @@ impl ScheduledJob {
             return false;
         };
         let is_in_time = entry.at.0 <= due.0.saturating_add(START_DELAY_SECS_MAX);
-        match (report, run.begun) {
-            (RunReport::Begin, None) if is_in_time => run.begun = Some(nonce),
-            (RunReport::Return, Some(begun)) if begun == nonce => run.begun = None,
-            (RunReport::End(outcome), Some(begun)) if begun == nonce => {
+        match (report, run.begin_nonce) {
+            (RunReport::Begin, None) if is_in_time => run.begin_nonce = Some(nonce),
+            (RunReport::Return, Some(begin_nonce)) if begin_nonce == nonce => {
+                run.begin_nonce = None
+            }
+            (RunReport::End(outcome), Some(begin_nonce)) if begin_nonce == nonce => {
                 return self.end(entry, due, outcome);
             }
             _ => return false,
@@ -181,33 +189,40 @@ impl ScheduledJob {
         true
     }
 
-    fn end(&mut self, entry: EntryStamp, due: UnixTime, outcome: &TaskOutcome) -> bool {
-        let ended = self.run.take_if(|run| run.due == due && run.begun.is_some());
-        ended
+    fn end(&mut self, entry: CurrentEntry, due: UnixTime, outcome: &TaskOutcome) -> bool {
+        let ended_run = self.run.take_if(|run| run.due == due && run.begin_nonce.is_some());
+        ended_run
             .map(|run| self.record(entry, due, RunResult::Ended(run, outcome.shortened())))
             .is_some()
     }
 
     /// Records that background processes of a finished run were killed. Later runs may have pushed
     /// its first result out of the history.
-    fn interrupt(&mut self, entry: EntryStamp, run: OpenRun, reason: &str) -> bool {
-        let is_over = run.due <= self.until && self.run.is_none_or(|open| open.due != run.due);
+    fn interrupt(&mut self, entry: CurrentEntry, run: OpenRun, reason: &str) -> bool {
+        let is_over = run.due <= self.decided_until
+            && self.run.is_none_or(|open_run| open_run.due != run.due);
         if !is_over || self.interrupted_on(run.node).any(|due| due == run.due) {
             return false;
         }
-        self.past.retain(|past_run| !matches!(&past_run.result, RunResult::Ended(ended, TaskOutcome::Succeeded) if (ended.due, ended.node) == (run.due, run.node)));
+        self.past_runs.retain(|past_run| !matches!(&past_run.result, RunResult::Ended(ended, TaskOutcome::Succeeded) if (ended.due, ended.node) == (run.due, run.node)));
         let outcome = TaskOutcome::Unknown { reason: reason.to_owned() };
         self.record(entry, run.due, RunResult::Ended(run, outcome.shortened()));
         true
     }
 
-    fn record(&mut self, EntryStamp { index, at }: EntryStamp, due: UnixTime, result: RunResult) {
-        self.past.push_back(PastRun { index, at, due, result });
-        if self.past.len() > JOB_HISTORY {
+    fn record(
+        &mut self,
+        CurrentEntry { index, at }: CurrentEntry,
+        due: UnixTime,
+        result: RunResult,
+    ) {
+        self.past_runs.push_back(PastRun { index, at, due, result });
+        if self.past_runs.len() > JOB_HISTORY {
             // The last result other than a skip stays, because it says whether the job is in
             // trouble.
-            let last = self.past.iter().rposition(|it| it.result != RunResult::Skipped);
-            self.past.remove(usize::from(last == Some(0)));
+            let last_result_index =
+                self.past_runs.iter().rposition(|it| it.result != RunResult::Skipped);
+            self.past_runs.remove(usize::from(last_result_index == Some(0)));
         }
     }
 }
@@ -227,17 +242,22 @@ mod tests {
             timeout: Duration::from_secs(1),
         };
         let until = UnixTime(0);
-        let mut job =
-            ScheduledJob { title, is_planned: true, until, run: None, past: VecDeque::new() };
-        let entry = EntryStamp { index: LogIndex::default(), at: until };
+        let mut job = ScheduledJob {
+            summary: title,
+            is_planned: true,
+            decided_until: until,
+            run: None,
+            past_runs: VecDeque::new(),
+        };
+        let entry = CurrentEntry { index: LogIndex::default(), at: until };
         let missed = RunResult::Missed(MissedRuns { until, count: Some(1), reason: String::new() });
         job.record(entry, until, missed.clone());
         for due in 1..=30 {
             job.record(entry, UnixTime(due), RunResult::Skipped);
         }
-        assert_eq!(job.past.len(), JOB_HISTORY);
-        assert_eq!(job.past[0].result, missed);
-        assert_eq!(job.past[JOB_HISTORY - 1].due, UnixTime(30));
+        assert_eq!(job.past_runs.len(), JOB_HISTORY);
+        assert_eq!(job.past_runs[0].result, missed);
+        assert_eq!(job.past_runs[JOB_HISTORY - 1].due, UnixTime(30));
     }
 
     #[test]
@@ -253,16 +273,16 @@ mod tests {
             node: NodeId([1; 32]),
             release: baton_base::id::ReleaseId([2; 32]),
             timeout,
-            begun: Some(Nonce(1)),
+            begin_nonce: Some(Nonce(1)),
         };
         let mut job = ScheduledJob {
-            title,
+            summary: title,
             is_planned: true,
-            until: due,
+            decided_until: due,
             run: Some(run),
-            past: VecDeque::new(),
+            past_runs: VecDeque::new(),
         };
-        let entry = EntryStamp { index: LogIndex::default(), at: due };
+        let entry = CurrentEntry { index: LogIndex::default(), at: due };
         assert!(!job.interrupt(entry, run, "killed"), "the run is still open");
         assert!(job.end(entry, due, &TaskOutcome::Succeeded));
         assert!(
@@ -270,7 +290,7 @@ mod tests {
             "there was no such run"
         );
         assert!(job.interrupt(entry, run, "killed") && !job.interrupt(entry, run, "killed"));
-        let results = Vec::from_iter(job.past.iter().map(|it| &it.result));
+        let results = Vec::from_iter(job.past_runs.iter().map(|it| &it.result));
         assert_eq!(
             results,
             [&RunResult::Ended(run, TaskOutcome::Unknown { reason: "killed".to_owned() })]

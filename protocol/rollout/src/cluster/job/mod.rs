@@ -45,16 +45,19 @@ pub struct JobSchedule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledJob {
     /// The job's name, schedule and timeout.
-    pub title: JobSummary,
+    #[serde(rename = "title")]
+    pub summary: JobSummary,
     /// Whether further runs are due. False if the release in service does not have the job, or the
     /// group has turned jobs off.
     pub is_planned: bool,
     /// Time up to which every run is decided.
-    pub until: UnixTime,
+    #[serde(rename = "until")]
+    pub decided_until: UnixTime,
     /// Run that has not ended.
     pub run: Option<OpenRun>,
     /// Latest results, oldest first.
-    pub past: VecDeque<PastRun>,
+    #[serde(rename = "past")]
+    pub past_runs: VecDeque<PastRun>,
 }
 
 /// Identity of a run: its job and its time.
@@ -79,7 +82,8 @@ pub struct OpenRun {
     /// Time limit of the job in that release.
     pub timeout: Duration,
     /// Nonce of the server's `Begin` request, or `None` if the run has not begun.
-    pub begun: Option<Nonce>,
+    #[serde(rename = "begun")]
+    pub begin_nonce: Option<Nonce>,
 }
 
 /// Result of one run, or of several that were missed together.
@@ -162,7 +166,7 @@ pub struct DesiredJobs<'a> {
     /// Release from which they run.
     pub release: Option<ReleaseId>,
     /// Names and schedules.
-    pub titles: &'a [JobSummary],
+    pub summaries: &'a [JobSummary],
     /// Time zone of the group.
     pub zone: &'a TimeZone,
 }
@@ -175,15 +179,16 @@ impl JobSchedule {
 
     /// Returns whether `job` is among the `desired` jobs with the same schedule.
     pub fn is_unchanged(&self, job: &ScheduledJob, desired: DesiredJobs<'_>) -> bool {
-        let is_same = |title: &JobSummary| {
-            title.name == job.title.name && title.schedule == job.title.schedule
+        let is_same = |summary: &JobSummary| {
+            summary.name == job.summary.name && summary.schedule == job.summary.schedule
         };
-        job.is_planned && self.zone == *desired.zone && desired.titles.iter().any(is_same)
+        job.is_planned && self.zone == *desired.zone && desired.summaries.iter().any(is_same)
     }
 
     /// Returns the next time at which a job is due.
     pub fn next_due(&self, job: &ScheduledJob) -> Option<UnixTime> {
-        job.is_planned.then(|| job.title.schedule.after(job.until, &self.zone).next())?
+        job.is_planned
+            .then(|| job.summary.schedule.times_after(job.decided_until, &self.zone).next())?
     }
 }
 
@@ -192,15 +197,21 @@ impl Group {
     /// may still fail. During a rollback, it is the release that the group returns to.
     pub fn release_in_service(&self) -> Option<ReleaseId> {
         let stable = self.stable?;
-        let is_run = |release: &ReleaseId| {
+        let is_running = |release: &ReleaseId| {
             self.members
                 .iter()
                 .any(|(node, member)| member.running == Some(*release) && self.counts(*node))
         };
         // An aborted rollout may have left its release on all servers.
-        let ended = self.rollouts.iter().rev().filter(|rollout| rollout.phase.is_over());
-        let unproven = ended.chain(self.active()).map(|rollout| rollout.release);
-        self.returns_to().into_iter().chain([stable]).chain(unproven).find(is_run).or(self.stable)
+        let ended_rollouts = self.rollouts.iter().rev().filter(|rollout| rollout.phase.is_over());
+        let rollout_releases =
+            ended_rollouts.chain(self.active_rollout()).map(|rollout| rollout.release);
+        self.active_rollback_target()
+            .into_iter()
+            .chain([stable])
+            .chain(rollout_releases)
+            .find(is_running)
+            .or(self.stable)
     }
 }
 
@@ -210,17 +221,17 @@ impl ClusterState {
         let release = group
             .release_in_service()
             .filter(|_| !group.policy.jobs_off && group.maintenance().is_none());
-        let known = release.and_then(|release| self.releases.get(&release));
-        let titles = known.map(|it| it.header.jobs.as_slice()).unwrap_or_default();
-        let release = release.filter(|_| !titles.is_empty());
-        DesiredJobs { release, titles, zone: &group.policy.time_zone }
+        let registered = release.and_then(|release| self.releases.get(&release));
+        let summaries = registered.map(|it| it.header.jobs.as_slice()).unwrap_or_default();
+        let release = release.filter(|_| !summaries.is_empty());
+        DesiredJobs { release, summaries, zone: &group.policy.time_zone }
     }
 
     /// Returns the runs that have not ended, of all groups.
     pub fn open_runs(&self) -> impl Iterator<Item = (RunId, OpenRun)> {
         self.groups.iter().flat_map(|(name, group)| {
             group
-                .timetable
+                .job_schedule
                 .jobs
                 .values()
                 .filter_map(|job| Some((job.id(name, job.run?.due), job.run?)))
@@ -232,11 +243,11 @@ impl ScheduledJob {
     /// Returns the times of the last runs that were interrupted on `node`.
     pub fn interrupted_on(&self, node: NodeId) -> impl Iterator<Item = UnixTime> {
         let is_interrupted_here = move |past_run: &&PastRun| matches!(&past_run.result, RunResult::Ended(run, TaskOutcome::Unknown { .. }) if run.node == node);
-        self.past.iter().filter(is_interrupted_here).map(|it| it.due)
+        self.past_runs.iter().filter(is_interrupted_here).map(|it| it.due)
     }
 
     /// Returns the id of the run at `due`.
     pub fn id(&self, group: &GroupName, due: UnixTime) -> RunId {
-        RunId { group: group.clone(), job: self.title.name.clone(), due }
+        RunId { group: group.clone(), job: self.summary.name.clone(), due }
     }
 }

@@ -22,12 +22,14 @@ use baton_base::mutant::{self, Mutant};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsTransition {
     /// New revision.
-    pub to: RevisionId,
+    #[serde(rename = "to")]
+    pub revision: RevisionId,
     /// Names of the settings that change, for display.
     pub names: String,
     /// Whether the rollout has started to roll back. Stored here because the phase does not show
     /// that after an abort.
-    pub is_taken_back: bool,
+    #[serde(rename = "is_taken_back")]
+    pub is_reverted: bool,
 }
 
 /// Revisions with which the processes of one server start.
@@ -42,27 +44,30 @@ pub struct DesiredSettings {
 impl DesiredSettings {
     /// Returns the revision for a process of `release`.
     pub fn for_release(self, release: ReleaseId) -> RevisionId {
-        self.on_trial.filter(|(tried, _)| *tried == release).map_or(self.in_force, |(_, id)| id)
+        self.on_trial
+            .filter(|(trial_release, _)| *trial_release == release)
+            .map_or(self.in_force, |(_, id)| id)
     }
 }
 
 impl Rollout {
     /// Returns whether the rollout changes only settings.
     pub fn is_settings_only(&self) -> bool {
-        self.restart && self.settings.is_some()
+        self.is_restart && self.settings.is_some()
     }
 
     /// Returns whether each server restarts, whatever it runs.
     pub fn restarts_all(&self) -> bool {
-        self.restart && !self.is_rolling_back()
+        self.is_restart && !self.is_rolling_back()
     }
 
     /// Returns the id under which the error guard counts the requests of the updated servers.
     pub fn error_guard_id(&self) -> ReleaseId {
-        match self.settings.as_ref().filter(|_| self.restart) {
-            Some(step) => {
-                ReleaseId(*blake3::keyed_hash(&self.release.0, &step.to.0.to_le_bytes()).as_bytes())
-            }
+        match self.settings.as_ref().filter(|_| self.is_restart) {
+            Some(transition) => ReleaseId(
+                *blake3::keyed_hash(&self.release.0, &transition.revision.0.to_le_bytes())
+                    .as_bytes(),
+            ),
             None => self.release,
         }
     }
@@ -77,11 +82,11 @@ impl Group {
     /// Returns the revision that the last rollout has brought to some servers, and has neither
     /// completed nor taken back.
     fn on_trial(&self) -> Option<(ReleaseId, RevisionId)> {
-        let last = self.unsettled_rollout()?;
-        let step = last.settings.as_ref().filter(|transition| {
-            !transition.is_taken_back || mutant::active(Mutant::FailedSettingsStay)
+        let last_rollout = self.unsettled_rollout()?;
+        let transition = last_rollout.settings.as_ref().filter(|transition| {
+            !transition.is_reverted || mutant::active(Mutant::FailedSettingsStay)
         })?;
-        Some((last.release, step.to))
+        Some((last_rollout.release, transition.revision))
     }
 
     /// Returns the revision on trial, or else the one in force.
@@ -100,9 +105,9 @@ impl Group {
 
     /// Returns whether a member that is not absent runs a release other than the stable one.
     pub(in crate::cluster) fn runs_several_releases(&self) -> bool {
-        let is_other =
+        let runs_other_release =
             |member: &GroupMember| member.running.is_some() && member.running != self.stable;
-        self.members.values().filter(|it| it.standing != MemberState::Absent).any(is_other)
+        self.members.values().filter(|it| it.state != MemberState::Absent).any(runs_other_release)
     }
 
     /// Attaches the pending changes to the rollout that `command` has just created. A rollback
@@ -111,40 +116,41 @@ impl Group {
     pub(in crate::cluster) fn attach_pending_settings(
         &mut self,
         command: &ClusterCommand,
-        last: RevisionId,
+        last_revision: RevisionId,
     ) {
-        let Some(release) = self.active().map(|it| it.release) else { return };
+        let Some(release) = self.active_rollout().map(|it| it.release) else { return };
         let is_stable = self.stable == Some(release);
-        let carries = match command {
-            ClusterCommand::CreateRollout(new) if is_stable => {
-                new.direction != RolloutDirection::Back && !self.runs_several_releases()
+        let brings_settings = match command {
+            ClusterCommand::CreateRollout(new_rollout) if is_stable => {
+                new_rollout.direction != RolloutDirection::Back && !self.runs_several_releases()
             }
             ClusterCommand::CreateRollout(_) => !self.completed.contains(&release),
-            ClusterCommand::Restart { only, .. } => only.is_none(),
+            ClusterCommand::Restart { only_node: only, .. } => only.is_none(),
             other => matches!(other, ClusterCommand::Settings(SettingsCommand::Change(_))),
         };
-        if carries && (self.settings.is_pending() || self.settings.newest != last) {
-            self.attach_newest_settings(release, last);
+        if brings_settings && (self.settings.is_pending() || self.settings.newest != last_revision)
+        {
+            self.attach_newest_settings(release, last_revision);
         }
         self.prune_settings();
     }
 
     /// Makes the rollout of `release` bring the newest revision, also to servers that already run
-    /// the release with the revision `last`.
-    fn attach_newest_settings(&mut self, release: ReleaseId, last: RevisionId) {
+    /// the release with the revision `last_revision`.
+    fn attach_newest_settings(&mut self, release: ReleaseId, last_revision: RevisionId) {
         let is_stable = self.stable == Some(release);
-        let (to, revision) = (self.settings.newest, |id| self.settings.revision(id));
-        let names =
-            [self.settings.in_force, last].map(|id| revision(id).differences(&revision(to)));
-        let step = SettingsTransition {
-            to,
+        let (newest_id, revision) = (self.settings.newest, |id| self.settings.revision(id));
+        let names = [self.settings.in_force, last_revision]
+            .map(|id| revision(id).differences(&revision(newest_id)));
+        let transition = SettingsTransition {
+            revision: newest_id,
             names: join_names(&(&names[0] | &names[1])),
-            is_taken_back: false,
+            is_reverted: false,
         };
-        if let Some(rollout) = self.active_mut() {
-            rollout.settings = Some(step);
+        if let Some(rollout) = self.active_rollout_mut() {
+            rollout.settings = Some(transition);
             if is_stable {
-                (rollout.restart, rollout.previous) = (true, Some(release));
+                (rollout.is_restart, rollout.previous) = (true, Some(release));
             }
         }
         self.restartable_members().for_each(|member| {
@@ -156,9 +162,10 @@ impl Group {
     /// would reverse or repeat it.
     pub fn is_undoing(&self) -> bool {
         match self.settings.is_pending() {
-            true => self.settings.before == Some(self.settings.newest),
+            true => self.settings.undo_revision == Some(self.settings.newest),
             false => {
-                self.needs_new_settings() || self.active().is_some_and(Rollout::is_settings_only)
+                self.needs_new_settings()
+                    || self.active_rollout().is_some_and(Rollout::is_settings_only)
             }
         }
     }
@@ -166,7 +173,7 @@ impl Group {
     fn restartable_members(&mut self) -> impl Iterator<Item = &mut GroupMember> {
         self.members_mut()
             .values_mut()
-            .filter(|member| matches!(member.standing, MemberState::Counted | MemberState::Absent))
+            .filter(|member| matches!(member.state, MemberState::Counted | MemberState::Absent))
     }
 
     /// Reverts the settings change of a rollout that has just started to roll back. The updated
@@ -175,10 +182,11 @@ impl Group {
     /// Changes that came with a release stay pending: the release is the more likely cause, and the
     /// next release needs them.
     pub(in crate::cluster) fn revert_settings(&mut self) {
-        if let Some(step) = self.active_mut().and_then(|it| it.settings.as_mut()) {
-            step.is_taken_back = true;
+        if let Some(transition) = self.active_rollout_mut().and_then(|it| it.settings.as_mut()) {
+            transition.is_reverted = true;
         }
-        let Some(release) = self.active().filter(|it| it.is_settings_only()).map(|it| it.release)
+        let Some(release) =
+            self.active_rollout().filter(|it| it.is_settings_only()).map(|it| it.release)
         else {
             return;
         };
@@ -187,6 +195,8 @@ impl Group {
             .restartable_members()
             .filter(|candidate| candidate.running.is_none_or(|running| running == release))
         {
+            // Swap: a server with the new settings must restart, and one that had not restarted yet
+            // is up to date.
             member.running = member.running.xor(Some(release));
         }
         self.prune_settings();
@@ -195,8 +205,8 @@ impl Group {
     /// Puts the revision of the rollout under way into force.
     pub(in crate::cluster) fn complete_settings(&mut self, level: Level) {
         if let Some((_, id)) = self.on_trial().filter(|(_, id)| *id != self.settings.in_force) {
-            let can_be_undone = level >= Level::FIFTH && self.settings.before != Some(id);
-            self.settings.before = can_be_undone.then_some(self.settings.in_force);
+            let can_be_undone = level >= Level::FIFTH && self.settings.undo_revision != Some(id);
+            self.settings.undo_revision = can_be_undone.then_some(self.settings.in_force);
             self.settings.in_force = id;
         }
         self.prune_settings();
@@ -208,7 +218,9 @@ impl ClusterState {
     /// failed. The change is probably the fix.
     pub fn keeps_settings_for_retry(&self, group: &Group) -> bool {
         self.awaits_fix(group)
-            && group.active().is_some_and(|rollout| !group.completed.contains(&rollout.release))
+            && group
+                .active_rollout()
+                .is_some_and(|rollout| !group.completed.contains(&rollout.release))
     }
 
     /// When an admin continues the failed rollout of a new release, attaches the settings changes
@@ -218,16 +230,17 @@ impl ClusterState {
             return;
         };
         // After a switch to green, only a new rollout starts instances.
-        let can_take = |rollout: &&Rollout| {
+        let can_take_settings = |rollout: &&Rollout| {
             !rollout.is_rolling_back()
                 && !group.completed.contains(&rollout.release)
                 && (rollout.switch.is_none() || rollout.is_preparing())
         };
-        let last = group.last_settings();
-        if let Some(release) = group.active().filter(can_take).map(|rollout| rollout.release)
-            && group.settings.newest != last
+        let last_revision = group.last_settings();
+        if let Some(release) =
+            group.active_rollout().filter(can_take_settings).map(|rollout| rollout.release)
+            && group.settings.newest != last_revision
         {
-            group.attach_newest_settings(release, last);
+            group.attach_newest_settings(release, last_revision);
             group.clear_prepared();
             group.prune_settings();
         }
@@ -242,28 +255,29 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let (name, group) = (&change.group, self.group(&change.group)?);
         let Some(release) = group.stable else { return Ok(Vec::new()) };
-        if let Some(active) = group.active().filter(|it| it.release != release) {
+        if let Some(active) = group.active_rollout().filter(|it| it.release != release) {
             return Err(active.conflict());
         }
-        if group.runs_several_releases() && group.active().is_none_or(|it| !it.catches_up) {
+        if group.runs_several_releases() && group.active_rollout().is_none_or(|it| !it.is_catch_up)
+        {
             return Err(CommandRejection::InvalidState(format!(
                 "{name} runs more than one release. Add --no-restart, and deploy one of them everywhere"
             )));
         }
-        let new = NewRollout {
+        let new_rollout = NewRollout {
             group: name.clone(),
             release,
-            expected: group.generation,
+            expected_generation: group.generation,
             direction: RolloutDirection::Back,
-            skips_guard: change.activation == SettingsActivation::Unguarded,
+            skips_error_guard: change.activation == SettingsActivation::Unguarded,
             allow_downtime: false,
             person: change.person.clone(),
         };
-        self.create_rollout(index, verified, &new)
+        self.create_rollout(index, verified, &new_rollout)
     }
 
     /// Returns the revisions with which `node` starts the group's processes. A change of settings
-    /// alone reaches a server only under its permit.
+    /// alone reaches a server only once that server has a permit to restart.
     pub fn desired_settings(&self, name: &GroupName, node: NodeId) -> DesiredSettings {
         let Some(group) = self.groups.get(name) else { return DesiredSettings::default() };
         let applies_to_node = |(release, _): &(ReleaseId, RevisionId)| {

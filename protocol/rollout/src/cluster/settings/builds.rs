@@ -24,10 +24,10 @@ pub type BuildVariables = BTreeMap<String, (KeyId, Option<Secret>)>;
 #[derive(Debug)]
 pub struct BuildComparison<'a> {
     cluster: &'a ClusterState,
-    holders: Vec<&'a SecretKey>,
+    secret_keys: Vec<&'a SecretKey>,
     group: GroupName,
-    current: BuildVariables,
-    others: BTreeMap<GroupName, BuildVariables>,
+    current_variables: BuildVariables,
+    variables_by_group: BTreeMap<GroupName, BuildVariables>,
 }
 
 impl ClusterState {
@@ -37,10 +37,11 @@ impl ClusterState {
         let Some((vault, group)) = self.vault(name).zip(self.groups.get(name)) else {
             return BTreeMap::new();
         };
-        let mut all = group.settings.newest_with_build_only();
-        all.variables.retain(|_, it| it.for_builds);
-        let mut values = vault.open(group.settings.keys(), &all, secret_keys);
-        all.variables
+        let mut revision = group.settings.newest_with_build_only();
+        revision.variables.retain(|_, it| it.for_builds);
+        let mut values = vault.open(group.settings.keys(), &revision, secret_keys);
+        revision
+            .variables
             .into_iter()
             .map(|(name, variable)| (name.clone(), (variable.key, values.remove(&name))))
             .collect_map()
@@ -56,9 +57,9 @@ impl ClusterState {
         secret_keys: &[&SecretKey],
     ) -> Option<BTreeMap<String, Secret>> {
         let group = self.groups.get(name).filter(|group| group.members.contains_key(&node))?;
-        let newest = group.settings.revision(group.settings.newest);
-        let values = self.vault(name)?.open(group.settings.keys(), &newest, secret_keys);
-        (values.len() == newest.variables.len()).then_some(values)
+        let newest_revision = group.settings.revision(group.settings.newest);
+        let values = self.vault(name)?.open(group.settings.keys(), &newest_revision, secret_keys);
+        (values.len() == newest_revision.variables.len()).then_some(values)
     }
 
     /// Returns the member that the group's definition names as its builder.
@@ -90,13 +91,13 @@ impl ClusterState {
         group: &GroupName,
         secret_keys: Vec<&'a SecretKey>,
     ) -> BuildComparison<'a> {
-        let own = self.build_variables(group, &secret_keys);
+        let current_variables = self.build_variables(group, &secret_keys);
         BuildComparison {
             cluster: self,
-            holders: secret_keys,
+            secret_keys,
             group: group.clone(),
-            current: own,
-            others: BTreeMap::new(),
+            current_variables,
+            variables_by_group: BTreeMap::new(),
         }
     }
 }
@@ -104,25 +105,29 @@ impl ClusterState {
 impl BuildComparison<'_> {
     /// Returns the key of each variable that a build would get now.
     pub fn keys(&self) -> BTreeMap<String, KeyId> {
-        self.current.iter().map(|(name, (key, _))| (name.clone(), *key)).collect_map()
+        self.current_variables.iter().map(|(name, (key, _))| (name.clone(), *key)).collect_map()
     }
 
     /// Returns the variables that may have had other values when `release` was built.
     pub fn changed_variables(&mut self, release: &Header) -> BTreeSet<String> {
         let Some(record) = &release.build else { return self.possible_variables(release) };
-        let theirs = self
-            .others
+        let build_group_variables = self
+            .variables_by_group
             .entry(record.group.clone())
-            .or_insert_with(|| self.cluster.build_variables(&record.group, &self.holders));
+            .or_insert_with(|| self.cluster.build_variables(&record.group, &self.secret_keys));
         let is_same = |name: &String| {
-            let Some(((own_key, own), key)) =
-                self.current.get(name).zip(record.variables.get(name))
+            let Some(((current_key, current_value), key)) =
+                self.current_variables.get(name).zip(record.variables.get(name))
             else {
                 return false;
             };
-            own_key == key || (own.is_some() && theirs.get(name) == Some(&(*key, own.clone())))
+            // The value is the same if the same change has set it, or if the group of that build
+            // still has it and it decrypts to the same text.
+            current_key == key
+                || (current_value.is_some()
+                    && build_group_variables.get(name) == Some(&(*key, current_value.clone())))
         };
-        self.current
+        self.current_variables
             .keys()
             .chain(record.variables.keys())
             .filter(|name| !is_same(name))
@@ -133,10 +138,10 @@ impl BuildComparison<'_> {
     /// Returns the variables that a release without a build record may have been built with.
     fn possible_variables(&self, release: &Header) -> BTreeSet<String> {
         let groups = self.cluster.groups.iter();
-        let may_have_built = groups.filter(|(name, group)| {
+        let candidate_groups = groups.filter(|(name, group)| {
             **name == self.group || group.service.as_ref() == Some(&release.service)
         });
-        may_have_built
+        candidate_groups
             .flat_map(|(name, _)| self.cluster.build_variables(name, &[]).into_keys())
             .collect_set()
     }

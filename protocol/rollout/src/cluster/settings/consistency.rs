@@ -54,8 +54,10 @@ pub struct ConsistencyReport {
     pub group: GroupName,
     pub node: NodeId,
     /// Key of the config snippets that the server was compared with.
-    pub lines: Option<KeyId>,
-    pub parity: Consistency,
+    #[serde(rename = "lines")]
+    pub snippets_key: Option<KeyId>,
+    #[serde(rename = "parity")]
+    pub consistency: Consistency,
     /// Admin who waives the check; otherwise empty.
     pub person: String,
 }
@@ -79,7 +81,7 @@ impl Inconsistency {
 impl Group {
     /// Returns whether the leader has found that only this new server could serve.
     pub fn is_only_candidate(&self, node: NodeId) -> bool {
-        self.settings.parity.get(&node) == Some(&Consistency::Needed(()))
+        self.settings.consistency.get(&node) == Some(&Consistency::Needed(()))
     }
 
     /// Returns whether servers in service may share directories that a new one must have, too.
@@ -95,24 +97,25 @@ impl ClusterState {
     /// Returns why `node` may not install the group's release yet. Returns `None` for any server
     /// that has been in service.
     pub fn inconsistency(&self, group: &Group, node: NodeId) -> Option<Inconsistency> {
-        let is_new = group.members.get(&node)?.standing == MemberState::New;
-        let is_compared = || group.may_share_storage() || !group.snippet_targets(node).is_empty();
+        let is_new = group.members.get(&node)?.state == MemberState::New;
+        let needs_comparison =
+            || group.may_share_storage() || !group.snippet_targets(node).is_empty();
         if !is_new
             || self.level < Level::SIXTH
-            || !is_compared()
+            || !needs_comparison()
             || mutant::active(Mutant::UnequalServerStarts)
         {
             return None;
         }
-        match group.settings.parity.get(&node) {
+        match group.settings.consistency.get(&node) {
             None | Some(Consistency::Needed(())) => Some(Inconsistency::Comparison),
             // Without a server in service, waiting would only keep the site down.
             Some(Consistency::Lacks(Inconsistency::Files(_)))
-                if group.counted().next().is_none() || !group.may_share_storage() =>
+                if group.counted_members().next().is_none() || !group.may_share_storage() =>
             {
                 None
             }
-            Some(Consistency::Lacks(lack)) => Some(lack.clone()),
+            Some(Consistency::Lacks(inconsistency)) => Some(inconsistency.clone()),
             Some(Consistency::Equal | Consistency::Waived) => None,
         }
     }
@@ -121,19 +124,25 @@ impl ClusterState {
         &mut self,
         report: &ConsistencyReport,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let ConsistencyReport { group: name, node, lines, parity, .. } = report;
+        let ConsistencyReport {
+            group: name, node, snippets_key: lines, consistency: parity, ..
+        } = report;
         let node_name = self.node_name(*node);
         let group = self.group_mut(name)?;
         if !group.members.contains_key(node) {
             return Err(CommandRejection::Unknown(format!("server {node_name} in {name}")));
         }
         let settings = &mut group.settings;
-        let is_late = settings.lines.as_ref().map(|lines| lines.key) != *lines
-            || settings.parity.get(node) == Some(&Consistency::Waived);
-        let awaits_files =
-            matches!(settings.parity.get(node), Some(Consistency::Lacks(Inconsistency::Files(_))));
-        let parity = match parity {
-            Consistency::Equal | Consistency::Lacks(_) if is_late => return Ok(Vec::new()),
+        let is_outdated_report = settings.snippets.as_ref().map(|lines| lines.key) != *lines
+            || settings.consistency.get(node) == Some(&Consistency::Waived);
+        let awaits_files = matches!(
+            settings.consistency.get(node),
+            Some(Consistency::Lacks(Inconsistency::Files(_)))
+        );
+        let consistency = match parity {
+            Consistency::Equal | Consistency::Lacks(_) if is_outdated_report => {
+                return Ok(Vec::new());
+            }
             Consistency::Needed(()) if !awaits_files => return Ok(Vec::new()),
             Consistency::Lacks(Inconsistency::Files(path)) => {
                 Consistency::Lacks(Inconsistency::Files(shorten(path, REASON_BYTES_MAX)))
@@ -143,7 +152,7 @@ impl ClusterState {
             }
             other => other.clone(),
         };
-        settings.parity.insert(*node, parity);
+        settings.consistency.insert(*node, consistency);
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 }

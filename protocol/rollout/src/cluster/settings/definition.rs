@@ -35,12 +35,12 @@ pub struct GroupDefinition {
     pub domains: Option<GroupDomains>,
     /// The external balancer, if each server runs its own nginx. A command's value replaces the
     /// earlier one.
-    #[serde(default, with = "Field::<5>")]
-    pub behind: Option<ExternalBalancer>,
+    #[serde(rename = "behind", default, with = "Field::<5>")]
+    pub external_balancer: Option<ExternalBalancer>,
     /// Paths in containers whose databases a deployment may discard. A command adds to them, or
     /// clears them with an empty set.
-    #[serde(default, with = "Field::<6>")]
-    pub disposable: Option<BTreeSet<String>>,
+    #[serde(rename = "disposable", default, with = "Field::<6>")]
+    pub disposable_paths: Option<BTreeSet<String>>,
     /// Settings for nginx. They change only when the whole document is replaced.
     #[serde(default, with = "Field::<6>")]
     pub site: SiteSettings,
@@ -151,7 +151,8 @@ pub struct LocalDefinition {
     /// Ports and paths of the service.
     pub layout: ServiceLayout,
     /// Whether the definition lists this server.
-    pub is_named: bool,
+    #[serde(rename = "is_named")]
+    pub lists_this_server: bool,
 }
 
 /// Command that creates a definition or adds to it. It is idempotent.
@@ -173,8 +174,8 @@ impl GroupDefinition {
         Self {
             layout: self.layout.clone(),
             domains: self.domains.clone(),
-            behind: self.behind.clone(),
-            disposable: self.disposable.clone(),
+            external_balancer: self.external_balancer.clone(),
+            disposable_paths: self.disposable_paths.clone(),
             site: self.site.clone(),
             ..Self::default()
         }
@@ -190,7 +191,7 @@ impl GroupDefinition {
     }
 
     fn check_default_server(&self) -> Result<(), String> {
-        match self.site.default_server && (self.has_domains() || self.behind.is_some()) {
+        match self.site.default_server && (self.has_domains() || self.external_balancer.is_some()) {
             true => {
                 Err("default_server under [site] is for a group without domains and without behind"
                     .to_owned())
@@ -201,7 +202,7 @@ impl GroupDefinition {
 
     /// Checks that the other settings are compatible with an external balancer, if there is one.
     fn check_external_balancer(&self, level: Level) -> Result<(), String> {
-        let Some(behind) = &self.behind else { return Ok(()) };
+        let Some(balancer) = &self.external_balancer else { return Ok(()) };
         if !self.balancers.is_empty() || self.has_domains() {
             return Err("with --behind, your own balancer has the domain and sends to the servers. It does not go with --balancer or --domain".to_owned());
         }
@@ -210,12 +211,12 @@ impl GroupDefinition {
         }
         // A single port is allowed, because a group must go down to one slot before it can give up
         // its own nginx.
-        let only = self.layout.port.filter(|_| level >= Level::SIXTH);
-        behind.check([self.layout.port, self.layout.second_port.or(only)])
+        let single_port = self.layout.port.filter(|_| level >= Level::SIXTH);
+        balancer.check([self.layout.port, self.layout.second_port.or(single_port)])
     }
 
     fn check_disposable(&self) -> Result<(), String> {
-        let paths = || self.disposable.iter().flatten();
+        let paths = || self.disposable_paths.iter().flatten();
         let is_valid = |path: &String| {
             path.starts_with('/')
                 && path.len() <= PATH_COMPONENT_BYTES_MAX
@@ -237,10 +238,12 @@ impl GroupDefinition {
         self.layout.separate_files = added.layout.separate_files.or(self.layout.separate_files);
         self.builder = added.builder.or(self.builder);
         self.domains = added.domains.clone().or(self.domains);
-        self.behind = added.behind.clone().or(self.behind);
-        match &added.disposable {
-            Some(paths) if paths.is_empty() => self.disposable = None,
-            Some(paths) => self.disposable.get_or_insert_default().extend(paths.iter().cloned()),
+        self.external_balancer = added.external_balancer.clone().or(self.external_balancer);
+        match &added.disposable_paths {
+            Some(paths) if paths.is_empty() => self.disposable_paths = None,
+            Some(paths) => {
+                self.disposable_paths.get_or_insert_default().extend(paths.iter().cloned())
+            }
             None => {}
         }
         self.servers.extend(&added.servers);
@@ -273,14 +276,15 @@ impl ServiceLayout {
         if self.persist.len() > PERSIST_MAX {
             return Err(format!("persist has at most {PERSIST_MAX} paths"));
         }
-        let fits = |character: char| !character.is_control() && !" :%\"'\\$".contains(character);
+        let is_allowed_character =
+            |character: char| !character.is_control() && !" :%\"'\\$".contains(character);
         // Such a path lies in a container, and never on the server.
         let may_be_absolute = self.kind.is_some_and(|it| !it.is_site());
         let is_valid = |path: &&String| {
-            let inner = path.strip_prefix('/').filter(|_| may_be_absolute).unwrap_or(path);
+            let relative_path = path.strip_prefix('/').filter(|_| may_be_absolute).unwrap_or(path);
             path.len() <= PATH_COMPONENT_BYTES_MAX
-                && path.chars().all(fits)
-                && inner.split('/').all(|part| !matches!(part, "" | "." | ".."))
+                && path.chars().all(is_allowed_character)
+                && relative_path.split('/').all(|part| !matches!(part, "" | "." | ".."))
         };
         self.persist.iter().find(|path| !is_valid(path)).map_or(Ok(()), |path| {
             Err(format!(
@@ -305,11 +309,12 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let DefineGroup { group: name, added, .. } = command;
         let group = self.groups.get(name);
-        let before = group.and_then(|it| it.settings.definition.clone()).unwrap_or_default();
-        let definition = before.clone().merge(added);
-        self.check_definition(name, &before, &definition)?;
-        if before.layout.loses_port(&definition.layout)
-            && group.is_some_and(|it| it.counted().next().is_some())
+        let old_definition =
+            group.and_then(|it| it.settings.definition.clone()).unwrap_or_default();
+        let definition = old_definition.clone().merge(added);
+        self.check_definition(name, &old_definition, &definition)?;
+        if old_definition.layout.loses_port(&definition.layout)
+            && group.is_some_and(|it| it.counted_members().next().is_some())
         {
             let advice = if self.level >= Level::SIXTH {
                 "Replace its document, or use: baton group set"
@@ -323,7 +328,7 @@ impl ClusterState {
         self.check_server_rights(name, added)?;
         self.check_ports_free(name, &definition)?;
         self.check_domains_free(name, &definition)?;
-        let (index, domains) = (self.applied, definition.domains.clone());
+        let (index, domains) = (self.applied_index, definition.domains.clone());
         let group = self.group_or_new(name)?;
         group.settings.definition = Some(definition);
         if let Some(domains) =
@@ -339,17 +344,16 @@ impl ClusterState {
     pub(in crate::cluster) fn check_definition(
         &self,
         name: &GroupName,
-        before: &GroupDefinition,
+        old_definition: &GroupDefinition,
         definition: &GroupDefinition,
     ) -> Result<(), CommandRejection> {
         let group = self.groups.get(name);
         definition.layout.check().map_err(CommandRejection::InvalidState)?;
         definition.check_external_balancer(self.level).map_err(CommandRejection::InvalidState)?;
         definition.check_disposable().map_err(CommandRejection::InvalidState)?;
-        if let Some(watcher) = group
-            .and_then(|it| it.watchers.first())
-            .filter(|_| before.behind.is_none() && definition.behind.is_some())
-        {
+        if let Some(watcher) = group.and_then(|it| it.watchers.first()).filter(|_| {
+            old_definition.external_balancer.is_none() && definition.external_balancer.is_some()
+        }) {
             return Err(CommandRejection::InvalidState(format!(
                 "{name} has its balancer on {}, and needs no --behind",
                 self.node_name(*watcher)
@@ -408,18 +412,18 @@ impl ClusterState {
             [
                 config.layout.port,
                 config.layout.second_port,
-                config.behind.as_ref().map(|behind| behind.port),
+                config.external_balancer.as_ref().map(|behind| behind.port),
             ]
             .into_iter()
             .flatten()
         };
-        let others = self.groups.iter().filter(|(other, _)| *other != name);
-        for (other, theirs) in
-            others.filter_map(|(name, group)| Some((name, group.settings.definition.as_ref()?)))
+        let other_groups = self.groups.iter().filter(|(other, _)| *other != name);
+        for (other, other_definition) in other_groups
+            .filter_map(|(name, group)| Some((name, group.settings.definition.as_ref()?)))
         {
-            let port = ports(definition).find(|port| ports(theirs).any(|it| it == *port));
+            let port = ports(definition).find(|port| ports(other_definition).any(|it| it == *port));
             if let Some((port, node)) =
-                port.zip(definition.servers.intersection(&theirs.servers).next())
+                port.zip(definition.servers.intersection(&other_definition.servers).next())
             {
                 return Err(CommandRejection::InvalidState(format!(
                     "the group {other} has port {port} on {}",
@@ -451,23 +455,26 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Returns the definitions that concern `node`. `configured` tells which groups its `node.toml`
-    /// has. Returns `None` while the node must still clean up a removed group, because it needs its
-    /// current definitions for that.
+    /// Returns the definitions that concern `node`. `is_configured` tells which groups its
+    /// `node.toml` has. Returns `None` while the node must still clean up a removed group, because
+    /// it needs its current definitions for that.
     pub fn definitions_for(
         &self,
         node: NodeId,
-        configured: impl Fn(&GroupName) -> bool,
+        is_configured: impl Fn(&GroupName) -> bool,
     ) -> Option<BTreeMap<GroupName, LocalDefinition>> {
-        if self.removed_groups.values().any(|left| left.contains(&node)) || self.has_left(node) {
+        if self.removed_groups.values().any(|still_stopping| still_stopping.contains(&node))
+            || self.has_left(node)
+        {
             return None;
         }
-        let local = self.groups.iter().filter_map(|(name, group)| {
+        let local_definitions = self.groups.iter().filter_map(|(name, group)| {
             let GroupDefinition { layout, servers, .. } = group.settings.definition.as_ref()?;
-            let is_named = servers.contains(&node);
-            (is_named || configured(name))
-                .then(|| (name.clone(), LocalDefinition { layout: layout.clone(), is_named }))
+            let lists_this_server = servers.contains(&node);
+            (lists_this_server || is_configured(name)).then(|| {
+                (name.clone(), LocalDefinition { layout: layout.clone(), lists_this_server })
+            })
         });
-        Some(local.collect_map())
+        Some(local_definitions.collect_map())
     }
 }

@@ -92,16 +92,16 @@ impl ClusterState {
         let Some((vault, group)) = self.vault(&edit.group).zip(self.groups.get(&edit.group)) else {
             return;
         };
-        let current = group.settings.newest_with_build_only();
-        let values = vault.open(group.settings.keys(), &current, secret_keys);
-        edit.vars.retain(|name, new| current.vars.get(name) != new.as_ref());
-        edit.variables.retain(|name, new| match group.settings.variable_scope(name) {
-            Some(old) => {
-                new.is_none()
-                    || values.get(name) != new.as_ref()
-                    || edit.scope.is_some_and(|it| it != old)
+        let current_revision = group.settings.newest_with_build_only();
+        let values = vault.open(group.settings.keys(), &current_revision, secret_keys);
+        edit.vars.retain(|name, new_value| current_revision.vars.get(name) != new_value.as_ref());
+        edit.variables.retain(|name, new_value| match group.settings.variable_scope(name) {
+            Some(old_scope) => {
+                new_value.is_none()
+                    || values.get(name) != new_value.as_ref()
+                    || edit.scope.is_some_and(|it| it != old_scope)
             }
-            None => new.is_some(),
+            None => new_value.is_some(),
         });
     }
 
@@ -117,22 +117,24 @@ impl ClusterState {
         check_size(&edit.vars, &edit.variables)?;
         let settings = &self.group(&edit.group)?.settings;
         let vault = self.vault(&edit.group).ok_or(CommandRejection::NotMember)?;
-        let unusable =
+        let unusable_key_error =
             || CommandRejection::Untrusted("nothing can be encrypted to this key".to_owned());
         let (mut variables, mut build_only) = (BTreeMap::new(), BTreeSet::new());
         for (name, value) in &edit.variables {
-            let reach = edit.scope.or(settings.variable_scope(name)).unwrap_or_default();
-            let sealed = value
+            let scope = edit.scope.or(settings.variable_scope(name)).unwrap_or_default();
+            let sealed_value = value
                 .as_ref()
-                .map(|secret| vault.seal(key, name, secret).ok_or_else(unusable))
+                .map(|secret| vault.seal(key, name, secret).ok_or_else(unusable_key_error))
                 .transpose()?;
-            build_only
-                .extend((reach == VariableScope::Builds && sealed.is_some()).then(|| name.clone()));
-            variables.insert(name.clone(), sealed.map(|it| (it, reach != VariableScope::Service)));
+            build_only.extend(
+                (scope == VariableScope::Builds && sealed_value.is_some()).then(|| name.clone()),
+            );
+            variables
+                .insert(name.clone(), sealed_value.map(|it| (it, scope != VariableScope::Service)));
         }
         let readers = self.readers(&edit.group).into_iter().take(KEY_COPIES_MAX);
         let copies = KeyCopies {
-            recovery: vault.wrap_key(key, &vault.mesh.0).ok_or_else(unusable)?,
+            recovery: vault.wrap_key(key, &vault.mesh.0).ok_or_else(unusable_key_error)?,
             servers: readers
                 .filter_map(|node| Some((node, vault.wrap_key(key, &node.0)?)))
                 .collect_map(),

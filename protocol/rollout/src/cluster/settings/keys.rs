@@ -88,18 +88,19 @@ impl Vault<'_> {
         SealedBox::new(&key.public(), &self.context(Some(name)), &text, key)
     }
 
-    /// Decrypts a change's key from the copy for `holder`, which is a server's key or the root key.
+    /// Decrypts a change's key from the copy for `reader_key`, which is a server's key or the root
+    /// key.
     pub(super) fn unwrap_key(
         self,
         id: KeyId,
         copies: &KeyCopies,
-        holder: &SecretKey,
+        reader_key: &SecretKey,
     ) -> Option<SecretKey> {
-        let copy = match holder.public() == self.mesh.0 {
+        let copy = match reader_key.public() == self.mesh.0 {
             true => &copies.recovery,
-            false => copies.servers.get(&NodeId(holder.public()))?,
+            false => copies.servers.get(&NodeId(reader_key.public()))?,
         };
-        let seed = copy.open(holder, &self.context(None))?.try_into().ok()?;
+        let seed = copy.open(reader_key, &self.context(None))?.try_into().ok()?;
         Some(SecretKey::from_seed(seed)).filter(|key| key.public() == id.0)
     }
 
@@ -110,18 +111,20 @@ impl Vault<'_> {
         revision: &Revision,
         secret_keys: &[&SecretKey],
     ) -> BTreeMap<String, Secret> {
-        let mut unlocked = BTreeMap::new();
-        let opened = revision.variables.iter().filter_map(|(name, variable)| {
+        let mut unwrapped_keys = BTreeMap::new();
+        let decrypted_values = revision.variables.iter().filter_map(|(name, variable)| {
             let copies = keys.get(&variable.key)?;
             let unlock = || {
-                secret_keys.iter().find_map(|holder| self.unwrap_key(variable.key, copies, holder))
+                secret_keys
+                    .iter()
+                    .find_map(|reader_key| self.unwrap_key(variable.key, copies, reader_key))
             };
-            let key = unlocked.entry(variable.key).or_insert_with(unlock).as_ref()?;
+            let key = unwrapped_keys.entry(variable.key).or_insert_with(unlock).as_ref()?;
             let text =
                 String::from_utf8(variable.value.open(key, &self.context(Some(name)))?).ok()?;
             Some((name.clone(), Secret(text.trim_end_matches('\0').to_owned())))
         });
-        opened.collect_map()
+        decrypted_values.collect_map()
     }
 }
 
@@ -139,6 +142,7 @@ impl SharedKey {
 }
 
 fn has_key_copy_length(sealed: &SealedBox) -> bool {
+    // A key copy holds a 32-byte seed.
     sealed.0.len() == 32 + OVERHEAD_BYTES
 }
 
@@ -146,12 +150,13 @@ impl ReplicatedSettings {
     /// Returns whether `node` has a copy of every key that it needs.
     pub fn is_readable_by(&self, node: NodeId) -> bool {
         // Ignore keys that only an undo would need. They may have been lost with their servers.
-        let needed = self
+        let needed_revisions = self
             .revisions
             .iter()
-            .filter(|(id, _)| self.before != Some(**id) || **id == self.newest);
-        let mut variables =
-            needed.flat_map(|(_, it)| it.variables.values()).chain(self.build_only.values());
+            .filter(|(id, _)| self.undo_revision != Some(**id) || **id == self.newest);
+        let mut variables = needed_revisions
+            .flat_map(|(_, it)| it.variables.values())
+            .chain(self.build_only.values());
         variables.all(|variable| {
             self.keys.get(&variable.key).is_none_or(|copies| copies.servers.contains_key(&node))
         })
@@ -159,7 +164,7 @@ impl ReplicatedSettings {
 
     /// Forgets a server that has left the group.
     pub(in crate::cluster) fn remove_server(&mut self, node: NodeId) {
-        self.parity.remove(&node);
+        self.consistency.remove(&node);
         self.edits.leaving.remove(&node);
         if let Some(definition) = &mut self.definition {
             definition.servers.remove(&node);
@@ -174,12 +179,12 @@ impl ClusterState {
     /// Returns whether `node` may read the variables of a group. It must be in the group, and an
     /// operator or its join token must have named that specific group.
     pub fn may_read(&self, name: &GroupName, node: NodeId) -> bool {
-        let is_in = self.groups.get(name).is_some_and(|group| {
+        let is_in_group = self.groups.get(name).is_some_and(|group| {
             group.members.contains_key(&node)
                 || group.settings.definition.as_ref().is_some_and(|it| it.servers.contains(&node))
         });
         let member = self.members.get(&node).filter(|it| !it.has_left);
-        is_in
+        is_in_group
             && member.is_some_and(|server| {
                 server.is_admitted_to(name) || mutant::active(Mutant::SecretForAnyMember)
             })
@@ -188,11 +193,11 @@ impl ClusterState {
     /// Returns the servers that may read the variables of a group.
     pub fn readers(&self, name: &GroupName) -> BTreeSet<NodeId> {
         let Some(group) = self.groups.get(name) else { return BTreeSet::new() };
-        let named = group.settings.definition.iter().flat_map(|it| &it.servers);
+        let defined_servers = group.settings.definition.iter().flat_map(|it| &it.servers);
         group
             .members
             .keys()
-            .chain(named)
+            .chain(defined_servers)
             .copied()
             .filter(|node| self.may_read(name, *node))
             .collect_set()
@@ -210,9 +215,10 @@ impl ClusterState {
     pub fn is_new_without_secrets(&self, name: &GroupName, node: NodeId) -> bool {
         self.groups.get(name).is_some_and(|group| {
             self.level >= Level::SIXTH
-                && group.members.get(&node).is_some_and(|member| {
-                    member.standing == crate::cluster::group::MemberState::New
-                })
+                && group
+                    .members
+                    .get(&node)
+                    .is_some_and(|member| member.state == crate::cluster::group::MemberState::New)
                 && (self.is_denied_secrets(name, node)
                     || (group.stable.is_some() && !group.settings.is_readable_by(node)))
         })
@@ -223,7 +229,7 @@ impl ClusterState {
         self.groups
             .get(name)
             .into_iter()
-            .flat_map(|group| group.present())
+            .flat_map(|group| group.present_members())
             .filter(move |node| !self.is_new_without_secrets(name, *node))
     }
 
@@ -244,31 +250,36 @@ impl ClusterState {
         Ok(copies)
     }
 
-    /// Rejects variables while a counted or absent server may not read them, and so could not
-    /// start.
+    /// Rejects variables while a server that has been in service (counted or absent) may not read
+    /// them, and so could not start.
     pub(super) fn check_all_can_read(
         &self,
         name: &GroupName,
         revision: &Revision,
     ) -> Result<(), CommandRejection> {
         let group = self.group(name)?;
-        let unadmitted =
-            group.counted().chain(group.absent()).filter(|node| !self.may_read(name, *node));
-        let unadmitted = Vec::from_iter(unadmitted.take(20).map(|node| self.node_name(node)));
-        match unadmitted.first().filter(|_| !revision.variables.is_empty()) {
-            Some(first) => {
+        let denied_nodes = group
+            .counted_members()
+            .chain(group.absent_members())
+            .filter(|node| !self.may_read(name, *node));
+        let denied_names = Vec::from_iter(denied_nodes.take(20).map(|node| self.node_name(node)));
+        match denied_names.first().filter(|_| !revision.variables.is_empty()) {
+            Some(first_name) => {
                 // Rejection messages are replicated, so the text must not change below level 7.
-                let alternative = match self.level >= Level::SEVENTH && group.present().count() <= 1
+                let alternative = match self.level >= Level::SEVENTH
+                    && group.present_members().count() <= 1
                 {
                     true => String::new(),
                     false => {
-                        format!(". To go on without one: baton server quarantine {first} -g {name}")
+                        format!(
+                            ". To go on without one: baton server quarantine {first_name} -g {name}"
+                        )
                     }
                 };
                 Err(CommandRejection::InvalidState(format!(
                     "no order or token has named {name} for {}, and only such servers get its secrets. To admit one: baton server allow \
-                     {first} --group {name}{alternative}",
-                    unadmitted.join(", ")
+                     {first_name} --group {name}{alternative}",
+                    denied_names.join(", ")
                 )))
             }
             None => Ok(()),
@@ -283,8 +294,8 @@ impl ClusterState {
             return Vec::new();
         };
         let readers = self.readers(name);
-        let lines = self.groups.get(name).and_then(|group| group.settings.lines.as_ref());
-        let snippet_readers = lines.map(|lines| (lines.key, self.snippet_readers(name)));
+        let snippets = self.groups.get(name).and_then(|group| group.settings.snippets.as_ref());
+        let snippet_readers = snippets.map(|snippets| (snippets.key, self.snippet_readers(name)));
         let missing = keys.iter().flat_map(|(id, copies)| {
             snippet_readers
                 .as_ref()
@@ -299,12 +310,13 @@ impl ClusterState {
 
     /// Returns the missing copies that any of the `secret_keys` can make.
     pub fn make_copies(&self, vault: Vault<'_>, secret_keys: &[&SecretKey]) -> Vec<SharedKey> {
-        let mut unlocked = BTreeMap::new();
+        let mut unwrapped_keys = BTreeMap::new();
         let copies = self.missing_copies(vault.group).into_iter().filter_map(|(id, reader)| {
             let copies = self.groups.get(vault.group)?.settings.keys.get(&id)?;
-            let unlock =
-                || secret_keys.iter().find_map(|holder| vault.unwrap_key(id, copies, holder));
-            let key = unlocked.entry(id).or_insert_with(unlock).as_ref()?;
+            let unlock = || {
+                secret_keys.iter().find_map(|reader_key| vault.unwrap_key(id, copies, reader_key))
+            };
+            let key = unwrapped_keys.entry(id).or_insert_with(unlock).as_ref()?;
             let copy = vault.wrap_key(key, &reader.0)?;
             let proof =
                 key.sign(SignaturePurpose::SharedKey, &SharedKey::signed_bytes(reader, &copy));
@@ -316,25 +328,26 @@ impl ClusterState {
     pub(super) fn share_keys(
         &mut self,
         name: &GroupName,
-        shared: &[SharedKey],
+        shared_keys: &[SharedKey],
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        if shared.len() > KEY_COPIES_MAX {
+        if shared_keys.len() > KEY_COPIES_MAX {
             return Err(CommandRejection::Limit(format!(
                 "a command has at most {KEY_COPIES_MAX} keys"
             )));
         }
         let missing = self.missing_copies(name).collect_set();
-        let new = Vec::from_iter(shared.iter().filter(|it| missing.contains(&(it.key, it.reader))));
-        if !new.iter().all(|it| it.has_valid_proof()) {
+        let new_copies =
+            Vec::from_iter(shared_keys.iter().filter(|it| missing.contains(&(it.key, it.reader))));
+        if !new_copies.iter().all(|it| it.has_valid_proof()) {
             return Err(CommandRejection::Untrusted(
                 "the copy of a key is not signed by that key".to_owned(),
             ));
         }
-        if new.is_empty() {
+        if new_copies.is_empty() {
             return Ok(Vec::new());
         }
         let keys = Arc::make_mut(&mut self.group_mut(name)?.settings.keys);
-        for SharedKey { key, reader, copy, .. } in new {
+        for SharedKey { key, reader, copy, .. } in new_copies {
             keys.entry(*key).and_modify(|copies| _ = copies.servers.insert(*reader, copy.clone()));
         }
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])

@@ -64,14 +64,14 @@ pub struct ReplicatedSettings {
     build_only: BTreeMap<String, Variable>,
     /// Revision that was in force before the current one, for an undo. `None` if the current one is
     /// itself the result of an undo.
-    #[serde(with = "Field::<5>")]
-    pub before: Option<RevisionId>,
+    #[serde(rename = "before", with = "Field::<5>")]
+    pub undo_revision: Option<RevisionId>,
     /// The admin's config snippets for nginx and PHP, encrypted.
-    #[serde(with = "Field::<6>")]
-    pub lines: Option<Arc<SealedSnippets>>,
+    #[serde(rename = "lines", with = "Field::<6>")]
+    pub snippets: Option<Arc<SealedSnippets>>,
     /// Result of the consistency check of each server, from when the server was new.
-    #[serde(with = "Field::<6>")]
-    parity: BTreeMap<NodeId, Consistency>,
+    #[serde(rename = "parity", with = "Field::<6>")]
+    consistency: BTreeMap<NodeId, Consistency>,
     /// Bookkeeping about the changes to the group's document.
     #[serde(with = "Field::<6>")]
     pub edits: DocumentEdits,
@@ -79,8 +79,8 @@ pub struct ReplicatedSettings {
     #[serde(with = "Field::<6>")]
     pub suspensions: BTreeMap<SuspensionKind, Suspension>,
     /// The singleton lease: which server may run the `once` workers.
-    #[serde(with = "Field::<6>")]
-    pub seat: Option<SingletonLease>,
+    #[serde(rename = "seat", with = "Field::<6>")]
+    pub singleton_lease: Option<SingletonLease>,
 }
 
 /// Command about the settings of a group.
@@ -113,9 +113,9 @@ impl ReplicatedSettings {
 
     /// Returns the newest revision together with the build-only variables.
     pub fn newest_with_build_only(&self) -> Revision {
-        let mut all = Arc::unwrap_or_clone(self.revision(self.newest));
-        all.variables.extend(self.build_only.clone());
-        all
+        let mut revision = Arc::unwrap_or_clone(self.revision(self.newest));
+        revision.variables.extend(self.build_only.clone());
+        revision
     }
 
     /// Returns who gets a variable after all changes; `None` if there is no such variable.
@@ -140,17 +140,17 @@ impl ReplicatedSettings {
     /// Returns the revision that an undo brings back: the one in force if changes wait, or else the
     /// one before it.
     pub fn undo_target(&self) -> Option<RevisionId> {
-        if self.is_pending() { Some(self.in_force) } else { self.before }
+        if self.is_pending() { Some(self.in_force) } else { self.undo_revision }
     }
 
     /// Drops the revisions that no server can start with anymore, and their keys. `on_trial` is the
     /// revision of the last rollout.
     fn prune(&mut self, on_trial: RevisionId) {
-        let kept = [self.in_force, self.newest, on_trial];
-        self.revisions.retain(|id, _| kept.contains(id) || self.before == Some(*id));
-        let of_revisions = || self.revisions.values().flat_map(|it| it.variables.values());
-        let variables = || of_revisions().chain(self.build_only.values());
-        let snippets_key = self.lines.as_ref().map(|lines| lines.key);
+        let needed_ids = [self.in_force, self.newest, on_trial];
+        self.revisions.retain(|id, _| needed_ids.contains(id) || self.undo_revision == Some(*id));
+        let revision_variables = || self.revisions.values().flat_map(|it| it.variables.values());
+        let variables = || revision_variables().chain(self.build_only.values());
+        let snippets_key = self.snippets.as_ref().map(|snippets| snippets.key);
         Arc::make_mut(&mut self.keys)
             .retain(|key, _| snippets_key == Some(*key) || variables().any(|it| it.key == *key));
     }
@@ -170,15 +170,15 @@ impl ReplicatedSettings {
                 .collect_map(),
             keys: Arc::default(),
             build_only: BTreeMap::new(),
-            before: None,
+            undo_revision: None,
             // Nobody can decrypt the snippets there, so new servers wait until an admin supplies
             // them again.
-            lines: self.lines.clone(),
-            parity: BTreeMap::new(),
+            snippets: self.snippets.clone(),
+            consistency: BTreeMap::new(),
             edits: DocumentEdits::default(),
             suspensions: self.suspensions.clone(),
             // The holder of the lease may still be running the workers.
-            seat: self.seat,
+            singleton_lease: self.singleton_lease,
         }
     }
 }
@@ -191,15 +191,15 @@ impl ClusterState {
         command: &SettingsCommand,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         match command {
-            SettingsCommand::Define(order) => {
-                self.edit_document(&order.group, None, |cluster| cluster.define(order))
+            SettingsCommand::Define(request) => {
+                self.edit_document(&request.group, None, |cluster| cluster.define(request))
             }
-            SettingsCommand::Replace(order) => self.replace_document(order),
+            SettingsCommand::Replace(request) => self.replace_document(request),
             SettingsCommand::Change(change) => self.change_settings(index, verified, change),
             SettingsCommand::Share(group, keys) => self.share_keys(group, keys),
-            SettingsCommand::Lines(order) => self.set_snippets(order),
+            SettingsCommand::Lines(request) => self.set_snippets(request),
             SettingsCommand::Parity(report) => self.record_consistency(report),
-            SettingsCommand::Suspend(order) => self.suspend((index, verified.at), order),
+            SettingsCommand::Suspend(request) => self.suspend((index, verified.at), request),
             SettingsCommand::Seat((group, change)) => self.change_lease(index, group, *change),
         }
     }

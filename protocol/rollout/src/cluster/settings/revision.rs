@@ -124,17 +124,17 @@ impl Revision {
         change: &SealedChange,
         now: UnixTime,
     ) -> Result<Self, CommandRejection> {
-        let mut next = self.clone();
+        let mut next_revision = self.clone();
         for (name, value) in &change.vars {
             check_name(name).map_err(CommandRejection::InvalidState)?;
             if name == "port" || value.as_ref().is_some_and(|it| it.contains(char::is_control)) {
                 let text = "a value of vars is one line of text, and the port is set by --port";
                 return Err(CommandRejection::InvalidState(text.to_owned()));
             }
-            next.vars.remove(name);
-            next.vars.extend(value.clone().map(|value| (name.clone(), value)));
+            next_revision.vars.remove(name);
+            next_revision.vars.extend(value.clone().map(|value| (name.clone(), value)));
         }
-        for (name, new) in &change.variables {
+        for (name, new_value) in &change.variables {
             check_name(name).map_err(CommandRejection::InvalidState)?;
             let variable = |(value, for_builds)| Variable {
                 key: change.key.0,
@@ -142,19 +142,25 @@ impl Revision {
                 for_builds,
                 set_at: now,
             };
-            next.variables.remove(name);
-            next.variables.extend(new.clone().map(|new| (name.clone(), variable(new))));
+            next_revision.variables.remove(name);
+            next_revision
+                .variables
+                .extend(new_value.clone().map(|new| (name.clone(), variable(new))));
         }
-        let of_vars = next.vars.iter().map(|(name, value)| name.len() + value.len());
-        let bytes: usize = of_vars
-            .chain(next.variables.iter().map(|(name, it)| name.len() + it.value.0.len()))
+        let var_sizes = next_revision.vars.iter().map(|(name, value)| name.len() + value.len());
+        let bytes: usize = var_sizes
+            .chain(next_revision.variables.iter().map(|(name, it)| name.len() + it.value.0.len()))
             .sum();
-        let counts =
-            [next.vars.len(), next.variables.len(), change.vars.len(), change.variables.len()];
+        let counts = [
+            next_revision.vars.len(),
+            next_revision.variables.len(),
+            change.vars.len(),
+            change.variables.len(),
+        ];
         if bytes > SETTINGS_BYTES_MAX || counts.iter().any(|it| *it > VARIABLES_MAX) {
             return Err(too_large());
         }
-        Ok(next)
+        Ok(next_revision)
     }
 }
 
@@ -162,8 +168,8 @@ impl SealedChange {
     /// Describes the change without its values.
     pub(in crate::cluster) fn describe(&self) -> String {
         let vars = self.vars.iter().map(|(name, it)| (name, it.is_some()));
-        let all = vars.chain(self.variables.iter().map(|(name, it)| (name, it.is_some())));
-        let (set, unset): (Vec<_>, Vec<_>) = all.partition(|(_, is_set)| *is_set);
+        let changes = vars.chain(self.variables.iter().map(|(name, it)| (name, it.is_some())));
+        let (set, unset): (Vec<_>, Vec<_>) = changes.partition(|(_, is_set)| *is_set);
         let part = |(verb, names): (&str, Vec<(&String, bool)>)| {
             (!names.is_empty())
                 .then(|| format!("{verb} {}", join_names(names.into_iter().map(|(name, _)| name))))
@@ -187,11 +193,11 @@ impl ClusterState {
         change: &SealedChange,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let name = &change.group;
-        let before = self.group(name)?.clone();
+        let group_before = self.group(name)?.clone();
         // The change would build on values that may be rolled back in a moment.
-        if let Some(active) = before
-            .active()
-            .filter(|rollout| rollout.is_settings_only() && !self.awaits_fix(&before))
+        if let Some(active) = group_before
+            .active_rollout()
+            .filter(|rollout| rollout.is_settings_only() && !self.awaits_fix(&group_before))
         {
             return Err(active.conflict());
         }
@@ -199,22 +205,24 @@ impl ClusterState {
             self.check_undo(name, id)?;
             self.group_mut(name)?.settings.newest = id;
         } else {
-            let all = before.settings.newest_with_build_only().with_change(change, verified.at)?;
+            let full_revision =
+                group_before.settings.newest_with_build_only().with_change(change, verified.at)?;
             let copies = self.checked_copies(name, &change.key)?;
-            self.check_all_can_read(name, &all)?;
+            self.check_all_can_read(name, &full_revision)?;
             let group = self.group_mut(name)?;
-            let next = group.settings.split_off_build_only(all, change, &copies);
-            group.add_revision(RevisionId(index.0), next, (change.key.0, copies));
+            let service_revision =
+                group.settings.split_off_build_only(full_revision, change, &copies);
+            group.add_revision(RevisionId(index.0), service_revision, (change.key.0, copies));
         }
         let mut events = vec![ClusterEvent::GroupChanged(name.clone())];
         if self.group(name)?.needs_new_settings()
             && change.activation != SettingsActivation::Deferred
         {
             match self.start_settings_rollout(index, verified, change) {
-                Ok(started) => events = [started, events].concat(),
-                Err(refusal) => {
-                    self.groups.insert(name.clone(), before); // a refused entry changes nothing
-                    return Err(refusal);
+                Ok(rollout_events) => events = [rollout_events, events].concat(),
+                Err(rejection) => {
+                    self.groups.insert(name.clone(), group_before); // a refused entry changes nothing
+                    return Err(rejection);
                 }
             }
         }
@@ -237,7 +245,7 @@ impl ClusterState {
             copies
                 .any(|entry| entry.is_none_or(|key_copies| !key_copies.servers.contains_key(node)))
         };
-        group.counted().find(is_missing_key).map_or(Ok(()), |node| {
+        group.counted_members().find(is_missing_key).map_or(Ok(()), |node| {
             Err(CommandRejection::InvalidState(format!(
                 "{} cannot read the previous values. Set them again: baton env set NAME -g {name}",
                 self.node_name(node)
@@ -247,11 +255,11 @@ impl ClusterState {
 }
 
 impl ReplicatedSettings {
-    /// Moves the build-only variables from `all` to `self`. Returns the rest, which the services
-    /// get.
+    /// Moves the build-only variables from `revision` to `self`. Returns the rest, which the
+    /// services get.
     fn split_off_build_only(
         &mut self,
-        mut all: Revision,
+        mut revision: Revision,
         change: &SealedChange,
         copies: &KeyCopies,
     ) -> Revision {
@@ -259,14 +267,14 @@ impl ReplicatedSettings {
             true => change.build_only.contains(name),
             false => self.build_only.contains_key(name),
         };
-        let aside: BTreeMap<_, _>;
-        (aside, all.variables) =
-            all.variables.into_iter().partition(|(name, _)| is_build_only(name));
-        self.build_only = aside;
+        let build_only: BTreeMap<_, _>;
+        (build_only, revision.variables) =
+            revision.variables.into_iter().partition(|(name, _)| is_build_only(name));
+        self.build_only = build_only;
         if !change.build_only.is_empty() {
             Arc::make_mut(&mut self.keys).insert(change.key.0, copies.clone());
         }
-        all
+        revision
     }
 }
 

@@ -44,7 +44,7 @@ pub enum SnippetTarget {
 impl SnippetTarget {
     /// Splits a path into its target and its file name. Returns `None` if the path is not allowed.
     pub fn parse_path(path: &str) -> Option<(Self, &str)> {
-        let (part, name) = match path.split_once('/') {
+        let (target, name) = match path.split_once('/') {
             Some(("domain", name)) => (Self::Domain, name),
             Some(("site", name)) => (Self::Site, name),
             _ => return (path == "php.conf").then_some((Self::Php, path)),
@@ -53,14 +53,17 @@ impl SnippetTarget {
             .chars()
             .all(|character| character.is_ascii_alphanumeric() || "._-@+".contains(character));
         (is_plain && name.len() <= FILE_NAME_BYTES_MAX && !matches!(name, "" | "." | ".."))
-            .then_some((part, name))
+            .then_some((target, name))
     }
 
     /// Returns the targets that a node needs, given whether it runs the service and whether it runs
     /// the proxy.
     pub fn for_role(serves: bool, is_proxy: bool) -> BTreeSet<Self> {
-        let all = [(Self::Domain, is_proxy), (Self::Site, serves), (Self::Php, serves)];
-        all.into_iter().filter_map(|(part, applies)| applies.then_some(part)).collect_set()
+        let candidates = [(Self::Domain, is_proxy), (Self::Site, serves), (Self::Php, serves)];
+        candidates
+            .into_iter()
+            .filter_map(|(target, applies)| applies.then_some(target))
+            .collect_set()
     }
 }
 
@@ -103,10 +106,10 @@ impl ConfigSnippets {
 
     /// Returns only the files for these targets.
     #[must_use]
-    pub fn for_targets(&self, parts: &BTreeSet<SnippetTarget>) -> Self {
+    pub fn for_targets(&self, targets: &BTreeSet<SnippetTarget>) -> Self {
         let mut files = self.0.clone();
         files.retain(|path, _| {
-            SnippetTarget::parse_path(path).is_some_and(|(part, _)| parts.contains(&part))
+            SnippetTarget::parse_path(path).is_some_and(|(target, _)| targets.contains(&target))
         });
         Self(files)
     }
@@ -127,7 +130,8 @@ pub struct SealedSnippets {
     /// Key that `text` is sealed to. Each change has a new one.
     pub key: KeyId,
     /// Targets that have a file.
-    pub parts: BTreeSet<SnippetTarget>,
+    #[serde(rename = "parts")]
+    pub targets: BTreeSet<SnippetTarget>,
     /// All files.
     pub text: SealedBox,
 }
@@ -137,18 +141,19 @@ pub struct SealedSnippets {
 pub struct SnippetsCommand {
     pub group: GroupName,
     /// The new snippets with the copies of their key, or `None` to remove all.
-    pub lines: Option<(SealedSnippets, KeyCopies)>,
+    #[serde(rename = "lines")]
+    pub snippets: Option<(SealedSnippets, KeyCopies)>,
     pub person: String,
 }
 
 impl Group {
     /// Returns the snippet targets whose files `node` must have.
     pub fn snippet_targets(&self, node: NodeId) -> BTreeSet<SnippetTarget> {
-        let Some(snippets) = &self.settings.lines else { return BTreeSet::new() };
+        let Some(snippets) = &self.settings.snippets else { return BTreeSet::new() };
         let serves = self.members.contains_key(&node);
         let is_proxy = (serves && self.external_balancer().is_some())
             || (self.lists_balancer(node) && self.has_balancer_site());
-        &SnippetTarget::for_role(serves, is_proxy) & &snippets.parts
+        &SnippetTarget::for_role(serves, is_proxy) & &snippets.targets
     }
 }
 
@@ -158,9 +163,9 @@ impl ClusterState {
     pub(super) fn snippet_readers(&self, name: &GroupName) -> BTreeSet<NodeId> {
         let definition = self.groups.get(name).and_then(|group| group.settings.definition.as_ref());
         let balancers = definition.into_iter().flat_map(|definition| &definition.balancers);
-        let present =
+        let current_balancers =
             balancers.filter(|node| self.members.get(node).is_some_and(|member| !member.has_left));
-        present.copied().chain(self.readers(name)).collect_set()
+        current_balancers.copied().chain(self.readers(name)).collect_set()
     }
 
     /// Builds the command that sets new snippets, sealed to a new `key`. The submitting node `by`
@@ -177,7 +182,7 @@ impl ClusterState {
     ) -> Result<SnippetsCommand, CommandRejection> {
         self.group(group)?;
         snippets.check().map_err(CommandRejection::InvalidState)?;
-        let sealed = || {
+        let seal = || {
             let vault = self.vault(group)?;
             let readers = self
                 .snippet_readers(group)
@@ -190,14 +195,14 @@ impl ClusterState {
             let text = vault.seal(key, SNIPPETS_CONTEXT, &Secret(snippets.joined()))?;
             let copies = KeyCopies { recovery: vault.wrap_key(key, &vault.mesh.0)?, servers };
             Some((
-                SealedSnippets { key: KeyId(key.public()), parts: snippets.targets(), text },
+                SealedSnippets { key: KeyId(key.public()), targets: snippets.targets(), text },
                 copies,
             ))
         };
         let snippets = (!snippets.0.is_empty())
-            .then(|| sealed().ok_or(CommandRejection::NotMember))
+            .then(|| seal().ok_or(CommandRejection::NotMember))
             .transpose()?;
-        Ok(SnippetsCommand { group: group.clone(), lines: snippets, person })
+        Ok(SnippetsCommand { group: group.clone(), snippets, person })
     }
 
     /// Decrypts the snippets of a group. Returns `None` if none of `secret_keys` can.
@@ -207,7 +212,7 @@ impl ClusterState {
         secret_keys: &[&SecretKey],
     ) -> Option<ConfigSnippets> {
         let (vault, settings) = (self.vault(group)?, &self.groups.get(group)?.settings);
-        let Some(sealed) = &settings.lines else { return Some(ConfigSnippets::default()) };
+        let Some(sealed) = &settings.snippets else { return Some(ConfigSnippets::default()) };
         let copies = settings.keys.get(&sealed.key)?;
         let key =
             secret_keys.iter().find_map(|holder| vault.unwrap_key(sealed.key, copies, holder))?;
@@ -221,24 +226,24 @@ impl ClusterState {
         &mut self,
         command: &SnippetsCommand,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
-        let keyed = |(snippets, copies): &(SealedSnippets, KeyCopies)| {
+        let checked_key = |(snippets, copies): &(SealedSnippets, KeyCopies)| {
             if codec::encode(snippets).len()
                 > SNIPPETS_BYTES_MAX + SNIPPET_FILES_MAX * 2 * FILE_NAME_BYTES_MAX
             {
                 return Err(CommandRejection::Malformed("the lines of a group".to_owned()));
             }
-            let mut checked =
+            let mut checked_copies =
                 self.checked_copies(&command.group, &(snippets.key, copies.clone()))?;
-            checked.servers.clone_from(&copies.servers);
-            checked.servers.retain(|node, _| self.members.contains_key(node));
-            Ok((snippets.key, checked))
+            checked_copies.servers.clone_from(&copies.servers);
+            checked_copies.servers.retain(|node, _| self.members.contains_key(node));
+            Ok((snippets.key, checked_copies))
         };
-        let key = command.lines.as_ref().map(keyed).transpose()?;
+        let key = command.snippets.as_ref().map(checked_key).transpose()?;
         let group = self.group_mut(&command.group)?;
         Arc::make_mut(&mut group.settings.keys).extend(key);
-        group.settings.lines =
-            command.lines.as_ref().map(|(snippets, _)| Arc::new(snippets.clone()));
-        group.settings.parity.retain(|_, parity| *parity == Consistency::Waived);
+        group.settings.snippets =
+            command.snippets.as_ref().map(|(snippets, _)| Arc::new(snippets.clone()));
+        group.settings.consistency.retain(|_, consistency| *consistency == Consistency::Waived);
         group.prune_settings();
         Ok(vec![ClusterEvent::GroupChanged(command.group.clone())])
     }

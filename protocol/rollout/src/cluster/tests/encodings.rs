@@ -26,22 +26,33 @@ fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
         crashes: [(node(2), (Incarnation(1), crash))].into(),
     };
     let count = RequestCount { refused: 2, ..RequestCount::new(9, 1) };
-    let errors =
-        ErrorRecord { before: count, previous: count, release: count, result: GuardResult::Failed };
+    let errors = ErrorRecord {
+        before_rollout: count,
+        previous_release: count,
+        release: count,
+        result: GuardResult::Failed,
+    };
     let findings = RolloutObservations {
-        errors: Some(errors),
+        error_record: Some(errors),
         has_failed: true,
-        left_behind: [node(3)].into(),
-        switches_files: true,
+        unreachable_servers: [node(3)].into(),
+        can_switch_files: true,
         ..RolloutObservations::default()
     };
-    let decision =
-        Decision { verdict: Some(RolloutVerdict::Retry(())), findings, ..mesh.decision() };
+    let decision = Decision {
+        verdict: Some(RolloutVerdict::Retry(())),
+        observations: findings,
+        ..mesh.decision()
+    };
     let limits = RollbackLimits { max_unavailable: Some(2), allow_downtime: true };
     let limits =
         RollbackLimitsCommand { group: group.clone(), rollout, limits, person: "ann".into() };
     let (expected, servers) = (baton_base::id::Generation(7), [node(3)].into());
-    let stale = crate::cluster::convergence::CatchUp { group: group.clone(), expected, servers };
+    let stale = crate::cluster::convergence::CatchUp {
+        group: group.clone(),
+        expected_generation: expected,
+        servers,
+    };
     let presence =
         crate::cluster::absence::PresenceChange { group, node: node(3), is_absent: true };
     let dismissal =
@@ -118,7 +129,11 @@ fn command_and_state_encodings_match_golden_file() {
     };
     mesh.submit_ok(
         3,
-        ClusterCommand::Close { permit, incarnation, proof: CloseProof::Serves { release, begun } },
+        ClusterCommand::Close {
+            permit,
+            incarnation,
+            proof: CloseProof::Serves { release, begin_nonce: begun },
+        },
     );
     mesh.grant(&[3], PermitKind::Restart, &[]).unwrap();
     let permit = mesh.permit(3);
@@ -147,7 +162,11 @@ fn command_and_state_encodings_match_golden_file() {
     let changed = Some("COLOR".to_owned());
     mesh.submit_ok(
         5,
-        ClusterCommand::Outdated { group: group.clone(), changed, incarnation: Incarnation(2) },
+        ClusterCommand::Outdated {
+            group: group.clone(),
+            changed_settings: changed,
+            incarnation: Incarnation(2),
+        },
     );
     let maintenance = mesh.request_maintenance(2, 1).unwrap();
     mesh.grant_maintenance(2, &[], &[]).unwrap();
@@ -174,7 +193,10 @@ fn command_and_state_encodings_match_golden_file() {
     );
     mesh.steer(RolloutOperation::Abort).unwrap();
     let expected = mesh.cluster.groups()[&group].generation;
-    mesh.submit_ok(1, ClusterCommand::Restart { group, expected, person, only: None });
+    mesh.submit_ok(
+        1,
+        ClusterCommand::Restart { group, expected_generation: expected, person, only_node: None },
+    );
     let state = codec::encode(&mesh.cluster);
     let (group, rollout, task) = (mesh.group.clone(), mesh.rollout, "migrate".parse().unwrap());
     let (permit, is_done, person) = (None, true, "ann".into());
@@ -193,7 +215,12 @@ fn command_and_state_encodings_match_golden_file() {
         ClusterCommand::ExtendRights { node: self::node(2), rights, person: "ann".into() },
     );
     let (voter, lost) = (self::node(1), [self::node(3)].into());
-    let takeover = Takeover { mesh: MeshId(root.public()), voter, at: LogIndex(9), lost };
+    let takeover = Takeover {
+        mesh: MeshId(root.public()),
+        voter,
+        start_index: LogIndex(9),
+        lost_servers: lost,
+    };
     let takeover = SignedTakeover::issue(&root, &takeover);
     mesh.submit_ok(1, ClusterCommand::TakeOver { takeover, person: "ann".into() });
     assert!(!mesh.cluster.members().contains_key(&self::node(3)));
@@ -204,7 +231,7 @@ fn command_and_state_encodings_match_golden_file() {
         CommandAuthor { mesh: MeshId(root.public()), key: &key(1), operator: Some(&signer) };
     let order = ClusterCommand::Remove { node, person: "ann".into() };
     let signed = SignedCommand::sign(author, 1, LogIndex(2), order);
-    let in_log = LogCommand { signed, at: UnixTime(50), refusal: Some("gone".into()) };
+    let in_log = LogCommand { signed, at: UnixTime(50), rejection: Some("gone".into()) };
     values.push(("log-command", codec::encode(&in_log)));
     values.extend(level_3_encodings());
     values.extend(job_and_removal_encodings());

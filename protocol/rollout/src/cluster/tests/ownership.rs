@@ -36,7 +36,7 @@ impl TestCluster {
         let (group, rollout, person) = (self.group.clone(), self.rollout, String::new());
         self.submit_with_key(
             signer,
-            ClusterCommand::Steer { group, rollout, stage: 0, order: action, person },
+            ClusterCommand::Steer { group, rollout, stage: 0, operation: action, person },
         )
     }
 
@@ -45,7 +45,7 @@ impl TestCluster {
             1,
             ClusterCommand::Decide(Decision { verdict: Some(verdict), ..self.decision() }),
         );
-        self.cluster.groups()[&self.group].active().unwrap()
+        self.cluster.groups()[&self.group].active_rollout().unwrap()
     }
 
     fn set_policy(&mut self, change: PolicyChange) {
@@ -132,12 +132,12 @@ fn approval_covers_one_stage_and_keeps_the_error_guard_active() {
     let (mut mesh, signer) = deployed_with(&[Promote]);
     mesh.apply_verdict(approval());
     mesh.steer_by_key(&signer, RolloutOperation::Promote).unwrap();
-    let rollout = mesh.cluster.groups()[&mesh.group].active().unwrap();
-    assert_eq!((rollout.may_start(), rollout.promoted, rollout.resumed), (true, false, 0));
+    let rollout = mesh.cluster.groups()[&mesh.group].active_rollout().unwrap();
+    assert_eq!((rollout.may_start(), rollout.promoted, rollout.resume_count), (true, false, 0));
     assert!(!mesh.apply_verdict(RolloutVerdict::Advance).approved);
     mesh.apply_verdict(approval());
     mesh.steer_by_key(&signer, RolloutOperation::Promote).unwrap();
-    assert!(mesh.cluster.groups()[&mesh.group].active().unwrap().awaits_approval());
+    assert!(mesh.cluster.groups()[&mesh.group].active_rollout().unwrap().awaits_approval());
 }
 
 #[test]

@@ -33,7 +33,10 @@ fn a_rollback_after_a_restart_undoes_the_last_deployment() {
     mesh.complete();
     let (group, person) = (mesh.group.clone(), String::new());
     let expected = mesh.cluster.groups()[&group].generation;
-    let applied = mesh.submit(1, ClusterCommand::Restart { group, expected, person, only: None });
+    let applied = mesh.submit(
+        1,
+        ClusterCommand::Restart { group, expected_generation: expected, person, only_node: None },
+    );
     mesh.rollout = RolloutId(applied.index);
     let release = mesh.cluster.groups()[&mesh.group].stable.unwrap();
     for number in 1..=3 {
@@ -96,8 +99,15 @@ fn restart_makes_each_server_prove_the_running_release_again() {
     let restart = |mesh: &mut TestCluster| {
         let (group, person) = (mesh.group.clone(), String::new());
         let expected = mesh.cluster.groups()[&group].generation;
-        let applied =
-            mesh.submit(2, ClusterCommand::Restart { group, expected, person, only: None });
+        let applied = mesh.submit(
+            2,
+            ClusterCommand::Restart {
+                group,
+                expected_generation: expected,
+                person,
+                only_node: None,
+            },
+        );
         mesh.rollout = RolloutId(applied.index);
         applied.outcome
     };
@@ -134,8 +144,12 @@ fn one_server_is_restarted_alone_and_leaves_once_its_permit_is_closed() {
     mesh.steer(RolloutOperation::Abort).unwrap();
     let (group, person) = (mesh.group.clone(), String::new());
     let expected = mesh.cluster.groups()[&group].generation;
-    let restart =
-        ClusterCommand::Restart { group: group.clone(), expected, person, only: Some(node(3)) };
+    let restart = ClusterCommand::Restart {
+        group: group.clone(),
+        expected_generation: expected,
+        person,
+        only_node: Some(node(3)),
+    };
     let applied = mesh.submit(1, restart);
     applied.outcome.unwrap();
     mesh.rollout = RolloutId(applied.index);
@@ -156,7 +170,7 @@ fn one_server_is_restarted_alone_and_leaves_once_its_permit_is_closed() {
     )
     .unwrap();
     mesh.submit_ok(3, leave());
-    assert_eq!(mesh.cluster.groups()[&group].counted().count(), 3);
+    assert_eq!(mesh.cluster.groups()[&group].counted_members().count(), 3);
 }
 
 #[test]
@@ -167,7 +181,15 @@ fn a_group_on_two_releases_is_not_restarted() {
     let (group, person) = (mesh.group.clone(), String::new());
     let expected = mesh.cluster.groups()[&group].generation;
     let refused = mesh
-        .submit(1, ClusterCommand::Restart { group, expected, person, only: None })
+        .submit(
+            1,
+            ClusterCommand::Restart {
+                group,
+                expected_generation: expected,
+                person,
+                only_node: None,
+            },
+        )
         .outcome
         .unwrap_err();
     assert!(refused.to_string().contains("more than one release"), "{refused}");
@@ -257,7 +279,7 @@ fn proof_from_an_earlier_rollout_of_the_same_release_is_rejected() {
 fn serves_proof_closes_a_permit_only_with_the_latest_begin_nonce() {
     let mut mesh = TestCluster::new(4, "1");
     let old = mesh.cluster.groups()[&mesh.group].stable.unwrap();
-    let serves = |begun| CloseProof::Serves { release: old, begun: Nonce(begun) };
+    let serves = |begun| CloseProof::Serves { release: old, begin_nonce: Nonce(begun) };
     mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
     assert!(mesh.close(2, 2, serves(0)).is_err(), "it has not begun");
     mesh.begin(2).unwrap();
@@ -502,7 +524,7 @@ fn late_action_affects_no_other_rollout_or_stage() {
         group: "web".parse().unwrap(),
         rollout: old,
         stage: 0,
-        order,
+        operation: order,
         person: String::new(),
     };
     let refused = mesh.submit(1, late(RolloutOperation::Abort)).outcome.unwrap_err();
@@ -518,7 +540,7 @@ fn late_action_affects_no_other_rollout_or_stage() {
     mesh.submit_ok(1, ClusterCommand::Decide(advance));
     mesh.steer(RolloutOperation::Promote).unwrap();
     let promoted =
-        |mesh: &TestCluster| mesh.cluster.groups()[&mesh.group].active().unwrap().promoted;
+        |mesh: &TestCluster| mesh.cluster.groups()[&mesh.group].active_rollout().unwrap().promoted;
     assert!(!promoted(&mesh), "that was for the stage before");
 }
 
@@ -603,10 +625,10 @@ fn second_rollout_conflicts_with_the_active_one() {
     let new = NewRollout {
         group,
         release,
-        expected,
+        expected_generation: expected,
         direction: RolloutDirection::Forward,
         person: String::new(),
-        skips_guard: false,
+        skips_error_guard: false,
         allow_downtime: false,
     };
     let refused = mesh.submit(2, ClusterCommand::CreateRollout(new)).outcome.unwrap_err();
@@ -681,7 +703,7 @@ fn revoked_key_blocks_new_rollouts_but_not_the_running_release() {
     let replayed = ClusterCommand::SetCredential { credential: older, person: person.clone() };
     assert_eq!(mesh.submit(1, replayed).outcome, Err(CommandRejection::Credential));
 
-    let phase = &mesh.cluster.groups()[&group].active().unwrap().phase;
+    let phase = &mesh.cluster.groups()[&group].active_rollout().unwrap().phase;
     assert!(matches!(phase, RolloutPhase::Paused { .. }), "{phase:?}");
     assert!(matches!(mesh.steer(RolloutOperation::Resume), Err(CommandRejection::Untrusted(_))));
     mesh.steer(RolloutOperation::Abort).unwrap();
@@ -694,10 +716,10 @@ fn revoked_key_blocks_new_rollouts_but_not_the_running_release() {
             ClusterCommand::CreateRollout(NewRollout {
                 group,
                 release,
-                expected,
+                expected_generation: expected,
                 direction,
                 person,
-                skips_guard: false,
+                skips_error_guard: false,
                 allow_downtime: false,
             }),
         )

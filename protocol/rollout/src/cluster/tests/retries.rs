@@ -35,7 +35,7 @@ impl TestCluster {
 
     fn deploy_again(&mut self) -> Rollout {
         self.submit_ok(1, ClusterCommand::CreateRollout(self.same_deployment()));
-        let rollout = self.cluster.groups()[&self.group].active().unwrap().clone();
+        let rollout = self.cluster.groups()[&self.group].active_rollout().unwrap().clone();
         assert_eq!(rollout.id, self.rollout);
         rollout
     }
@@ -50,15 +50,29 @@ fn repeated_deployment_overrules_neither_an_admin_nor_the_error_guard() {
     mesh.steer(RolloutOperation::Resume).unwrap();
 
     let (before, previous, release) = Default::default();
-    let errors = Some(ErrorRecord { before, previous, release, result: GuardResult::Failed });
-    let findings =
-        RolloutObservations { errors, has_failed: true, ..RolloutObservations::default() };
+    let errors = Some(ErrorRecord {
+        before_rollout: before,
+        previous_release: previous,
+        release,
+        result: GuardResult::Failed,
+    });
+    let findings = RolloutObservations {
+        error_record: errors,
+        has_failed: true,
+        ..RolloutObservations::default()
+    };
     let verdict = Some(RolloutVerdict::Pause { hold: None, reason: "errors".to_owned() });
-    mesh.submit_ok(1, ClusterCommand::Decide(Decision { verdict, findings, ..mesh.decision() }));
+    mesh.submit_ok(
+        1,
+        ClusterCommand::Decide(Decision { verdict, observations: findings, ..mesh.decision() }),
+    );
     assert!(!mesh.deploy_again().may_start());
     mesh.submit_ok(
         1,
-        ClusterCommand::CreateRollout(NewRollout { skips_guard: true, ..mesh.same_deployment() }),
+        ClusterCommand::CreateRollout(NewRollout {
+            skips_error_guard: true,
+            ..mesh.same_deployment()
+        }),
     );
     assert!(mesh.deploy_again().may_start());
 }
@@ -81,13 +95,13 @@ fn a_retry_repeats_a_task_only_if_that_is_known_to_have_failed() {
         mesh.roll_out(mesh.new_release);
         mesh.submit_ok(
             1,
-            ClusterCommand::Decide(Decision { task: Some(node(2)), ..mesh.decision() }),
+            ClusterCommand::Decide(Decision { task_runner: Some(node(2)), ..mesh.decision() }),
         );
         mesh.begin(2).unwrap();
         let early = mesh.same_deployment();
         mesh.close(2, 2, CloseProof::TaskEnded(outcome)).unwrap();
         mesh.submit(1, ClusterCommand::CreateRollout(early));
-        assert!(!mesh.cluster.groups()[&mesh.group].active().unwrap().may_start());
+        assert!(!mesh.cluster.groups()[&mesh.group].active_rollout().unwrap().may_start());
         let rollout = mesh.deploy_again();
         assert_eq!((rollout.may_start(), rollout.tasks[0].outcome.is_none()), (runs, runs));
     }
@@ -134,7 +148,7 @@ fn level_6_encodings_match_golden_file() {
         ..mesh.same_deployment()
     });
     let added = GroupDefinition {
-        disposable: Some(["/app/cache.db".to_owned()].into()),
+        disposable_paths: Some(["/app/cache.db".to_owned()].into()),
         ..GroupDefinition::default()
     };
     let order = DefineGroup { group: "new".parse().unwrap(), added, person: String::new() };
@@ -144,19 +158,28 @@ fn level_6_encodings_match_golden_file() {
     mesh.submit_ok(1, consent);
     mesh.submit_ok(1, define);
     mesh.complete();
-    let NewRollout { group, expected, person, .. } = mesh.same_deployment();
-    mesh.submit_ok(1, ClusterCommand::Restart { group, expected, person, only: Some(node(2)) });
+    let NewRollout { group, expected_generation: expected, person, .. } = mesh.same_deployment();
+    mesh.submit_ok(
+        1,
+        ClusterCommand::Restart {
+            group,
+            expected_generation: expected,
+            person,
+            only_node: Some(node(2)),
+        },
+    );
     values.push(("Fleet", codec::encode(&mesh.cluster)));
     let file = "[files]\nroot = 'www'\nclosed = ['www/a']\nfallback = 'b.html'\n[ready]\nintended = [403, 'POST /a 503']";
     let spec = baton_spec::service::parse(file).unwrap().spec.unwrap();
     let closing = mesh.register_changed(9, |header| {
-        (header.closed, header.intended) = (spec.site.closed.clone(), spec.ready.intended.clone())
+        (header.blocked_paths, header.intended_responses) =
+            (spec.site.closed.clone(), spec.ready.intended.clone())
     });
     let report = crate::agent::report::HealthReport {
         site_visits: [(
             mesh.group.clone(),
             SiteVisitResult {
-                tours: vec![(
+                results: vec![(
                     ServingRelease::Old,
                     VisitResult::from_front_page("/", VisitResponse::Loop),
                 )],
@@ -191,24 +214,31 @@ fn level_6_encodings_match_golden_file() {
     ]
     .map(|outcome| RouteCount { route: "GET /".into(), outcome, count: 2 });
     let order = SiteVisitRequest {
-        sides: [(ServingRelease::New, ["10.0.0.1:80".parse().unwrap()].into())].into(),
+        addresses_by_release: [(ServingRelease::New, ["10.0.0.1:80".parse().unwrap()].into())]
+            .into(),
         ..SiteVisitRequest::default()
     };
-    let coverage =
-        Some(RouteCoverage::Routes { unserved: vec!["POST /a".into()], more: 1, stalled: 2 });
+    let coverage = Some(RouteCoverage::Routes {
+        unserved: vec!["POST /a".into()],
+        more_unserved: 1,
+        stalled_requests: 2,
+    });
     values.extend([
         (
             "Server",
             codec::encode(&BackendServer {
                 routes: Some(routes.into()),
-                stalled: Some(3),
+                stalled_requests: Some(3),
                 ..BackendServer::up()
             }),
         ),
         ("VisitWord", codec::encode(&VisitMessage::RealSite(order))),
         (
             "Findings",
-            codec::encode(&RolloutObservations { coverage, ..RolloutObservations::default() }),
+            codec::encode(&RolloutObservations {
+                route_coverage: coverage,
+                ..RolloutObservations::default()
+            }),
         ),
         ("Compare", codec::encode(&RolloutVerdict::Compare(node(2)))),
     ]);

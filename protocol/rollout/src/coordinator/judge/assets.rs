@@ -12,18 +12,23 @@ impl RolloutEvaluation<'_> {
     /// not wait for them.
     pub(super) fn missing_assets(self) -> Option<String> {
         let release = self.cluster.assets_to_share(self.rollout)?;
+        // A release that the group has completed before is a rollback target.
         if self.group.completed.contains(&release) || mutant::active(Mutant::AssetsUnshared) {
             return None;
         }
-        self.group.counted().find_map(|node| {
+        self.group.counted_members().find_map(|node| {
             let report = self.reports.fresh_report(self.now, self.cluster, node)?;
             let service =
                 report.services.get(self.name).filter(|it| it.condition.is_available())?;
-            let reason = match service.assets.as_ref().filter(|(of, _)| *of == release) {
+            let reason = match service
+                .assets
+                .as_ref()
+                .filter(|(shared_release, _)| *shared_release == release)
+            {
                 Some((_, Ok(()))) => return None,
                 Some((_, Err(error))) => error,
                 None => report
-                    .troubles
+                    .fetch_errors
                     .get(&release)
                     .map_or("the release is not whole there yet", String::as_str),
             };

@@ -1,4 +1,7 @@
 //! Explains why a rollout makes no progress, and what the admin can do about it.
+//!
+//! A permit lets one server, its holder, go out of service, and a group's cap limits how many may
+//! be out at once. `behind` holds the members that are still to be updated.
 
 use std::collections::BTreeSet;
 
@@ -27,14 +30,20 @@ impl<'a> RolloutEvaluation<'a> {
         {
             return Some(self.hotfix_advice(behind).unwrap_or_else(|| error.to_string()));
         }
-        let restarts = |node: &NodeId| {
+        let needs_restart = |node: &NodeId| {
             let report = self.reports.fresh_report(self.now, self.cluster, *node);
             report.is_some_and(|it| it.staged.contains(&target))
-                && !self.reports.switches_to(self.now, self.cluster, self.name, *node, target)
+                && !self.reports.can_switch_files_to(
+                    self.now,
+                    self.cluster,
+                    self.name,
+                    *node,
+                    target,
+                )
                 && self.cluster.permit_in(self.name, *node).is_none()
         };
         if matches!(self.cluster.cap_rule(self.group, true), Ok(CapRule::FileSwitchOnly))
-            && behind.iter().any(restarts)
+            && behind.iter().any(needs_restart)
         {
             return Some(CapError::SingleServer.to_string());
         }
@@ -84,12 +93,12 @@ impl<'a> RolloutEvaluation<'a> {
     /// still to be updated.
     fn hotfix_advice(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let Self { cluster, name, group, rollout, .. } = self;
-        let is_due = !group.has_downtime_consent(cluster.level())
+        let needs_consent = !group.has_downtime_consent(cluster.level())
             && !group.is_rolling_back()
             && behind.iter().any(|node| !self.is_unreachable(*node));
         let advice = cluster
             .hotfix_advice((name, group), Some(rollout.release), |node| self.is_unreachable(node));
-        advice.filter(|_| is_due)
+        advice.filter(|_| needs_consent)
     }
 
     /// Whether a holder of this rollout is in a step with its own deadline.
@@ -112,7 +121,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// starting or waiting for `min_healthy`.
     fn is_any_server_progressing(self) -> bool {
         let condition = |node| self.service(node).map(|service| &service.condition);
-        let moves = |node| match condition(node) {
+        let is_updating = |node| match condition(node) {
             _ if self.has_stale_port(node) => false,
             Some(ServiceCondition::Moving { .. }) => true,
             Some(ServiceCondition::AwaitsBalancer) | None => false,
@@ -124,13 +133,14 @@ impl<'a> RolloutEvaluation<'a> {
                 is_working && self.service(node).is_some_and(|service| service.spare.is_some())
             }
         };
-        let settles = |node| matches!(condition(node), Some(ServiceCondition::Settling));
+        let is_settling = |node| matches!(condition(node), Some(ServiceCondition::Settling));
         // Only an admin can end maintenance, so the rollout reports it as a blocker.
-        let mut steps = self.permits_under_cap().filter(|permit| permit.step().is_some());
-        let runs = |permit: &Permit| permit.task().is_some() && !self.is_unreachable(permit.node);
-        self.permits_under_cap().any(runs)
-            || steps.any(|permit| moves(permit.node))
-            || self.group.present().any(settles)
+        let mut rollout_permits = self.permits_under_cap().filter(|permit| permit.step().is_some());
+        let runs_task =
+            |permit: &Permit| permit.task().is_some() && !self.is_unreachable(permit.node);
+        self.permits_under_cap().any(runs_task)
+            || rollout_permits.any(|permit| is_updating(permit.node))
+            || self.group.present_members().any(is_settling)
             || self.new_members().any(|node| {
                 condition(node)
                     .is_some_and(|state| state.is_starting() && *state != ServiceCondition::Unseen)
@@ -147,15 +157,17 @@ impl<'a> RolloutEvaluation<'a> {
         let is_busy = move |node: &NodeId| {
             let report = self.reports.fresh_report(self.now, self.cluster, *node);
             // A repair or a retry may go on forever, so it does not count.
-            report.is_some_and(|fresh| {
-                fresh.awaits_disk.contains(&target) && !fresh.troubles.contains_key(&target)
+            report.is_some_and(|fresh_report| {
+                fresh_report.awaits_disk.contains(&target)
+                    && !fresh_report.fetch_errors.contains_key(&target)
             })
         };
-        let busy = behind.iter().copied().chain(self.new_members()).filter(is_busy).collect_set();
-        let counts = !busy.is_empty()
+        let busy_members =
+            behind.iter().copied().chain(self.new_members()).filter(is_busy).collect_set();
+        let is_only_obstacle = !busy_members.is_empty()
             && self.lost_holder_blocker().is_none()
             && self.reports.unavailable(self.now, self.cluster, self.name, self.group).is_empty();
-        busy.into_iter().filter(move |_| counts)
+        busy_members.into_iter().filter(move |_| is_only_obstacle)
     }
 
     fn slow_disk_blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
@@ -173,17 +185,17 @@ impl<'a> RolloutEvaluation<'a> {
             self.rollout.awaits_first_task()
                 || self.awaited_members(self.rollout.release).is_empty()
         })?;
-        let left =
-            self.cluster.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
-        let (node, other) = left
+        let remaining_servers =
+            self.cluster.task_servers(self.name).filter(|node| !task.progress.done.contains(node));
+        let (node, other_task) = remaining_servers
             .flat_map(|node| self.cluster.permits_of(node))
             .find_map(|it| Some((it.node, it.task()?)))?;
         Some(format!(
             "the task {} waits until {} has ended the task {} of the group {}",
-            task.title.name,
+            task.summary.name,
             self.node_name(node),
-            other.name,
-            other.group
+            other_task.name,
+            other_task.group
         ))
     }
 
@@ -198,18 +210,19 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn lost_holder_blocker(self) -> Option<String> {
-        let removed = |node: NodeId| self.cluster.removed().contains_key(&node);
-        let lost = |permit: &&Permit| removed(permit.node) || self.is_unreachable(permit.node);
-        let permit = self.permits_under_cap().find(lost)?;
-        let how =
-            if removed(permit.node) { "was removed:" } else { "is silent: bring it back, or" };
+        let is_removed = |node: NodeId| self.cluster.removed().contains_key(&node);
+        let is_lost =
+            |permit: &&Permit| is_removed(permit.node) || self.is_unreachable(permit.node);
+        let permit = self.permits_under_cap().find(is_lost)?;
+        let holder_state =
+            if is_removed(permit.node) { "was removed:" } else { "is silent: bring it back, or" };
         // A task keeps running when the balancer sends no requests.
-        let fenced = match permit.task() {
+        let fenced_state = match permit.task() {
             Some(task) => format!("powered off, so that its task {} has ended", task.name),
             None => "powered off or out of the balancer".to_owned(),
         };
         Some(format!(
-            "{} holds permit {} and {how} if it is {fenced}: baton rollout override {} \
+            "{} holds permit {} and {holder_state} if it is {fenced_state}: baton rollout override {} \
              --fenced --reason WHY{}",
             self.node_name(permit.node),
             permit.id,
@@ -222,7 +235,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// skipped: it has no agent-check, and is reported as unreachable instead.
     fn balancer_blocker(self) -> Option<String> {
         let blocker = |node| self.reports.balancer_blocker(self.now, self.cluster, self.name, node);
-        self.group.counted().filter(|node| !self.is_unreachable(*node)).find_map(blocker)
+        self.group.counted_members().filter(|node| !self.is_unreachable(*node)).find_map(blocker)
     }
 
     fn unavailable_servers_blocker(self) -> Option<String> {
@@ -230,60 +243,66 @@ impl<'a> RolloutEvaluation<'a> {
         let new_members =
             self.new_members().filter(|node| self.reports.last_report(*node).is_some());
         let duplicates =
-            self.group.counted().filter(|node| self.reports.is_duplicated(self.now, *node));
+            self.group.counted_members().filter(|node| self.reports.is_duplicated(self.now, *node));
         let unhealthy = unavailable.into_iter().chain(new_members).chain(duplicates).collect_set();
-        let mut named: Vec<_> = unhealthy.iter().map(|node| self.describe_member(*node)).collect();
+        let mut descriptions: Vec<_> =
+            unhealthy.iter().map(|node| self.describe_member(*node)).collect();
         // A holder that does not count in the group any more still counts against the cap.
-        let uncounted = self.permits_under_cap().filter(|permit| !self.group.counts(permit.node));
-        named.extend(
-            uncounted.map(|permit| {
+        let uncounted_permits =
+            self.permits_under_cap().filter(|permit| !self.group.counts(permit.node));
+        descriptions.extend(
+            uncounted_permits.map(|permit| {
                 format!("{} holds permit {}", self.node_name(permit.node), permit.id)
             }),
         );
-        let out = join_truncated(named)?;
+        let summary = join_truncated(descriptions)?;
         let name = self.name;
         if self.group.stable.is_none()
-            && self.group.counted().next().is_none()
+            && self.group.counted_members().next().is_none()
             && self.cluster.level() >= Level::FOURTH
         {
             return Some(format!(
-                "{out}; mend it, or deploy a correction. For the cause, there: {}",
+                "{summary}; mend it, or deploy a correction. For the cause, there: {}",
                 self.log_hint()
             ));
         }
-        let first = unhealthy
+        let first_server = unhealthy
             .first()
             .copied()
             .or_else(|| self.permits_under_cap().next().map(|it| it.node))?;
-        let wider = self
+        let cap_advice = self
             .permits_under_cap()
             .next()
             .and_then(|_| self.wider_cap_advice())
             .unwrap_or_default();
-        if !self.group.can_do_without(first) {
-            return Some(match self.is_unreachable(first) {
-                true => format!("{out}; it is the only server of {name}, so bring it back{wider}"),
+        if !self.group.can_do_without(first_server) {
+            return Some(match self.is_unreachable(first_server) {
+                true => format!(
+                    "{summary}; it is the only server of {name}, so bring it back{cap_advice}"
+                ),
                 false => format!(
-                    "{out}; it is the only server of {name}, so mend it. For the cause, there: {}{wider}",
+                    "{summary}; it is the only server of {name}, so mend it. For the cause, there: {}{cap_advice}",
                     self.log_hint()
                 ),
             });
         }
-        let is_awaited = self.is_unreachable(first)
-            && self.group.counts(first)
+        let will_become_absent = self.is_unreachable(first_server)
+            && self.group.counts(first_server)
             && self.group.can_spare_one()
-            && self.reports.is_cut_off(self.now, self.cluster, name, first);
-        let after = self.group.policy.absent_after.duration();
-        let advice = match after.filter(|_| is_awaited && self.cluster.level() >= Level::FOURTH) {
-            Some(after) => format!(
+            && self.reports.is_cut_off(self.now, self.cluster, name, first_server);
+        let absent_after = self.group.policy.absent_after.duration();
+        let advice = match absent_after
+            .filter(|_| will_become_absent && self.cluster.level() >= Level::FOURTH)
+        {
+            Some(absent_after) => format!(
                 "after {} s of silence, the rollout goes on without it. To go on now",
-                after.as_secs()
+                absent_after.as_secs()
             ),
             None => "mend it, or take it out of the count".to_owned(),
         };
         Some(format!(
-            "{out}; {advice}: baton server quarantine {} -g {name}{wider}",
-            self.node_name(first)
+            "{summary}; {advice}: baton server quarantine {} -g {name}{cap_advice}",
+            self.node_name(first_server)
         ))
     }
 
@@ -299,21 +318,21 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    /// Describes members that the cap of another of their groups blocks. That happens only below
-    /// level 4.
+    /// Describes members that are blocked by the cap of another group that they belong to. That
+    /// happens only below feature level 4.
     fn other_group_cap_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let budget = DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
-        let full = |node: NodeId| {
+        let describe_full_groups = |node: NodeId| {
             let names: Vec<_> = budget
                 .full_groups(node)
                 .filter(|it| *it != self.name)
                 .map(ToString::to_string)
                 .collect();
-            let of = names.join(", ");
+            let group_names = names.join(", ");
             (!names.is_empty())
-                .then(|| format!("{} is in {of} too, whose cap is used up (from level 4 on, groups are independent: baton level)", self.node_name(node)))
+                .then(|| format!("{} is in {group_names} too, whose cap is used up (from level 4 on, groups are independent: baton level)", self.node_name(node)))
         };
-        join_truncated(behind.iter().filter_map(|node| full(*node)).collect())
+        join_truncated(behind.iter().filter_map(|node| describe_full_groups(*node)).collect())
     }
 
     fn not_staged_blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> String {
@@ -322,8 +341,9 @@ impl<'a> RolloutEvaluation<'a> {
             if report.staged.contains(&target) {
                 return None;
             }
-            let trouble = report.troubles.get(&target).map(|trouble| format!(" ({trouble})"));
-            Some(format!("{}{}", self.node_name(*node), trouble.unwrap_or_default()))
+            let fetch_error =
+                report.fetch_errors.get(&target).map(|fetch_error| format!(" ({fetch_error})"));
+            Some(format!("{}{}", self.node_name(*node), fetch_error.unwrap_or_default()))
         };
         let missing = join_truncated(behind.iter().filter_map(describe_missing).collect());
         missing.map_or_else(
@@ -344,12 +364,12 @@ impl<'a> RolloutEvaluation<'a> {
             self.reports.describe_unavailability(self.now, self.cluster, self.name, node);
         let exclusion = self.reports.describe_exclusion(self.now, self.cluster, self.name, node);
         let exclusion = exclusion.map(|exclusion| format!(", and {exclusion}")).unwrap_or_default();
-        let trouble = self
+        let fetch_error = self
             .reports
             .fresh_report(self.now, self.cluster, node)
-            .and_then(|it| it.troubles.get(&self.rollout.release));
+            .and_then(|it| it.fetch_errors.get(&self.rollout.release));
         let description = description
-            + &trouble
+            + &fetch_error
                 .map(|error| format!(", and cannot fetch the release ({error})"))
                 .unwrap_or_default();
         let description = text::shorten(&description, DESCRIPTION_BYTES_MAX);
@@ -357,12 +377,12 @@ impl<'a> RolloutEvaluation<'a> {
     }
 }
 
-/// Joins the first few of `named` and the number of the others; `None` if there are none.
-fn join_truncated(mut named: Vec<String>) -> Option<String> {
-    let more = named.len().saturating_sub(NAMED_MAX);
-    named.truncate(NAMED_MAX);
-    if more > 0 {
-        named.push(format!("and {more} more"));
+/// Joins the first few of `items` and the number of the others; `None` if there are none.
+fn join_truncated(mut items: Vec<String>) -> Option<String> {
+    let omitted_count = items.len().saturating_sub(NAMED_MAX);
+    items.truncate(NAMED_MAX);
+    if omitted_count > 0 {
+        items.push(format!("and {omitted_count} more"));
     }
-    (!named.is_empty()).then(|| named.join("; "))
+    (!items.is_empty()).then(|| items.join("; "))
 }

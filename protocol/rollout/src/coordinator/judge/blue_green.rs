@@ -1,5 +1,6 @@
 //! Blue-green strategy: on every server, the new instance (green) starts beside the old one (blue)
-//! and is tested. Then a single log entry switches all servers.
+//! and is tested. Then a single log entry switches all servers. Starting green needs a permit, the
+//! leader's permission to update that server.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +45,7 @@ impl<'a> RolloutEvaluation<'a> {
         }
         // A task after the rollout may remove what blue needs.
         let keeps_blue = |node| self.service(node).is_some_and(|service| service.spare.is_some());
-        if self.awaits_task(TaskTime::After) && self.group.counted().any(keeps_blue) {
+        if self.awaits_task(TaskTime::After) && self.group.counted_members().any(keeps_blue) {
             progress.reset_progress_timer(self.now);
             return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
         }
@@ -77,12 +78,13 @@ impl<'a> RolloutEvaluation<'a> {
                 }
                 Some(_) => !self.is_green_recovering(*node),
             };
-        let missing = servers.iter().copied().filter(is_missing_green).collect_set();
+        let servers_without_green = servers.iter().copied().filter(is_missing_green).collect_set();
         let is_possible = self.cluster.blue_green_blocker(self.name, self.group).is_none();
         let is_proven = servers.iter().all(|node| self.green_blocker(*node).is_none())
             || mutant::active(Mutant::SwitchUnproven);
-        let is_prepared =
-            !servers.is_empty() && missing.is_empty() && self.permits().next().is_none();
+        let is_prepared = !servers.is_empty()
+            && servers_without_green.is_empty()
+            && self.permits().next().is_none();
         if is_possible && is_proven && is_prepared {
             let switch = RolloutVerdict::Switch { servers };
             return if is_rollback {
@@ -93,7 +95,11 @@ impl<'a> RolloutEvaluation<'a> {
         }
         progress.stop_soaking();
         let count_max = if is_possible { self.starts_allowed(progress) } else { 0 };
-        self.decide_or_block(progress, behind, self.grant_permits(&missing, release, count_max))
+        self.decide_or_block(
+            progress,
+            behind,
+            self.grant_permits(&servers_without_green, release, count_max),
+        )
     }
 
     /// Whether a proven green instance only needs time to be proven again. An instance that is not
@@ -113,12 +119,12 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns the members that count and have proved a green instance.
     pub(super) fn prepared_members(self) -> impl Iterator<Item = NodeId> + 'a {
-        self.group.counted().filter(move |node| self.group.is_prepared(*node))
+        self.group.counted_members().filter(move |node| self.group.is_prepared(*node))
     }
 
     /// Returns why `node` cannot be switched to green now.
     pub(super) fn green_blocker(self, node: NodeId) -> Option<String> {
-        let Self { now, cluster, reports: evidence, name, .. } = self;
+        let Self { now, cluster, reports: health_reports, name, .. } = self;
         let green = self.service(node).and_then(|it| it.spare_on(self.rollout.release));
         if !green.is_some_and(ServiceCondition::is_available) {
             let state =
@@ -129,17 +135,17 @@ impl<'a> RolloutEvaluation<'a> {
                 text::shorten(&state, SERVICE_OUTPUT_BYTES_MAX)
             ));
         }
-        if cluster.is_in_maintenance(node) || evidence.is_duplicated(now, node) {
+        if cluster.is_in_maintenance(node) || health_reports.is_duplicated(now, node) {
             return Some(format!(
                 "{} is {}",
                 self.node_name(node),
-                evidence.describe_unavailability(now, cluster, name, node)
+                health_reports.describe_unavailability(now, cluster, name, node)
             ));
         }
-        evidence
+        health_reports
             .blocking_balancer(now, cluster, (name, self.group))
-            .or_else(|| evidence.balancer_blocker(now, cluster, name, node))
-            .or_else(|| evidence.unreachable_spare(now, cluster, name, node))
+            .or_else(|| health_reports.balancer_blocker(now, cluster, name, node))
+            .or_else(|| health_reports.unreachable_spare(now, cluster, name, node))
     }
 
     /// Whether the balancers send to every proven instance of `target`, so that the second step of
@@ -164,7 +170,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// Describes a server that the log has switched to `target`, but whose traffic has not fully
     /// moved yet.
     pub(super) fn incomplete_switch(self, target: ReleaseId) -> Option<String> {
-        let has_arrived = |node| {
+        let has_completed_switch = |node| {
             let Some(service) = self.service(node) else { return false };
             let update = self.reports.effective_traffic(self.now, self.cluster, self.name, node);
             let is_cut_off = update.is_none_or(|traffic| {
@@ -173,17 +179,19 @@ impl<'a> RolloutEvaluation<'a> {
             self.is_in_service(node, target)
                 && service.spare.as_ref().is_none_or(|spare| !spare.in_use && is_cut_off)
         };
-        let mut switched = self.rollout.has_switched().then(|| self.prepared_members())?;
+        let mut switched_members = self.rollout.has_switched().then(|| self.prepared_members())?;
         // A server in maintenance follows the switch when it returns.
-        let gone = self.gone_members();
-        let node = switched.find(|node| {
-            !has_arrived(*node) && !gone.contains(node) && !self.cluster.is_in_maintenance(*node)
+        let gone_members = self.gone_members();
+        let node = switched_members.find(|node| {
+            !has_completed_switch(*node)
+                && !gone_members.contains(node)
+                && !self.cluster.is_in_maintenance(*node)
         })?;
         let reason = match self.service(node).and_then(|it| it.spare_on(target)) {
-            Some(next) => {
+            Some(spare_condition) => {
                 format!(
                     "its next instance is {}",
-                    text::shorten(&next.describe(), SERVICE_OUTPUT_BYTES_MAX)
+                    text::shorten(&spare_condition.describe(), SERVICE_OUTPUT_BYTES_MAX)
                 )
             }
             None => "its previous instance is still in use".to_owned(),

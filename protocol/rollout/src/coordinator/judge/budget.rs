@@ -1,5 +1,6 @@
-//! Disruption budget: decides whether one more member may go out of service without exceeding the
-//! cap of any group in which its permit counts.
+//! Disruption budget: decides whether one more member may get a permit to go out of service. That
+//! must not exceed the cap (how many servers may be out at once) of any group in which the permit
+//! counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +23,13 @@ pub(super) struct DisruptionBudget<'a> {
 #[derive(Debug)]
 struct GroupBudget<'a> {
     group: &'a Group,
-    allowance: CapRule<'a>,
-    /// U: unavailable members, without the holders of a permit for this group. The log stores this
+    cap_rule: CapRule<'a>,
+    /// Unavailable members, without those that have a permit for this group. The log stores this
     /// set.
     unavailable: BTreeSet<NodeId>,
-    /// D: members with an open permit.
+    /// Members with an open permit.
     disrupted: BTreeSet<NodeId>,
-    /// U ∪ D.
+    /// Members that are unavailable or have an open permit.
     out_of_service: BTreeSet<NodeId>,
 }
 
@@ -41,16 +42,19 @@ impl<'a> DisruptionBudget<'a> {
         reports: &HealthReports,
         name: &GroupName,
     ) -> Self {
-        let own = cluster.groups().get(name);
-        let shares = |group: &Group| {
-            own.is_some_and(|own| group.counted().any(|node| own.members.contains_key(&node)))
+        let judged_group = cluster.groups().get(name);
+        let shares_member = |group: &Group| {
+            judged_group.is_some_and(|judged_group| {
+                group.counted_members().any(|node| judged_group.members.contains_key(&node))
+            })
         };
-        let touched = cluster.groups().iter().filter(|(other_name, group)| {
-            *other_name == name || (cluster.counts_in(Some(name), other_name) && shares(group))
+        let affected_groups = cluster.groups().iter().filter(|(other_name, group)| {
+            *other_name == name
+                || (cluster.counts_in(Some(name), other_name) && shares_member(group))
         });
-        let budget = touched
+        let budgets = affected_groups
             .map(|(name, group)| (name, GroupBudget::new(now, cluster, reports, name, group)));
-        Self { cluster, groups: budget.collect_map() }
+        Self { cluster, groups: budgets.collect_map() }
     }
 
     /// Whether the caps of all groups that count `node` allow a permit of `kind` for it.
@@ -88,10 +92,10 @@ impl<'a> DisruptionBudget<'a> {
 
     /// Returns the groups in which there is no room for `node`.
     pub(super) fn full_groups(&self, node: NodeId) -> impl Iterator<Item = &'a GroupName> {
-        let full = self
+        let full_budgets = self
             .groups_counting(node)
             .filter(move |(_, budget)| !budget.admits(node, PermitKind::Restart));
-        full.map(|(name, _)| name)
+        full_budgets.map(|(name, _)| name)
     }
 
     fn groups_counting(
@@ -111,22 +115,23 @@ impl<'a> GroupBudget<'a> {
         name: &GroupName,
         group: &'a Group,
     ) -> Self {
-        let allowance = cluster.cap_rule(group, true).unwrap_or(CapRule::Cap(0));
+        let cap_rule = cluster.cap_rule(group, true).unwrap_or(CapRule::Cap(0));
         let unavailable = reports.unavailable(now, cluster, name, group);
         let disrupted = cluster.disrupted(name, group);
-        let all = unavailable.union(&disrupted).copied().collect_set();
+        let unavailable_or_disrupted = unavailable.union(&disrupted).copied().collect_set();
         // A permit for another group may close with a proof that says nothing about this group. A
         // maintenance permit closes with a proof for all groups.
-        let proves = |node: &NodeId| {
+        let has_covering_permit = |node: &NodeId| {
             cluster
                 .permit_in(name, *node)
                 .is_some_and(|permit| permit.is_for_group(name) || permit.maintenance().is_some())
         };
-        let unavailable = unavailable.into_iter().filter(|node| !proves(node)).collect_set();
-        Self { group, allowance, unavailable, disrupted, out_of_service: all }
+        let unavailable =
+            unavailable.into_iter().filter(|node| !has_covering_permit(node)).collect_set();
+        Self { group, cap_rule, unavailable, disrupted, out_of_service: unavailable_or_disrupted }
     }
 
     fn admits(&self, node: NodeId, kind: PermitKind) -> bool {
-        self.allowance.admits(kind, (&self.disrupted, &self.out_of_service), node)
+        self.cap_rule.admits(kind, (&self.disrupted, &self.out_of_service), node)
     }
 }

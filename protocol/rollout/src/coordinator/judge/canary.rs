@@ -32,21 +32,22 @@ impl RolloutEvaluation<'_> {
 
     /// Returns why the release cannot get its share of the traffic, or does not get it yet.
     pub(super) fn traffic_share_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
-        let Self { now, cluster, reports: evidence, name, group, rollout } = self;
+        let Self { now, cluster, reports: health_reports, name, group, rollout } = self;
         let stage = group.active_canary_stage().filter(|_| !behind.is_empty())?;
-        let blocker = evidence.traffic_share_blocker(now, cluster, name, group);
-        let blocker = blocker.or_else(|| evidence.read_problem(now, cluster, name, group));
+        let blocker = health_reports.traffic_share_blocker(now, cluster, name, group);
+        let blocker = blocker.or_else(|| health_reports.read_problem(now, cluster, name, group));
         if blocker.is_some() {
             return blocker.filter(|_| !mutant::active(Mutant::ShareUnchecked));
         }
-        let soaks = cluster.is_stage_complete(group) && !rollout.promoted;
-        if !soaks || mutant::active(Mutant::ShareUnseen) {
+        let is_soaking = cluster.is_stage_complete(group) && !rollout.promoted;
+        if !is_soaking || mutant::active(Mutant::ShareUnseen) {
             return None;
         }
         // A server in maintenance says nothing about the release.
         let is_canary =
             |node: &NodeId| !behind.contains(node) && cluster.permit_in(name, *node).is_none();
-        let mut canaries = group.counted().filter(is_canary);
-        canaries.find_map(|node| evidence.weight_mismatch(now, cluster, name, node, stage.weight))
+        let mut canaries = group.counted_members().filter(is_canary);
+        canaries
+            .find_map(|node| health_reports.weight_mismatch(now, cluster, name, node, stage.weight))
     }
 }

@@ -19,7 +19,8 @@ use baton_spec::task::TaskTime;
 const RECENT_SECONDS: u64 = 10;
 
 impl<'a> RolloutEvaluation<'a> {
-    /// Returns the permit under which the control server rolls back.
+    /// Returns the permit (the permission to go out of service) under which the control server
+    /// rolls back.
     pub(super) fn control_permit(self) -> Option<&'a Permit> {
         self.permits().find(|permit| self.rollout.is_control(permit))
     }
@@ -31,31 +32,33 @@ impl<'a> RolloutEvaluation<'a> {
             .all(|node| self.permits().any(|permit| permit.node == node))
     }
 
-    /// Whether all traffic is on the release, and baton may roll it back without proof. It may not
-    /// once a task after the rollout has started, because that task may have removed what the
-    /// previous release needs.
+    /// Whether all traffic is on the release, and baton may roll it back without proof that it is
+    /// at fault. That is not allowed once a task after the rollout has started, because that task
+    /// may have removed what the previous release needs.
     pub(super) fn may_roll_back_unproven(self) -> bool {
-        let is_final = self
+        let has_started_final_task = self
             .rollout
             .tasks
             .iter()
-            .any(|task| task.title.when == TaskTime::After && task.permit.is_some());
+            .any(|task| task.summary.when == TaskTime::After && task.permit.is_some());
         self.cluster.level() >= Level::SIXTH
             && self.group.policy.on_failure == OnFailure::Rollback
             && self.has_no_old_server()
-            && !is_final
+            && !has_started_final_task
             && !mutant::active(Mutant::NoServerReturns)
     }
 
     /// Whether one server could roll back while another stays on the release.
     pub(super) fn can_have_control(self) -> bool {
-        self.rollout.switch.is_none() && !self.rollout.restart && self.group.counted().count() > 1
+        self.rollout.switch.is_none()
+            && !self.rollout.is_restart
+            && self.group.counted_members().count() > 1
     }
 
     /// Returns the decision that rolls a control server back, if one is due.
     pub(super) fn start_control(self, progress: &RolloutProgress) -> Option<Decision> {
         let is_due = progress.guard.needs_control(self.now)
-            && self.rollout.controls < CONTROLS_MAX
+            && self.rollout.comparison_count < CONTROLS_MAX
             && self.control_permit().is_none()
             && self.can_have_control()
             && self.may_roll_back_unproven();
@@ -65,7 +68,7 @@ impl<'a> RolloutEvaluation<'a> {
         }
         // Choose the server with the most failures. If that server is the cause, it will fail on
         // the previous release too.
-        let mut members = Vec::from_iter(self.group.counted());
+        let mut members = Vec::from_iter(self.group.counted_members());
         members.sort_by_cached_key(|node| self.recent_failures(*node));
         members.into_iter().rev().find_map(|node| {
             let decision = self.grant_permits(&[node].into(), previous, 1);
@@ -75,11 +78,11 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn recent_failures(self, node: NodeId) -> u64 {
-        let (history, from) =
+        let (history, from_second) =
             (self.reports.requests(self.name), second(self.now).saturating_sub(RECENT_SECONDS));
         history
             .into_iter()
-            .flat_map(|history| history.seconds((node, self.rollout.release), from))
+            .flat_map(|history| history.seconds((node, self.rollout.release), from_second))
             .map(|(_, count)| count.failed)
             .fold(0, u64::saturating_add)
     }

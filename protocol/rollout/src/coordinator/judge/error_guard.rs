@@ -2,7 +2,9 @@
 //! guard of `docs/safety.md`).
 //!
 //! This file runs the comparison during a rollout, and turns its result into a verdict. The
-//! statistics are in `coordinator::request_errors`.
+//! statistics are in `coordinator::request_errors`. A control server is one that rolls back so that
+//! both releases have traffic. A visit of the real site is baton's own test requests through the
+//! balancer.
 
 use core::time::Duration;
 
@@ -44,8 +46,8 @@ pub(super) struct ErrorGuard {
     /// Whether a control server was rolling back at the last check.
     awaits_control: bool,
     pub(super) record: Option<ErrorRecord>,
-    hold: HoldTimers,
-    status: HoldStatus,
+    hold_timers: HoldTimers,
+    hold_status: HoldStatus,
     /// When the release was first seen to have traffic.
     traffic_since: Option<Instant>,
     /// A leader that has taken over the rollout only counts requests until this time.
@@ -54,12 +56,12 @@ pub(super) struct ErrorGuard {
 
 impl ErrorGuard {
     pub(super) fn needs_control(&self, now: Instant) -> bool {
-        self.hold.needs_control(second(now), self.result)
+        self.hold_timers.needs_control(second(now), self.result)
     }
 
     /// Whether no further server may get the release yet, because its requests look worse.
     pub(super) fn holds_rollout(&self) -> bool {
-        (self.status != HoldStatus::Proceed || self.catches_up_until.is_some())
+        (self.hold_status != HoldStatus::Proceed || self.catches_up_until.is_some())
             && !mutant::active(Mutant::SuspicionIgnored)
     }
 }
@@ -70,7 +72,7 @@ impl RolloutEvaluation<'_> {
     pub(in crate::coordinator) fn baseline_release(self) -> Option<ReleaseId> {
         let is_on = self.cluster.level() >= Level::FOURTH
             && !self.group.policy.error_guard_off
-            && !self.rollout.skips_guard;
+            && !self.rollout.skips_error_guard;
         self.rollout.previous.filter(|_| is_on && !self.group.is_rolling_back())
     }
 
@@ -78,7 +80,7 @@ impl RolloutEvaluation<'_> {
     /// suspect.
     pub(super) fn compare_requests(self, progress: &mut RolloutProgress) {
         let Self { now, group, rollout, .. } = self;
-        let (from, guard) = (second(progress.since), &mut progress.guard);
+        let (from_second, guard) = (second(progress.attempt_started_at), &mut progress.guard);
         let Some(previous) = self.baseline_release() else {
             return *guard = ErrorGuard::default();
         };
@@ -88,44 +90,49 @@ impl RolloutEvaluation<'_> {
         let page_shared_at = self.reports.visit_checks(self.name).and_then(|it| it.shared_at);
         let shared_at =
             self.reports.outage(self.name).and_then(|it| it.shared_at).max(page_shared_at);
-        let recovered = shared_at.map_or(0, |at| second(at) + 2);
-        let site = self.site_assessment(from.max(recovered));
-        let has_control =
+        let recovery_second = shared_at.map_or(0, |at| second(at) + 2);
+        let site_failure = self.site_assessment(from_second.max(recovery_second));
+        let has_control_just_started =
             core::mem::replace(&mut guard.awaits_control, self.control_permit().is_some())
                 && !guard.awaits_control;
         // After a pause or an election, the comparison starts over.
-        if has_control || (guard.checked_at.is_none() && rollout.controls > 0) {
-            (guard.hold, progress.arrived_at) = (HoldTimers::with_control(second(now)), None);
+        if has_control_just_started || (guard.checked_at.is_none() && rollout.comparison_count > 0)
+        {
+            (guard.hold_timers, progress.all_updated_at) =
+                (HoldTimers::with_control(second(now)), None);
         }
-        let has_changed =
-            has_control || site.as_ref().is_some_and(|(case, _)| *case > guard.result.worst_route);
+        let has_changed = has_control_just_started
+            || site_failure
+                .as_ref()
+                .is_some_and(|(assessment, _)| *assessment > guard.result.worst_route);
         if !is_new_second && !is_urgent && !has_changed {
             return;
         }
-        if guard.checked_at.replace(now).is_none() && self.is_missing_baseline(from) {
+        if guard.checked_at.replace(now).is_none() && self.is_missing_baseline(from_second) {
             guard.catches_up_until = Some(now.after(CATCH_UP_DURATION));
         }
         guard.catches_up_until.take_if(|until| now >= *until);
-        let none = RequestCount::default();
-        let empty = ErrorRecord {
-            before: none,
-            previous: none,
-            release: none,
+        let no_requests = RequestCount::default();
+        let empty_record = ErrorRecord {
+            before_rollout: no_requests,
+            previous_release: no_requests,
+            release: no_requests,
             result: GuardResult::Uncounted,
         };
-        let record = guard.record.get_or_insert(rollout.findings.errors.unwrap_or(empty));
-        let uncounted = RequestHistory::default();
-        let history = self.reports.requests(self.name).unwrap_or(&uncounted);
+        let record =
+            guard.record.get_or_insert(rollout.observations.error_record.unwrap_or(empty_record));
+        let empty_history = RequestHistory::default();
+        let history = self.reports.requests(self.name).unwrap_or(&empty_history);
         if record.result == GuardResult::Uncounted {
-            record.before = baseline_requests(&history.series(0, |_, it| it == previous));
+            record.before_rollout = baseline_requests(&history.series(0, |_, it| it == previous));
         }
         if !mutant::active(Mutant::ErrorsIgnored) {
             let comparison = ReleaseComparison {
                 history,
                 release: rollout.error_guard_id(),
                 previous,
-                before: record.before,
-                from: from.max(recovered),
+                requests_before: record.before_rollout,
+                from_second: from_second.max(recovery_second),
                 redirects_are_intended: self.redirects_are_intended(),
             };
             guard.result = comparison.run();
@@ -141,16 +148,17 @@ impl RolloutEvaluation<'_> {
             }
             let route = comparison
                 .worst_route(second(now))
-                .filter(|broken| is_reachable(broken.last_failure.1));
-            let route = route.map(|broken| {
+                .filter(|broken_route| is_reachable(broken_route.last_failure.1));
+            let route = route.map(|broken_route| {
                 (
-                    broken.assessment,
-                    broken.describe(&self.new_version(), Some(&self.cluster.version_of(previous))),
+                    broken_route.assessment,
+                    broken_route
+                        .describe(&self.new_version(), Some(&self.cluster.version_of(previous))),
                 )
             });
-            let (case, message) = route.max(site).unzip();
+            let (assessment, message) = route.max(site_failure).unzip();
             (guard.result.worst_route, guard.worst_route_message) =
-                (case.unwrap_or_default(), message);
+                (assessment.unwrap_or_default(), message);
         }
         let (timeline, certainty) = (&history.timeline, guard.result.certainty());
         // A new leader counts from zero. The recorded numbers say more until it has seen more
@@ -159,14 +167,14 @@ impl RolloutEvaluation<'_> {
             && (history.has_routes() || !self.awaits_real_site())
             && timeline.total(rollout.error_guard_id()).total() > record.release.total()
         {
-            (record.release, record.previous) =
+            (record.release, record.previous_release) =
                 (timeline.total(rollout.error_guard_id()), timeline.total(previous));
             guard.traffic_since.get_or_insert(now);
         }
-        guard.status = guard.hold.update(second(now), guard.result);
+        guard.hold_status = guard.hold_timers.update(second(now), guard.result);
         record.result = match certainty {
             Certainty::Worse => GuardResult::Failed,
-            _ if guard.status == HoldStatus::Expired => GuardResult::Failed,
+            _ if guard.hold_status == HoldStatus::Expired => GuardResult::Failed,
             _ if !history.is_counted() && record.result == GuardResult::Uncounted => {
                 GuardResult::Uncounted
             }
@@ -177,28 +185,38 @@ impl RolloutEvaluation<'_> {
         };
     }
 
-    /// Assesses the failed visits of the real site from the second `from` on, and describes them.
-    fn site_assessment(self, from: Second) -> Option<(StreakAssessment, String)> {
-        let (case, fault) =
-            self.reports.site_check(self.name)?.results.assess(from, self.has_no_old_server())?;
-        Some((case, format!("{} has failed through the real site: {fault}", self.new_version())))
+    /// Assesses the failed visits of the real site from the second `from_second` on, and describes
+    /// them.
+    fn site_assessment(self, from_second: Second) -> Option<(StreakAssessment, String)> {
+        let (assessment, fault) = self
+            .reports
+            .site_check(self.name)?
+            .results
+            .assess(from_second, self.has_no_old_server())?;
+        Some((
+            assessment,
+            format!("{} has failed through the real site: {fault}", self.new_version()),
+        ))
     }
 
     /// Whether the log shows traffic before this rollout, but this leader has counted none before
-    /// the second `from`.
-    fn is_missing_baseline(self, from: Second) -> bool {
-        let first = self
+    /// the second `from_second`.
+    fn is_missing_baseline(self, from_second: Second) -> bool {
+        let first_counted_second = self
             .reports
             .requests(self.name)
             .and_then(|history| Some(history.series(0, |_, _| true).pop_first()?.0));
-        self.rollout.findings.errors.is_some_and(|it| it.before.total() >= ACTIVE_SITE_REQUESTS_MIN)
-            && first.is_none_or(|it| it + 2 >= from)
+        self.rollout
+            .observations
+            .error_record
+            .is_some_and(|record| record.before_rollout.total() >= ACTIVE_SITE_REQUESTS_MIN)
+            && first_counted_second.is_none_or(|it| it + 2 >= from_second)
     }
 
     /// Whether a visit in this rollout has found a legitimate reason for more redirects.
     pub(super) fn redirects_are_intended(self) -> bool {
-        let mut services = self.group.present().filter_map(|it| self.service(it));
-        self.rollout.findings.redirects_are_meant
+        let mut services = self.group.present_members().filter_map(|it| self.service(it));
+        self.rollout.observations.are_redirects_intended
             || services.any(|service| service.visit.redirects_since == Some(self.rollout.id))
     }
 
@@ -207,7 +225,7 @@ impl RolloutEvaluation<'_> {
     pub(super) fn too_many_errors(self, progress: &RolloutProgress) -> Option<RolloutVerdict> {
         let (result, name) = (progress.guard.result, self.name);
         // As long as the rollout waits anyway, further requests may settle a suspicion.
-        let is_expired = progress.guard.status == HoldStatus::Expired
+        let is_expired = progress.guard.hold_status == HoldStatus::Expired
             && self.rollout.may_start()
             && self.soak_left(progress).is_none_or(|it| it.is_zero())
             && self.watch_left(progress).is_none();
@@ -217,21 +235,23 @@ impl RolloutEvaluation<'_> {
         // request.
         let has_slots =
             |node| self.group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
-        let is_sole = self.group.counted().count() == 1 && self.group.counted().all(has_slots);
-        let needs_no_proof =
-            is_sole || self.rollout.has_switched() || !self.group.policy.watch.is_zero();
+        let is_sole_server_with_slots = self.group.counted_members().count() == 1
+            && self.group.counted_members().all(has_slots);
+        let needs_no_proof = is_sole_server_with_slots
+            || self.rollout.has_switched()
+            || !self.group.policy.watch_period.is_zero();
         // A single failing route can wait for the comparison with a control server.
-        let single =
+        let route_assessment =
             if self.can_have_control() { StreakAssessment::default() } else { result.worst_route };
-        let is_worse =
-            ComparisonResult { worst_route: single, ..result }.certainty() == Certainty::Worse;
+        let is_worse = ComparisonResult { worst_route: route_assessment, ..result }.certainty()
+            == Certainty::Worse;
         let needs_no_proof = needs_no_proof
             || (self.may_roll_back_unproven() && (is_expired || !self.can_have_control()));
         if result.is_proven(is_expired) || (needs_no_proof && (is_worse || is_expired)) {
-            let repeat =
+            let retry_hint =
                 if self.rollout.is_settings_only() { "repeat the change" } else { "deploy" };
             return Some(self.roll_back_or_pause(format!(
-                "{}\nFor the cause, on a server that had {}: {}. If these answers are meant, name them in `intended` under [ready], or {repeat} with --no-error-guard",
+                "{}\nFor the cause, on a server that had {}: {}. If these answers are meant, name them in `intended` under [ready], or {retry_hint} with --no-error-guard",
                 self.describe_failures(progress)?,
                 self.new_version(),
                 self.log_hint()
@@ -246,20 +266,22 @@ impl RolloutEvaluation<'_> {
 
     /// Returns how much longer a rollout stays open after all its servers are updated.
     pub fn watch_left(self, progress: &RolloutProgress) -> Option<Duration> {
-        let arrived = progress.arrived_at.filter(|_| !self.rollout.promoted)?;
+        let all_updated_at = progress.all_updated_at.filter(|_| !self.rollout.promoted)?;
         let policy = &self.group.policy;
         let is_watched =
             self.cluster.is_in_watch_period(self.group) && !mutant::active(Mutant::WatchSkipped);
-        let watch = is_watched.then(|| arrived.after(policy.watch));
+        let watch_ends_at = is_watched.then(|| all_updated_at.after(policy.watch_period));
         // An instance that was proven beside the old one has had no traffic during that time.
-        let expects_users =
-            progress.guard.record.is_some_and(|it| it.before.total() >= ACTIVE_SITE_REQUESTS_MIN)
-                && self.group.members.values().any(|it| it.ports.side_by_side.is_some());
-        let trial = progress
+        let expects_users = progress
+            .guard
+            .record
+            .is_some_and(|record| record.before_rollout.total() >= ACTIVE_SITE_REQUESTS_MIN)
+            && self.group.members.values().any(|it| it.ports.side_by_side.is_some());
+        let trial_ends_at = progress
             .guard
             .traffic_since
-            .or(expects_users.then_some(arrived))
+            .or(expects_users.then_some(all_updated_at))
             .map(|since| since.after(policy.min_healthy));
-        Some(watch.max(trial)?.since(self.now)).filter(|left| !left.is_zero())
+        Some(watch_ends_at.max(trial_ends_at)?.since(self.now)).filter(|left| !left.is_zero())
     }
 }

@@ -26,8 +26,8 @@ impl RolloutEvaluation<'_> {
     /// Returns the verdict on a release that has failed on a server: the rollout rolls back or
     /// pauses.
     pub(super) fn failure_verdict(self, progress: &mut RolloutProgress) -> Option<RolloutVerdict> {
-        let reported = self.rollout.failed.first_key_value();
-        let (node, reason) = reported
+        let reported_failure = self.rollout.failed_members.first_key_value();
+        let (node, reason) = reported_failure
             .map(|(node, reason)| (*node, reason.clone()))
             .or_else(|| self.find_dead_member(progress))
             .or_else(|| self.find_relapse(progress))
@@ -51,8 +51,8 @@ impl RolloutEvaluation<'_> {
         let reason = text::shorten(reason, SERVICE_OUTPUT_BYTES_MAX);
         // A release that consists only of files has no output, but its workers do.
         let is_worker = self.service(node).is_some_and(|it| it.worker_failure.is_some());
-        let log = if is_worker { log_hint(self.name, false) } else { self.log_hint() };
-        let reason = format!("{name} failed: {reason}\nOn {name}, see: {log}");
+        let log_command = if is_worker { log_hint(self.name, false) } else { self.log_hint() };
+        let reason = format!("{name} failed: {reason}\nOn {name}, see: {log_command}");
         self.roll_back_or_pause(reason)
     }
 
@@ -64,7 +64,7 @@ impl RolloutEvaluation<'_> {
             return RolloutVerdict::Rollback { reason };
         }
         let name = self.name;
-        let back = self
+        let rollback_hint = self
             .rollout
             .previous
             .map(|previous| match self.group.is_requested_rollback() {
@@ -77,16 +77,17 @@ impl RolloutEvaluation<'_> {
             })
             .unwrap_or_default();
         HoldReason::Other
-            .pause(format!("{reason}\nTo try again: baton rollout resume -g {name}{back}"))
+            .pause(format!("{reason}\nTo try again: baton rollout resume -g {name}{rollback_hint}"))
     }
 
     /// Returns the servers that had proved ready on a new release and are failing their probe, each
     /// with the duration of the failure.
     fn relapses(self) -> Vec<(NodeId, Duration)> {
         let outage = self.reports.outage(self.name).filter(|_| self.is_new_release());
-        let failing = outage.into_iter().flat_map(|it| &it.failing);
-        let updated = failing.filter(|(node, _)| self.has_arrived(**node, self.rollout.release));
-        updated.map(|(node, since)| (*node, self.now.since(*since))).collect()
+        let failing = outage.into_iter().flat_map(|it| &it.failing_since);
+        let updated_servers =
+            failing.filter(|(node, _)| self.has_arrived(**node, self.rollout.release));
+        updated_servers.map(|(node, since)| (*node, self.now.since(*since))).collect()
     }
 
     fn is_new_release(self) -> bool {
@@ -97,27 +98,33 @@ impl RolloutEvaluation<'_> {
     /// release.
     pub(super) fn is_relapsing(self) -> bool {
         let relapses = self.relapses();
-        relapses.len() > 1 && relapses.iter().any(|(_, time)| *time < RELAPSE_TIMEOUT)
+        relapses.len() > 1 && relapses.iter().any(|(_, failing_for)| *failing_for < RELAPSE_TIMEOUT)
     }
 
     /// Finds a member on which the release has stopped responding, if a second member shows that
     /// the server is not the cause.
     fn find_relapse(self, progress: &RolloutProgress) -> Option<(NodeId, String)> {
         let (relapses, release) = (self.relapses(), self.rollout.release);
-        let (node, _) = *relapses.iter().max_by_key(|(_, time)| *time)?;
+        let (node, _) = *relapses.iter().max_by_key(|(_, failing_for)| *failing_for)?;
         // After an admin has resumed the rollout, the timeout starts over.
-        let lasting = |least| {
+        let count_failing_for = |min_duration| {
             relapses
                 .iter()
-                .filter(|(_, time)| self.now.since(progress.since).min(*time) >= least)
+                .filter(|(_, failing_for)| {
+                    self.now.since(progress.attempt_started_at).min(*failing_for) >= min_duration
+                })
                 .count()
         };
-        let updated = self.group.counted().filter(|it| self.has_arrived(*it, release)).count();
-        let others = self.reports.outage(self.name)?.failing.keys().filter(|failing_node| {
-            self.service(**failing_node).is_some_and(|service| service.release != Some(release))
-        });
-        let has_failed = lasting(RELAPSE_TIMEOUT) >= 2 + others.count()
-            || (updated == 1 && lasting(SOLE_SERVER_RELAPSE_TIMEOUT) == 1);
+        let updated =
+            self.group.counted_members().filter(|it| self.has_arrived(*it, release)).count();
+        let failing_on_other_release =
+            self.reports.outage(self.name)?.failing_since.keys().filter(|failing_node| {
+                self.service(**failing_node).is_some_and(|service| service.release != Some(release))
+            });
+        // At least two more servers must fail on this release than on others, unless it runs on
+        // only one server.
+        let has_failed = count_failing_for(RELAPSE_TIMEOUT) >= 2 + failing_on_other_release.count()
+            || (updated == 1 && count_failing_for(SOLE_SERVER_RELAPSE_TIMEOUT) == 1);
         has_failed.then(|| {
             let state = self.reports.describe_service(self.now, self.cluster, self.name, node);
             let count = format!("{} of the {updated} updated servers", relapses.len());
@@ -129,19 +136,20 @@ impl RolloutEvaluation<'_> {
     /// release, more than one of them must crash.
     fn find_crash_loop(self) -> Option<(NodeId, String)> {
         let (group, release) = (self.group, self.rollout.release);
-        let latest = group.health.crashes.back().filter(|_| self.is_new_release())?.at;
-        let found = group.crash_loop(release, self.rollout.attempt_began(), latest)?;
+        let last_crash_at = group.health.crashes.back().filter(|_| self.is_new_release())?.at;
+        let crash_loop =
+            group.crash_loop(release, self.rollout.attempt_start_index(), last_crash_at)?;
         // The release is not to blame if the previous release crashes too.
-        let is_usual =
-            group.crash_loop(self.rollout.previous?, LogIndex::default(), latest).is_some();
-        let is_one_server = found.servers.len() == 1
-            && group.counted().filter(|it| self.has_arrived(*it, release)).count() > 1;
-        (!is_usual && !is_one_server).then(|| {
+        let previous_crashes_too =
+            group.crash_loop(self.rollout.previous?, LogIndex::default(), last_crash_at).is_some();
+        let is_one_server = crash_loop.servers.len() == 1
+            && group.counted_members().filter(|it| self.has_arrived(*it, release)).count() > 1;
+        (!previous_crashes_too && !is_one_server).then(|| {
             (
-                found.last.node,
+                crash_loop.last.node,
                 format!(
                     "the release has crashed {} times, last here: {}",
-                    found.count, found.last.report.reason
+                    crash_loop.count, crash_loop.last.report.reason
                 ),
             )
         })
@@ -170,14 +178,14 @@ impl RolloutEvaluation<'_> {
             return None; // reports may be older than this attempt
         }
         let holders = self.holders();
-        let arrived = self.group.members.iter().filter(|(node, member)| {
-            member.standing == MemberState::Counted
+        let updated_members = self.group.members.iter().filter(|(node, member)| {
+            member.state == MemberState::Counted
                 && member.running == Some(self.rollout.release)
                 && !holders.contains(node)
         });
         let new_members = self.new_members().filter(|_| self.rollout.previous.is_none());
-        let mut on_release = arrived.map(|(node, _)| *node).chain(new_members);
-        on_release.find_map(|node| {
+        let mut members_on_release = updated_members.map(|(node, _)| *node).chain(new_members);
+        members_on_release.find_map(|node| {
             let service = self.service(node)?;
             match &service.condition {
                 _ if service.release != Some(self.rollout.release) => None,

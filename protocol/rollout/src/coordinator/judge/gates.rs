@@ -1,4 +1,5 @@
-//! Judges a stage by its gates, the checks that must pass before the next stage.
+//! Judges a stage by its gates, the checks that must pass before the next stage. They are judged
+//! after the soak, the time for which the stage's servers must serve the release.
 //!
 //! Only an actual result passes a gate. Missing data pauses the rollout.
 
@@ -31,13 +32,13 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the verdict on a stage in which a gate has failed. It does not wait for the end of
     /// the soak.
     pub(super) fn failed_gate(self) -> Option<RolloutVerdict> {
-        let failed = self.group.active_gates().iter().find_map(|gate| {
-            self.readings(gate).find_map(|(server, reading)| match &reading.last {
+        let failure = self.group.active_gates().iter().find_map(|gate| {
+            self.readings(gate).find_map(|(server, reading)| match &reading.last_result {
                 Some((_, GateResult::Failed { finding })) => Some((gate, server, finding)),
                 _ => None,
             })
         });
-        let (gate, server, finding) = failed?;
+        let (gate, server, finding) = failure?;
         let finding = text::shorten(finding, SERVICE_OUTPUT_BYTES_MAX);
         let reason = format!("the gate {gate} failed, as {server} has measured: {finding}");
         Some(match self.roll_back_or_pause(reason) {
@@ -50,17 +51,17 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Returns the verdict on a stage whose soak is over, once its gates allow one. If they pass,
-    /// it is `passed`.
+    /// it is `verdict_if_passed`.
     pub(super) fn judge_gates(
         self,
         progress: &mut RolloutProgress,
-        passed: RolloutVerdict,
+        verdict_if_passed: RolloutVerdict,
     ) -> Option<RolloutVerdict> {
-        let next = self.reports.round().next();
-        let (since, waited) = progress.gates_since(self.now, next, GATE_RESULT_TIMEOUT);
+        let next_round = self.reports.round().next();
+        let (first_round, waited) = progress.gates_since(self.now, next_round, GATE_RESULT_TIMEOUT);
         let gates = self.group.active_gates();
         for gate in gates.iter().filter(|gate| !gate.is_approval()) {
-            match self.gate_status(gate, since) {
+            match self.gate_status(gate, first_round) {
                 GateStatus::Passed => {}
                 GateStatus::Missing(reason) if waited >= GATE_RESULT_TIMEOUT => {
                     return Some(self.pause_without_result(gate, &reason));
@@ -81,7 +82,7 @@ impl<'a> RolloutEvaluation<'a> {
             let reason = format!("{subject}{AWAITS_APPROVAL} {}", self.next_commands());
             return Some(HoldReason::Approval.pause(reason));
         }
-        Some(passed)
+        Some(verdict_if_passed)
     }
 
     fn pause_without_result(self, gate: &GateName, cause: &str) -> RolloutVerdict {
@@ -94,9 +95,9 @@ impl<'a> RolloutEvaluation<'a> {
         HoldReason::Other.pause(reason)
     }
 
-    /// Returns the status of a gate. Only measurements that began in the round `since` or later
-    /// count.
-    fn gate_status(self, gate: &GateName, since: Round) -> GateStatus {
+    /// Returns the status of a gate. Only measurements that began in the round `first_round` or
+    /// later count.
+    fn gate_status(self, gate: &GateName, first_round: Round) -> GateStatus {
         if mutant::active(Mutant::GateWithoutResult) {
             return GateStatus::Passed;
         }
@@ -105,22 +106,24 @@ impl<'a> RolloutEvaluation<'a> {
         {
             return GateStatus::Missing(reason);
         }
-        let mut state = GateStatus::Missing("no server has measured it yet".to_owned());
+        let mut status = GateStatus::Missing("no server has measured it yet".to_owned());
         for (server, reading) in self.readings(gate) {
-            let is_late = |round: Round| round >= since || mutant::active(Mutant::GateTooEarly);
-            let last = reading.last.as_ref().filter(|(round, _)| is_late(*round));
-            state = match last.map(|(_, result)| result) {
+            let is_after_soak =
+                |round: Round| round >= first_round || mutant::active(Mutant::GateTooEarly);
+            let last_result =
+                reading.last_result.as_ref().filter(|(round, _)| is_after_soak(*round));
+            status = match last_result.map(|(_, result)| result) {
                 Some(GateResult::Passed { .. }) => return GateStatus::Passed,
                 Some(
                     GateResult::Inconclusive { reason } | GateResult::Failed { finding: reason },
-                ) => match state {
-                    GateStatus::Pending => state,
+                ) => match status {
+                    GateStatus::Pending => status,
                     _ => GateStatus::Missing(format!("{reason} (on {server})")),
                 },
                 None => GateStatus::Pending,
             };
         }
-        state
+        status
     }
 
     /// Returns the readings of a gate for the current stage.

@@ -1,11 +1,12 @@
-//! Describes the results of the error guard for admins.
+//! Describes the results of the error guard for admins. The guard compares the failed requests of a
+//! new release with those of the previous one.
 
 use super::error_guard::CATCH_UP_DURATION;
 use super::{RolloutEvaluation, RolloutProgress};
-use crate::cluster::observations::{RouteCoverage, UNSERVED_MAX};
+use crate::cluster::observations::{RouteCoverage, UNSERVED_ROUTES_MAX};
 use crate::coordinator::request_errors::comparison::ComparisonResult;
 use crate::coordinator::request_errors::history::second;
-use crate::coordinator::request_errors::hold::SUSPICION_TIMEOUT;
+use crate::coordinator::request_errors::hold::SUSPICION_TIMEOUT_SECONDS;
 use crate::coordinator::request_errors::statistics::Certainty;
 use baton_base::level::Level;
 
@@ -24,7 +25,7 @@ impl RolloutEvaluation<'_> {
             Certainty::Alike => Some("one server has gone back for a comparison, and does no better so far".to_owned()),
             Certainty::Doubtful => self.describe_failures(progress),
             Certainty::Suspect | Certainty::Worse => Some(format!(
-                "{}. baton decides within {SUSPICION_TIMEOUT} s. To go back now: baton rollback -g {}",
+                "{}. baton decides within {SUSPICION_TIMEOUT_SECONDS} s. To go back now: baton rollback -g {}",
                 self.describe_failures(progress)?,
                 self.name
             )),
@@ -42,28 +43,41 @@ impl RolloutEvaluation<'_> {
 
     /// Describes the requests that speak against the release.
     pub(super) fn describe_failures(self, progress: &RolloutProgress) -> Option<String> {
-        let ComparisonResult { concurrent: beside, alone, symptom, worst_route: single, .. } =
-            progress.guard.result;
-        if single.certainty >= beside.certainty.max(alone.certainty) {
+        let ComparisonResult {
+            concurrent: both_serving,
+            alone,
+            symptom,
+            worst_route: route_assessment,
+            ..
+        } = progress.guard.result;
+        if route_assessment.certainty >= both_serving.certainty.max(alone.certainty) {
             return progress.guard.worst_route_message.clone();
         }
-        let (new, old) = (self.new_version(), self.cluster.version_of(self.rollout.previous?));
-        let counts = match beside.certainty >= alone.certainty {
+        let (new_version, old_version) =
+            (self.new_version(), self.cluster.version_of(self.rollout.previous?));
+        let counts = match both_serving.certainty >= alone.certainty {
             true => {
-                format!("{} requests, while {old} has failed {}", beside.tried, beside.baseline)
+                format!(
+                    "{} requests, while {old_version} has failed {}",
+                    both_serving.judged, both_serving.baseline
+                )
             }
             false => {
-                format!("{} requests, and {old} had failed {} before", alone.tried, alone.baseline)
+                format!(
+                    "{} requests, and {old_version} had failed {} before",
+                    alone.judged, alone.baseline
+                )
             }
         };
-        let symptom =
-            symptom.map(|it| format!(", counting {}", it.description())).unwrap_or_default();
+        let symptom = symptom
+            .map(|symptom| format!(", counting {}", symptom.description()))
+            .unwrap_or_default();
         let paths = self
             .reports
             .requests(self.name)?
             .routes
             .describe_most_failing(second(self.now), Some(self.rollout.error_guard_id()));
-        Some(format!("{new} has failed {counts}{symptom}{paths}"))
+        Some(format!("{new_version} has failed {counts}{symptom}{paths}"))
     }
 
     /// Returns the routes that the release has not served yet, and about which the guard therefore
@@ -75,13 +89,17 @@ impl RolloutEvaluation<'_> {
         if !history.has_routes() {
             return Some(RouteCoverage::NoRoutes);
         }
-        let all = history.routes.unserved(self.rollout.error_guard_id());
+        let unserved_routes = history.routes.unserved(self.rollout.error_guard_id());
         Some(RouteCoverage::Routes {
-            unserved: all.iter().take(UNSERVED_MAX).map(ToString::to_string).collect(),
-            more: all.len().saturating_sub(UNSERVED_MAX) as u64,
-            stalled: history
+            unserved: unserved_routes
+                .iter()
+                .take(UNSERVED_ROUTES_MAX)
+                .map(ToString::to_string)
+                .collect(),
+            more_unserved: unserved_routes.len().saturating_sub(UNSERVED_ROUTES_MAX) as u64,
+            stalled_requests: history
                 .stalls
-                .unusual_count(self.rollout.error_guard_id(), second(progress.since))
+                .unusual_count(self.rollout.error_guard_id(), second(progress.attempt_started_at))
                 .unwrap_or_default(),
         })
     }

@@ -1,9 +1,10 @@
 //! Judges one group's rollout: turns the cluster state and the health reports into a verdict, and
 //! into the permits to grant.
 //!
-//! A server is "behind" until it has proved ready on the target release, and has "arrived"
-//! afterwards. A stage "soaks" while its updated servers serve for a set time before the next
-//! stage.
+//! A permit lets one server, its holder, go out of service, and a group's cap limits how many may
+//! be out at once. A server is "behind" until it has proved ready on the target release, and has
+//! "arrived" afterwards. A stage "soaks" while its updated servers serve for a set time before the
+//! next stage.
 //!
 //! - `rolling`, `canary`, `blue_green`: the strategies
 //! - `rollback`: rollbacks
@@ -91,6 +92,7 @@ impl<'a> RolloutEvaluation<'a> {
         if let Some(RolloutVerdict::Block { hold, .. } | RolloutVerdict::Pause { hold, .. }) =
             &mut decision.verdict
         {
+            // A mesh below the sixth feature level cannot store the hold reason.
             hold.take_if(|_| self.cluster.level() < Level::SIXTH);
         }
         Some(decision)
@@ -112,7 +114,7 @@ impl<'a> RolloutEvaluation<'a> {
             self.judge_forward(progress)
         }?;
         Some(Decision {
-            findings: self.diagnostics(progress, decision.verdict.as_ref()),
+            observations: self.observations(progress, decision.verdict.as_ref()),
             ..decision
         })
     }
@@ -129,7 +131,7 @@ impl<'a> RolloutEvaluation<'a> {
             self.persistent_failure_verdict(progress).or_else(|| self.too_many_errors(progress))?;
         let decision = self.decide_against_release(progress, verdict)?;
         Some(Decision {
-            findings: self.diagnostics(progress, decision.verdict.as_ref()),
+            observations: self.observations(progress, decision.verdict.as_ref()),
             ..decision
         })
     }
@@ -146,7 +148,7 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Returns the observations that are stored in the log with a decision.
-    fn diagnostics(
+    fn observations(
         self,
         progress: &RolloutProgress,
         verdict: Option<&RolloutVerdict>,
@@ -154,8 +156,8 @@ impl<'a> RolloutEvaluation<'a> {
         if self.cluster.level() < Level::FOURTH {
             return RolloutObservations::default();
         }
-        let ends = matches!(verdict, Some(RolloutVerdict::Done | RolloutVerdict::RolledBack));
-        let behind = self.rollout.target().filter(|_| ends).map(|target| {
+        let is_ending = matches!(verdict, Some(RolloutVerdict::Done | RolloutVerdict::RolledBack));
+        let behind = self.rollout.target().filter(|_| is_ending).map(|target| {
             self.cluster
                 .pending_members(self.group, target)
                 .chain(self.absent_without(target))
@@ -164,28 +166,29 @@ impl<'a> RolloutEvaluation<'a> {
         RolloutObservations {
             // `RolloutVerdict::Compare` only starts a comparison, so there is no result to record
             // yet.
-            errors: progress
+            error_record: progress
                 .guard
                 .record
                 .filter(|_| !matches!(verdict, Some(RolloutVerdict::Compare(_)))),
-            front_page: self
+            front_page_status: self
                 .reports
                 .site_check(self.name)
-                .and_then(|trial| trial.results.front_page())
-                .or(self.rollout.findings.front_page),
-            coverage: (verdict == Some(&RolloutVerdict::Done))
+                .and_then(|site_check| site_check.results.front_page())
+                .or(self.rollout.observations.front_page_status),
+            route_coverage: (verdict == Some(&RolloutVerdict::Done))
                 .then(|| self.coverage(progress))
                 .flatten(),
             has_failed: matches!(verdict, Some(RolloutVerdict::Pause { hold, .. }) if *hold != Some(HoldReason::Approval))
                 || self.has_shared_page_failure(),
-            left_behind: behind.unwrap_or_default(),
-            switches_files: verdict == Some(&RolloutVerdict::Done)
-                && (self.redeploys_current_files() || self.all_switch_to(self.rollout.release)),
-            uncounted: self
+            unreachable_servers: behind.unwrap_or_default(),
+            can_switch_files: verdict == Some(&RolloutVerdict::Done)
+                && (self.redeploys_current_files()
+                    || self.can_all_switch_files_to(self.rollout.release)),
+            request_hiding_config_line: self
                 .reports
                 .uncounted_reason(self.now, self.cluster, (self.name, self.group))
                 .filter(|_| self.cluster.level() >= Level::FIFTH),
-            redirects_are_meant: self.redirects_are_intended(),
+            are_redirects_intended: self.redirects_are_intended(),
             site: self.reports.site(self.name, self.group),
         }
     }
@@ -193,43 +196,46 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the absent members that do not have `release`.
     fn absent_without(self, release: ReleaseId) -> impl Iterator<Item = NodeId> + 'a {
         let running = move |node: &NodeId| self.group.members.get(node).and_then(|it| it.running);
-        self.group.absent().filter(move |node| running(node) != Some(release))
+        self.group.absent_members().filter(move |node| running(node) != Some(release))
     }
 
     /// Whether the rollout deploys the files that are already in service. It can then end before
     /// any server has heard of it.
     fn redeploys_current_files(self) -> bool {
-        self.group.switches_files && self.group.stable == Some(self.rollout.release)
+        self.group.can_switch_files && self.group.stable == Some(self.rollout.release)
     }
 
     /// Whether at least one server reports, and all that report can change to `release` just by
     /// switching files.
-    fn all_switch_to(self, release: ReleaseId) -> bool {
-        let mut services = self.group.counted().filter_map(|node| self.service(node)).peekable();
-        services.peek().is_some() && services.all(|it| it.files.switches_to == Some(release))
+    fn can_all_switch_files_to(self, release: ReleaseId) -> bool {
+        let mut services =
+            self.group.counted_members().filter_map(|node| self.service(node)).peekable();
+        services.peek().is_some() && services.all(|it| it.files.file_switch_target == Some(release))
     }
 
     /// Whether the reports cannot tell yet if the release only switches files. Either a new leader
     /// has no reports, or a server was updated after its last report.
     fn is_missing_final_reports(self) -> bool {
         let release = Some(self.rollout.release);
-        let mut services = self.group.counted().filter_map(|node| self.service(node)).peekable();
-        services.peek().is_none() && self.group.counted().next().is_some()
-            || services
-                .any(|service| service.release != release && service.files.switches_to != release)
+        let mut services =
+            self.group.counted_members().filter_map(|node| self.service(node)).peekable();
+        services.peek().is_none() && self.group.counted_members().next().is_some()
+            || services.any(|service| {
+                service.release != release && service.files.file_switch_target != release
+            })
     }
 
     /// Tells the admin where to find the output that explains a failure of the release.
     fn log_hint(self) -> String {
-        let mut services = self.group.present().filter_map(|node| self.service(node));
+        let mut services = self.group.present_members().filter_map(|node| self.service(node));
         log_hint(self.name, services.any(|it| it.files.has_no_process))
     }
 
     /// Returns the remaining soak time; `None` if the rollout is not soaking.
     pub fn soak_left(self, progress: &RolloutProgress) -> Option<Duration> {
         let since = progress.soaks_since(self.rollout.stage)?;
-        let left = self.group.policy.soak.checked_sub(self.now.since(since));
-        left.filter(|_| self.rollout.phase == RolloutPhase::Forward)
+        let remaining = self.group.policy.soak.checked_sub(self.now.since(since));
+        remaining.filter(|_| self.rollout.phase == RolloutPhase::Forward)
     }
 
     /// Estimates the time until the rollout ends, not counting gates, tasks and approvals.
@@ -240,23 +246,28 @@ impl<'a> RolloutEvaluation<'a> {
             return None;
         }
         let behind = self.awaited_members(self.rollout.target()?).into_iter();
-        let behind = behind.filter(|node| !self.group.is_prepared(*node)).count();
-        let servers = progress.pace.estimate(
+        let behind_count = behind.filter(|node| !self.group.is_prepared(*node)).count();
+        let update_time = progress.pace.estimate(
             self.now,
-            behind,
+            behind_count,
             self.cluster.cap_rule(self.group, true).ok()?.limit(),
         )?;
         let policy = &self.group.policy;
-        let soaks = policy.stages.len().saturating_sub(self.rollout.stage + 1);
-        let soaks = if self.rollout.is_rolling_back() { 0 } else { u32::try_from(soaks).ok()? };
-        let soaked = progress.soaks_since(self.rollout.stage).map(|since| self.now.since(since));
-        let soaked = soaked.unwrap_or_default().min(policy.soak);
-        Some(servers.saturating_add(policy.soak.saturating_mul(soaks).saturating_sub(soaked)))
+        let soak_count = policy.stages.len().saturating_sub(self.rollout.stage + 1);
+        let soak_count =
+            if self.rollout.is_rolling_back() { 0 } else { u32::try_from(soak_count).ok()? };
+        let time_soaked =
+            progress.soaks_since(self.rollout.stage).map(|since| self.now.since(since));
+        let time_soaked = time_soaked.unwrap_or_default().min(policy.soak);
+        Some(
+            update_time
+                .saturating_add(policy.soak.saturating_mul(soak_count).saturating_sub(time_soaked)),
+        )
     }
 
     fn judge_forward(self, progress: &mut RolloutProgress) -> Option<Decision> {
         progress
-            .starts
+            .start_times
             .update(self.now, self.permits().map(|permit| permit.node), |it| self.start_state(it));
         if let Some(verdict) = self.shared_page_verdict() {
             return Some(self.decision_with(verdict));
@@ -278,9 +289,9 @@ impl<'a> RolloutEvaluation<'a> {
         }
         let target = self.rollout.release;
         let behind = self.awaited_members(target);
-        let found = self.already_on_target(&behind, target);
-        if !found.is_empty() && !self.awaits_task(TaskTime::Before) {
-            return Some(Decision { found_on_target: found, ..self.empty_decision() });
+        let found_on_target = self.already_on_target(&behind, target);
+        if !found_on_target.is_empty() && !self.awaits_task(TaskTime::Before) {
+            return Some(Decision { already_updated: found_on_target, ..self.empty_decision() });
         }
         // A rollout keeps being blue-green, or not, even if the policy changes meanwhile.
         match self.group.policy.strategy {
@@ -330,12 +341,12 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn new_members(self) -> impl Iterator<Item = NodeId> + 'a {
-        let new = self.group.members.iter().filter(|(_, it)| it.standing == MemberState::New);
-        new.map(|(node, _)| *node).filter(move |node| {
+        let members = self.group.members.iter().filter(|(_, it)| it.state == MemberState::New);
+        members.map(|(node, _)| *node).filter(move |node| {
             let may_start = self
                 .cluster
                 .inconsistency(self.group, *node)
-                .is_none_or(|lack| lack == Inconsistency::Comparison);
+                .is_none_or(|inconsistency| inconsistency == Inconsistency::Comparison);
             may_start
                 && !self.cluster.is_denied_secrets(self.name, *node)
                 && !self.cluster.is_new_without_secrets(self.name, *node)
@@ -345,18 +356,18 @@ impl<'a> RolloutEvaluation<'a> {
     /// Whether new members have yet to prove ready for the first time. A member that has never
     /// reported is not waited for.
     fn awaits_new_members(self, progress: &mut RolloutProgress) -> bool {
-        let early = progress.awaits_first_reports(self.now);
-        let mut gone = self.gone_members();
+        let awaits_reports = progress.awaits_first_reports(self.now);
+        let mut gone_members = self.gone_members();
         if self.cluster.level() >= Level::FOURTH && self.new_members().next().is_some() {
-            gone.extend(self.reports.absence_candidates(
+            gone_members.extend(self.reports.absence_candidates(
                 self.now,
                 self.cluster,
                 (self.name, self.group),
             ));
         }
         self.new_members()
-            .filter(|node| !gone.contains(node))
-            .any(|node| early || self.reports.last_report(node).is_some())
+            .filter(|node| !gone_members.contains(node))
+            .any(|node| awaits_reports || self.reports.last_report(node).is_some())
     }
 
     /// Advances the stage once all updated servers have served for the soak time without a break,
@@ -366,7 +377,7 @@ impl<'a> RolloutEvaluation<'a> {
             return Some(self.decision_with(verdict));
         }
         // A server in maintenance says nothing about the release.
-        let arrived = self.group.counted().filter(|node| !behind.contains(node));
+        let arrived = self.group.counted_members().filter(|node| !behind.contains(node));
         let arrived = arrived.filter(|node| self.cluster.permit_in(self.name, *node).is_none());
         let release = self.rollout.release;
         let serves = |node| self.reports.serves(self.now, self.cluster, self.name, node, release);
@@ -378,17 +389,21 @@ impl<'a> RolloutEvaluation<'a> {
         self.after_soak(progress, RolloutVerdict::Advance)
     }
 
-    /// Returns the verdict `next` once the soak is over and the gates have passed, or an admin has
-    /// promoted the rollout.
-    fn after_soak(self, progress: &mut RolloutProgress, next: RolloutVerdict) -> Option<Decision> {
+    /// Returns the verdict `next_verdict` once the soak is over and the gates have passed, or an
+    /// admin has promoted the rollout.
+    fn after_soak(
+        self,
+        progress: &mut RolloutProgress,
+        next_verdict: RolloutVerdict,
+    ) -> Option<Decision> {
         if self.is_blocked() {
             return Some(self.decision_with(RolloutVerdict::Unblock));
         }
         if self.rollout.promoted || self.rollout.approved {
-            return Some(self.decision_with(next));
+            return Some(self.decision_with(next_verdict));
         }
         let is_over = progress.has_soaked(self.now, self.rollout.stage, self.group.policy.soak);
-        let verdict = if is_over { self.judge_gates(progress, next) } else { None };
+        let verdict = if is_over { self.judge_gates(progress, next_verdict) } else { None };
         verdict.map(|verdict| self.decision_with(verdict))
     }
 
@@ -399,7 +414,7 @@ impl<'a> RolloutEvaluation<'a> {
         if self.connection_blocker().is_some() {
             return self.decide_or_block(progress, &BTreeSet::new(), self.empty_decision());
         }
-        progress.arrived_at.get_or_insert(self.now);
+        progress.all_updated_at.get_or_insert(self.now);
         if self.watch_left(progress).is_some()
             || self.awaits_real_site()
             || self.is_relapsing()
@@ -450,8 +465,9 @@ impl<'a> RolloutEvaluation<'a> {
         let mut budget =
             DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
         let candidates = self.candidates(behind, target);
-        let Some((first, _)) = candidates.first() else { return decision };
-        let eligible = self.cluster.next_in_zone_order(self.group, behind, &self.holders(), *first);
+        let Some((first_candidate, _)) = candidates.first() else { return decision };
+        let eligible =
+            self.cluster.next_in_zone_order(self.group, behind, &self.holders(), *first_candidate);
         for (node, kind) in candidates {
             if decision.grants.len() >= count_max {
                 break;
@@ -462,8 +478,9 @@ impl<'a> RolloutEvaluation<'a> {
             }
             if kind == PermitKind::Restart {
                 let unavailable = budget.unavailable_by_group(node);
-                let owned = unavailable.map(|(name, nodes)| (name.clone(), nodes.collect_set()));
-                decision.unavailable.extend(owned);
+                let unavailable_sets =
+                    unavailable.map(|(name, nodes)| (name.clone(), nodes.collect_set()));
+                decision.unavailable.extend(unavailable_sets);
             }
             budget.record_grant(node);
             decision.grants.insert(node, kind);
@@ -493,31 +510,36 @@ impl<'a> RolloutEvaluation<'a> {
     /// So is a server whose service an admin has stopped.
     fn candidates(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Vec<(NodeId, PermitKind)> {
         let holders = self.holders();
-        let ready = behind.iter().copied().filter(|node| !holders.contains(node)).filter(|node| {
-            let report = self.reports.fresh_report(self.now, self.cluster, *node);
-            let is_off = |service: &ServiceReport| {
-                matches!(service.condition, ServiceCondition::SwitchedOff { .. })
-            };
-            let may_move = |report: &HealthReport| {
-                report.staged.contains(&target)
-                    && !report.services.get(self.name).is_some_and(is_off)
-            };
-            report.is_some_and(may_move)
-                && !self.reports.is_duplicated(self.now, *node)
-                && self.reports.balancer_blocker(self.now, self.cluster, self.name, *node).is_none()
-        });
+        let eligible_members =
+            behind.iter().copied().filter(|node| !holders.contains(node)).filter(|node| {
+                let report = self.reports.fresh_report(self.now, self.cluster, *node);
+                let is_switched_off = |service: &ServiceReport| {
+                    matches!(service.condition, ServiceCondition::SwitchedOff { .. })
+                };
+                let may_move = |report: &HealthReport| {
+                    report.staged.contains(&target)
+                        && !report.services.get(self.name).is_some_and(is_switched_off)
+                };
+                report.is_some_and(may_move)
+                    && !self.reports.is_duplicated(self.now, *node)
+                    && self
+                        .reports
+                        .balancer_blocker(self.now, self.cluster, self.name, *node)
+                        .is_none()
+            });
         // The first server goes alone, and its permit closes only once the balancer sends to it.
         let is_disabled = |node: &NodeId| {
             self.reports.is_disabled_in_balancer(self.now, self.cluster, self.name, *node)
         };
         let needs_another = self.group.awaits_first_proof() && !behind.iter().all(is_disabled);
-        let ready = ready.filter(|node| !(needs_another && is_disabled(node)));
+        let eligible_members =
+            eligible_members.filter(|node| !(needs_another && is_disabled(node)));
         let (mut idle, mut kept_in_balancer, mut unhealthy, mut healthy) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        for node in ready {
-            let switches =
-                self.reports.switches_to(self.now, self.cluster, self.name, node, target);
-            let kind = if switches { PermitKind::Repair } else { PermitKind::Restart };
+        for node in eligible_members {
+            let only_switches_files =
+                self.reports.can_switch_files_to(self.now, self.cluster, self.name, node, target);
+            let kind = if only_switches_files { PermitKind::Repair } else { PermitKind::Restart };
             if self.reports.serves_nobody(self.now, self.cluster, self.name, node) {
                 idle.push((node, PermitKind::Repair));
             } else if self.reports.is_repairable(self.now, self.cluster, self.name, node) {
@@ -550,16 +572,16 @@ impl<'a> RolloutEvaluation<'a> {
         let snapshot = ProgressSnapshot {
             stage: self.rollout.stage,
             switch: self.rollout.switch,
-            newest,
-            behind: behind.len(),
-            fetched,
+            newest_permit: newest,
+            behind_count: behind.len(),
+            fetched_thousandths: fetched,
         };
-        let moved = progress.record_progress(self.now, snapshot);
-        if !grants.grants.is_empty() || grants.task.is_some() {
+        let has_progressed = progress.record_progress(self.now, snapshot);
+        if !grants.grants.is_empty() || grants.task_runner.is_some() {
             let verdict = self.is_blocked().then_some(RolloutVerdict::Unblock);
             return Some(Decision { verdict, ..grants });
         }
-        if moved {
+        if has_progressed {
             return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
         }
         let target = self.rollout.target();
@@ -579,7 +601,9 @@ impl<'a> RolloutEvaluation<'a> {
             return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
         };
         match &self.rollout.phase {
-            RolloutPhase::Blocked { reason: reported, .. } if *reported == reason => None,
+            RolloutPhase::Blocked { reason: reported_reason, .. } if *reported_reason == reason => {
+                None
+            }
             _ if progress.may_report_blocker(self.now, self.is_blocked()) => {
                 Some(self.decision_with(HoldReason::Other.block(reason)))
             }
@@ -595,9 +619,9 @@ impl<'a> RolloutEvaluation<'a> {
     fn fetch_progress(self, behind: &BTreeSet<NodeId>) -> u64 {
         let Some(target) = self.rollout.target() else { return 0 };
         let awaited = behind.iter().copied().chain(self.new_members()).collect_set();
-        let unique =
+        let unduplicated_nodes =
             awaited.into_iter().filter(|node| !self.reports.is_duplicated(self.now, *node));
-        let reports = self.reports.fresh_reports(self.now, self.cluster, unique);
+        let reports = self.reports.fresh_reports(self.now, self.cluster, unduplicated_nodes);
         let shares = reports.filter_map(|(_, report)| match report? {
             report if report.staged.contains(&target) => Some(1_000),
             report => report.fetching.get(&target).copied().map(u64::from),
@@ -628,14 +652,14 @@ impl<'a> RolloutEvaluation<'a> {
     fn empty_decision(self) -> Decision {
         Decision {
             rollout: self.rollout.id,
-            expected: self.group.generation,
+            expected_generation: self.group.generation,
             verdict: None,
             judged_at: self.cluster.applied(),
             unavailable: BTreeMap::new(),
-            found_on_target: BTreeSet::new(),
+            already_updated: BTreeSet::new(),
             grants: BTreeMap::new(),
-            task: None,
-            findings: RolloutObservations::default(),
+            task_runner: None,
+            observations: RolloutObservations::default(),
         }
     }
 }
@@ -653,29 +677,31 @@ pub fn reports_allow_begin(
 ) -> bool {
     if let Some(step) = permit.step().filter(|step| step.kind == PermitKind::Repair) {
         return reports.is_repairable(now, cluster, &step.group, permit.node)
-            || reports.switches_to(now, cluster, &step.group, permit.node, step.release);
+            || reports.can_switch_files_to(now, cluster, &step.group, permit.node, step.release);
     }
     if permit.task().is_some() {
         return true; // the service goes on
     }
     // If the cap has fallen below the number of open permits, they begin one at a time, the oldest
     // first. Otherwise they would all wait for each other forever.
-    let later = |it: &&Permit| !it.has_begun() && it.id > permit.id;
-    let holders = |permits: &mut dyn Iterator<Item = &Permit>| -> BTreeSet<_> {
-        permits.filter(later).map(|it| it.node).collect_set()
+    let is_later_and_waiting = |it: &&Permit| !it.has_begun() && it.id > permit.id;
+    let later_holders = |permits: &mut dyn Iterator<Item = &Permit>| -> BTreeSet<_> {
+        permits.filter(is_later_and_waiting).map(|it| it.node).collect_set()
     };
     if permit.maintenance().is_some() {
-        let mut away = &cluster.voters_in_maintenance() - &holders(&mut cluster.permits().values());
-        away.extend(unreachable_voters(now, cluster, reports));
-        if !cluster.can_voters_spare(&away, permit.node) {
+        let mut away_voters =
+            &cluster.voters_in_maintenance() - &later_holders(&mut cluster.permits().values());
+        away_voters.extend(unreachable_voters(now, cluster, reports));
+        if !cluster.can_voters_spare(&away_voters, permit.node) {
             return false;
         }
     }
     cluster.groups_of_permit(permit.node, permit.group()).all(|(name, group)| {
-        let Ok(allowance) = cluster.cap_rule(group, permit.step().is_some()) else { return false };
-        let disrupted = &cluster.disrupted(name, group) - &holders(&mut cluster.permits_in(name));
+        let Ok(cap_rule) = cluster.cap_rule(group, permit.step().is_some()) else { return false };
+        let disrupted =
+            &cluster.disrupted(name, group) - &later_holders(&mut cluster.permits_in(name));
         let unavailable = reports.unavailable(now, cluster, name, group);
-        allowance.admits(
+        cap_rule.admits(
             PermitKind::Restart,
             (&disrupted, &(&disrupted | &unavailable)),
             permit.node,

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_base::id::PermitId;
 use baton_base::time::Instant;
 
-/// Times for which the permits of a rollout stay open.
+/// Times for which the permits of a rollout stay open. A permit is open while one server is being
+/// updated.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     open_since: BTreeMap<PermitId, Instant>,
@@ -17,31 +18,44 @@ pub(super) struct Pace {
 
 impl Pace {
     /// Notes which permits are open now.
-    pub(super) fn update(&mut self, now: Instant, open: &BTreeSet<PermitId>) {
-        let step = &mut self.permit_duration;
+    pub(super) fn update(&mut self, now: Instant, open_permits: &BTreeSet<PermitId>) {
+        let average_duration = &mut self.permit_duration;
         self.open_since.retain(|permit, since| {
-            if !open.contains(permit) {
-                let took = now.since(*since);
-                *step = Some(step.map_or(took, |before| (before * 3 + took) / 4));
+            if !open_permits.contains(permit) {
+                let duration = now.since(*since);
+                *average_duration =
+                    Some(average_duration.map_or(duration, |previous_average| {
+                        (previous_average * 3 + duration) / 4
+                    }));
             }
-            open.contains(permit)
+            open_permits.contains(permit)
         });
-        for permit in open {
+        for permit in open_permits {
             self.open_since.entry(*permit).or_insert(now);
         }
     }
 
-    /// Estimates how long it takes to update `servers`, `limit` at a time; `None` until the first
-    /// server is done.
-    pub(super) fn estimate(&self, now: Instant, servers: usize, limit: u32) -> Option<Duration> {
-        let (step, limit) = (self.permit_duration?, limit.max(1));
-        let rounds = u32::try_from(servers).ok()?.div_ceil(limit);
+    /// Estimates how long it takes to update `server_count`, `limit` at a time; `None` until the
+    /// first server is done.
+    pub(super) fn estimate(
+        &self,
+        now: Instant,
+        server_count: usize,
+        limit: u32,
+    ) -> Option<Duration> {
+        let (average_duration, limit) = (self.permit_duration?, limit.max(1));
+        let batches = u32::try_from(server_count).ok()?.div_ceil(limit);
         // A server that has taken twice the usual time makes any estimate meaningless.
-        if self.open_since.values().any(|since| now.since(*since) > step * 2) {
+        if self.open_since.values().any(|since| now.since(*since) > average_duration * 2) {
             return None;
         }
-        let begun = self.open_since.values().map(|since| now.since(*since).min(step)).min();
-        Some(step.saturating_mul(rounds).saturating_sub(begun.unwrap_or_default()))
+        let elapsed_in_batch =
+            self.open_since.values().map(|since| now.since(*since).min(average_duration)).min();
+        Some(
+            average_duration
+                .saturating_mul(batches)
+                .saturating_sub(elapsed_in_batch.unwrap_or_default()),
+        )
     }
 }
 

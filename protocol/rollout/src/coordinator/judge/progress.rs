@@ -1,4 +1,7 @@
-//! State of a rollout that the leader keeps from one judgment to the next.
+//! State of a rollout that the leader keeps from one judgment (periodic evaluation) to the next.
+//!
+//! A permit lets one server be updated. A stage soaks while its updated servers serve for a set
+//! time, and its gates are the checks that must pass afterwards.
 
 use core::time::Duration;
 
@@ -37,11 +40,11 @@ pub(super) struct ProgressSnapshot {
     pub(super) stage: usize,
     pub(super) switch: Option<SwitchStep>,
     /// Permit that was granted last.
-    pub(super) newest: Option<PermitId>,
+    pub(super) newest_permit: Option<PermitId>,
     /// Servers that are not on the release yet.
-    pub(super) behind: usize,
+    pub(super) behind_count: usize,
     /// Share of the release on these servers, in thousandths of one server's copy.
-    pub(super) fetched: u64,
+    pub(super) fetched_thousandths: u64,
 }
 
 /// In-memory progress of a rollout. A new leader starts without it, and repeats the soak.
@@ -49,7 +52,8 @@ pub(super) struct ProgressSnapshot {
 pub struct RolloutProgress {
     /// Rollout, and how often it was resumed.
     attempt: (RolloutId, u32),
-    pub(super) since: Instant,
+    pub(super) attempt_started_at: Instant,
+    /// Stage that is soaking, and since when.
     soaking: Option<(usize, Instant)>,
     /// Round and time from which the results of gates count, since the end of the soak.
     gates_since: Option<(Round, Instant)>,
@@ -58,11 +62,11 @@ pub struct RolloutProgress {
     /// Last time at which a server worked on the files of the release.
     disk_worked_at: Instant,
     blocker_reported_at: Option<Instant>,
-    pub(super) starts: StartTimes,
+    pub(super) start_times: StartTimes,
     pub(super) pace: Pace,
     pub(super) guard: ErrorGuard,
     /// Time at which all servers ran the release.
-    pub(super) arrived_at: Option<Instant>,
+    pub(super) all_updated_at: Option<Instant>,
     /// Time since which a verdict against the release waits, because the failure may be shared.
     verdict_deferred_since: Option<Instant>,
     /// Time since which the rollout could end, except that reports are missing.
@@ -77,9 +81,9 @@ impl RolloutProgress {
     }
 
     pub(super) fn start(&mut self, now: Instant, rollout: &Rollout) {
-        let attempt = (rollout.id, rollout.resumed);
+        let attempt = (rollout.id, rollout.resume_count);
         if self.attempt != attempt {
-            *self = Self { attempt, since: now, ..Self::default() };
+            *self = Self { attempt, attempt_started_at: now, ..Self::default() };
         }
         self.next_wake_at = None;
     }
@@ -90,7 +94,7 @@ impl RolloutProgress {
 
     /// Whether the members may not have reported yet in this attempt.
     pub(super) fn awaits_first_reports(&mut self, now: Instant) -> bool {
-        let until = self.since.after(FIRST_REPORT_TIMEOUT);
+        let until = self.attempt_started_at.after(FIRST_REPORT_TIMEOUT);
         if now < until {
             self.wake_at(until);
         }
@@ -110,7 +114,7 @@ impl RolloutProgress {
     /// Whether `stage` has soaked for `soak` by now.
     pub(super) fn has_soaked(&mut self, now: Instant, stage: usize, soak: Duration) -> bool {
         let since = match self.soaking {
-            Some((soaking, since)) if soaking == stage => since,
+            Some((soaking_stage, since)) if soaking_stage == stage => since,
             _ => {
                 self.gates_since = None;
                 now
@@ -122,7 +126,7 @@ impl RolloutProgress {
     }
 
     pub(super) fn soaks_since(&self, stage: usize) -> Option<Instant> {
-        self.soaking.filter(|(soaking, _)| *soaking == stage).map(|(_, since)| since)
+        self.soaking.filter(|(soaking_stage, _)| *soaking_stage == stage).map(|(_, since)| since)
     }
 
     pub(super) fn stop_soaking(&mut self) {
@@ -130,27 +134,27 @@ impl RolloutProgress {
     }
 
     /// Returns the first round whose results count for this stage's gates, and the time since the
-    /// end of the soak. The first call after the soak stores `next` as that round. A wake-up is
-    /// scheduled for `timeout` after the soak.
+    /// end of the soak. The first call after the soak stores `next_round` as that round. A wake-up
+    /// is scheduled for `timeout` after the soak.
     pub(super) fn gates_since(
         &mut self,
         now: Instant,
-        next: Round,
+        next_round: Round,
         timeout: Duration,
     ) -> (Round, Duration) {
-        let (round, since) = *self.gates_since.get_or_insert((next, now));
+        let (round, since) = *self.gates_since.get_or_insert((next_round, now));
         self.wake_at(since.after(timeout));
         (round, now.since(since))
     }
 
     /// Records the progress, and returns whether the rollout has moved since the last call.
     pub(super) fn record_progress(&mut self, now: Instant, snapshot: ProgressSnapshot) -> bool {
-        let last = self.last_progress.filter(|(last, _)| *last == snapshot);
-        let moved = last.is_none() && self.last_progress.is_some();
-        if last.is_none() {
+        let unchanged_progress = self.last_progress.filter(|(last, _)| *last == snapshot);
+        let has_progressed = unchanged_progress.is_none() && self.last_progress.is_some();
+        if unchanged_progress.is_none() {
             self.last_progress = Some((snapshot, now));
         }
-        moved
+        has_progressed
     }
 
     /// Restarts the wait for progress, because nothing is wrong.
@@ -175,18 +179,19 @@ impl RolloutProgress {
         self.disk_worked_at = now;
     }
 
-    /// Whether a blocker may be reported now. `blocked` means that the rollout already reports one.
-    pub(super) fn may_report_blocker(&mut self, now: Instant, blocked: bool) -> bool {
+    /// Whether a blocker may be reported now. `is_blocked` means that the rollout already reports
+    /// one.
+    pub(super) fn may_report_blocker(&mut self, now: Instant, is_blocked: bool) -> bool {
         let not_before = self
             .blocker_reported_at
             .map(|at| at.after(BLOCKER_REPORT_INTERVAL))
-            .filter(|_| blocked);
-        let may = not_before.is_none_or(|at| now >= at);
-        if may {
+            .filter(|_| is_blocked);
+        let may_report = not_before.is_none_or(|at| now >= at);
+        if may_report {
             self.blocker_reported_at = Some(now);
         } else if let Some(at) = not_before {
             self.wake_at(at);
         }
-        may
+        may_report
     }
 }

@@ -1,5 +1,8 @@
 //! Judges a rollback: the servers return to the previous release, and servers that are gone are
 //! left behind.
+//!
+//! A permit lets one server go out of service, and a group's cap limits how many may be out at
+//! once.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -24,7 +27,7 @@ impl RolloutEvaluation<'_> {
     /// after all, for example after a power failure.
     pub(super) fn resume_after_recovery(self) -> Option<Decision> {
         let is_stuck = self.rollout.hold_reason() == Some(HoldReason::IncompleteRollback);
-        let fails = |node| {
+        let is_failing = |node| {
             let service = self.service(node);
             service.is_some_and(|report| {
                 matches!(
@@ -37,15 +40,17 @@ impl RolloutEvaluation<'_> {
             && self.cluster.level() >= Level::FOURTH
             && self.rollout.switch.is_none()
             && self.permits().all(|permit| permit.failure().is_none())
-            && !self.group.counted().any(fails);
+            && !self.group.counted_members().any(is_failing);
         may_resume.then(|| self.decision_with(RolloutVerdict::Retry(())))
     }
 
     pub(super) fn judge_rollback(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let target = self.rollout.previous?;
-        let failed =
+        let permit_failure =
             self.permits().find_map(|permit| Some((permit.node, permit.failure()?.to_owned())));
-        if let Some((node, failure)) = failed.or_else(|| self.find_dead_spare(progress, target)) {
+        if let Some((node, failure)) =
+            permit_failure.or_else(|| self.find_dead_spare(progress, target))
+        {
             let failure = text::shorten(&failure, SERVICE_OUTPUT_BYTES_MAX);
             let reason = format!(
                 "{INCOMPLETE}: {} is not ready on the release before either: {failure}\nMend it, then continue the rollback with: \
@@ -56,9 +61,9 @@ impl RolloutEvaluation<'_> {
             return Some(self.decision_with(HoldReason::IncompleteRollback.pause(reason)));
         }
         let behind = self.awaited_members(target);
-        let found = self.already_on_target(&behind, target);
-        if !found.is_empty() {
-            return Some(Decision { found_on_target: found, ..self.empty_decision() });
+        let found_on_target = self.already_on_target(&behind, target);
+        if !found_on_target.is_empty() {
+            return Some(Decision { already_updated: found_on_target, ..self.empty_decision() });
         }
         if self.is_overlap_over(target) {
             return Some(self.decision_with(RolloutVerdict::CompleteSwitch));
@@ -85,38 +90,38 @@ impl RolloutEvaluation<'_> {
     /// Returns the members that a rollback may leave behind: they are unreachable, and no balancer
     /// is seen to send to them.
     pub(super) fn gone_members(self) -> BTreeSet<NodeId> {
-        let Self { now, cluster, reports: evidence, name, group, .. } = self;
+        let Self { now, cluster, reports: health_reports, name, group, .. } = self;
         if !cluster.uses_rollback_rule(group)
-            || group.counted().all(|node| self.is_unreachable(node))
+            || group.counted_members().all(|node| self.is_unreachable(node))
         {
             return BTreeSet::new();
         }
-        let unreachable = evidence
+        let outages = health_reports
             .unreachable_members(now, cluster)
             .into_iter()
-            .filter(|it| it.length >= LEAVE_BEHIND_TIMEOUT);
+            .filter(|it| it.duration >= LEAVE_BEHIND_TIMEOUT);
         let is_unused = |node: &NodeId| {
-            evidence
+            health_reports
                 .effective_traffic(now, cluster, name, *node)
                 .is_none_or(TrafficUpdate::is_cut_off)
         };
-        let has_no_step =
+        let has_no_rollout_permit =
             |node: &NodeId| cluster.permit_in(name, *node).is_none_or(|it| it.step().is_none());
-        unreachable
+        outages
             .map(|it| it.node)
             .filter(|node| group.members.contains_key(node))
             .filter(is_unused)
-            .filter(has_no_step)
+            .filter(has_no_rollout_permit)
             .collect_set()
     }
 
     /// Describes the last serving server, if the rollback can only finish by taking it down.
     pub(super) fn last_server_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let (rollback, name) = (self.cluster.rollback_rule(self.group)?, self.name);
-        let out = self.reports.unavailable(self.now, self.cluster, name, self.group);
-        let node = behind
-            .iter()
-            .find(|node| !out.contains(node) && rollback.is_indispensable(&out, **node))?;
+        let unavailable = self.reports.unavailable(self.now, self.cluster, name, self.group);
+        let node = behind.iter().find(|node| {
+            !unavailable.contains(node) && rollback.is_indispensable(&unavailable, **node)
+        })?;
         Some(format!(
             "{} is the last server that serves, and all requests would fail during its restart. To go on: baton rollback -g {name} --allow-downtime",
             self.node_name(*node)

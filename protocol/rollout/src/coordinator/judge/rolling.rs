@@ -1,5 +1,5 @@
-//! Rolling strategy: the servers of a stage restart on the release, as many at once as the cap
-//! allows.
+//! Rolling strategy: the servers of a stage restart on the release, each under a permit from the
+//! leader. The group's cap limits how many do so at once.
 
 use std::collections::BTreeSet;
 
@@ -18,24 +18,25 @@ impl RolloutEvaluation<'_> {
         if self.awaits_task(TaskTime::Before) {
             return self.decide_or_block(progress, behind, self.run_task());
         }
-        let total = self.group.counted().count();
-        let arrived = total - behind.len();
+        let server_count = self.group.counted_members().count();
+        let updated_count = server_count - behind.len();
         let quota = self.group.stage_quota(self.rollout.stage);
-        let last_stage =
+        let is_last_stage =
             behind.is_empty() || self.rollout.stage + 1 >= self.group.policy.stages.len();
-        if arrived >= quota && self.permits().next().is_none() {
-            if !last_stage {
+        if updated_count >= quota && self.permits().next().is_none() {
+            if !is_last_stage {
                 return self.soak(progress, behind);
             }
-            if total > 0 && behind.is_empty() && !self.awaits_new_members(progress) {
+            if server_count > 0 && behind.is_empty() && !self.awaits_new_members(progress) {
                 return self.finish(progress);
             }
         }
         progress.stop_soaking(); // the stage has further servers
-        // A holder that was removed is not among the members that must be updated.
+        // A server that was removed during its update is not among the members that must be
+        // updated.
         let in_progress = self.permits().filter(|permit| self.group.counts(permit.node)).count();
         let count_max =
-            quota.saturating_sub(arrived + in_progress).min(self.starts_allowed(progress));
+            quota.saturating_sub(updated_count + in_progress).min(self.starts_allowed(progress));
         let decision = self.grant_permits(behind, self.rollout.release, count_max);
         self.decide_or_block(progress, behind, decision)
     }
@@ -45,7 +46,7 @@ impl RolloutEvaluation<'_> {
     /// The first server goes alone. No server follows while another one is overdue or is missing
     /// the release's static files.
     pub(super) fn starts_allowed(self, progress: &RolloutProgress) -> usize {
-        let is_one_overdue = progress.starts.overdue(self.now).next().is_some();
+        let is_one_overdue = progress.start_times.overdue(self.now).next().is_some();
         if is_one_overdue
             || self.awaits_real_site()
             || self.missing_assets().is_some()

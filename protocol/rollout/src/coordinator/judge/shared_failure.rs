@@ -16,12 +16,13 @@ impl RolloutEvaluation<'_> {
     /// release does not fix the failure.
     pub(super) fn is_interrupted(self) -> bool {
         let outage = self.reports.outage(self.name).filter(|it| it.is_recent(self.now));
-        let fails_too = outage.zip(self.rollout.target()).is_some_and(|(outage, target)| {
-            let is_not_fixed = outage.is_shared
-                && outage.failing.keys().any(|node| self.has_arrived(*node, target));
-            is_not_fixed || self.reported_failure().is_some() || self.failed_gate().is_some()
-        });
-        fails_too || self.is_blocked_by_shared_failure()
+        let release_fails_too =
+            outage.zip(self.rollout.target()).is_some_and(|(outage, target)| {
+                let is_not_fixed = outage.is_shared
+                    && outage.failing_since.keys().any(|node| self.has_arrived(*node, target));
+                is_not_fixed || self.reported_failure().is_some() || self.failed_gate().is_some()
+            });
+        release_fails_too || self.is_blocked_by_shared_failure()
     }
 
     /// Blocks an interrupted rollout, and resumes it after the failure.
@@ -29,9 +30,9 @@ impl RolloutEvaluation<'_> {
         self,
         progress: &mut RolloutProgress,
     ) -> Option<Decision> {
-        let lasts = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
+        let is_ongoing = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
         if self.is_blocked_by_shared_failure() {
-            return (!lasts && !progress.awaits_first_reports(self.now))
+            return (!is_ongoing && !progress.awaits_first_reports(self.now))
                 .then(|| self.decision_with(RolloutVerdict::Retry(())));
         }
         let failure = self.reported_failure().map(|(node, reason)| {
@@ -59,20 +60,22 @@ impl RolloutEvaluation<'_> {
     /// Whether a server without the release has only just begun to fail, so that the failure may
     /// turn out to be shared.
     pub(super) fn is_failure_spreading(self) -> bool {
-        let failing = self.reports.outage(self.name).into_iter().flat_map(|it| &it.failing);
-        let mut new = failing.filter(|(_, since)| self.now.since(**since) < SHARED_FAILURE_TIMEOUT);
-        new.any(|(node, _)| {
+        let failing = self.reports.outage(self.name).into_iter().flat_map(|it| &it.failing_since);
+        let mut recent_failures =
+            failing.filter(|(_, since)| self.now.since(**since) < SHARED_FAILURE_TIMEOUT);
+        recent_failures.any(|(node, _)| {
             self.service(*node).is_some_and(|it| it.release != Some(self.rollout.release))
         })
     }
 
-    /// Returns how many more servers may get a permit during a shared failure. The first one goes
-    /// alone, and the last one in the balancer never goes.
+    /// Returns how many more servers may get a permit (the permission to restart) during a shared
+    /// failure. The first one is updated alone, and the last one in the balancer is never taken
+    /// out.
     pub(super) fn repairs_max(self, target: ReleaseId) -> usize {
         let Some(outage) = self.reports.outage(self.name).filter(|it| it.is_shared) else {
             return usize::MAX;
         };
-        if self.group.counted().any(|node| {
+        if self.group.counted_members().any(|node| {
             self.has_arrived(node, target)
                 && self.reports.is_available(self.now, self.cluster, self.name, node)
         }) {
@@ -82,9 +85,9 @@ impl RolloutEvaluation<'_> {
             !outage.keeps_in_balancer(*node)
                 && self.reports.serves_nobody(self.now, self.cluster, self.name, *node)
         };
-        let can_spare_one = outage.running.len() > 1
-            || self.all_switch_to(target)
-            || outage.failing.keys().any(is_idle);
+        let can_spare_one = outage.partly_failing.len() > 1
+            || self.can_all_switch_files_to(target)
+            || outage.failing_since.keys().any(is_idle);
         usize::from(can_spare_one && self.holders().is_empty())
     }
 

@@ -10,8 +10,8 @@ use baton_base::time::Instant;
 /// The servers that are starting the release of a rollout, and the slowest of those that got ready.
 #[derive(Debug, Default)]
 pub(super) struct StartTimes {
-    starting: BTreeMap<NodeId, Instant>,
-    slowest: Duration,
+    starting_since: BTreeMap<NodeId, Instant>,
+    slowest_start: Duration,
 }
 
 /// Progress of a server with the release of a rollout.
@@ -30,14 +30,14 @@ impl StartTimes {
     pub(super) fn update(
         &mut self,
         now: Instant,
-        holders: impl Iterator<Item = NodeId>,
-        start: impl Fn(NodeId) -> StartState,
+        updating_nodes: impl Iterator<Item = NodeId>,
+        start_state: impl Fn(NodeId) -> StartState,
     ) {
-        for node in holders.filter(|node| start(*node) == StartState::Starting) {
-            self.starting.entry(node).or_insert(now);
+        for node in updating_nodes.filter(|node| start_state(*node) == StartState::Starting) {
+            self.starting_since.entry(node).or_insert(now);
         }
-        let slowest = &mut self.slowest;
-        self.starting.retain(|node, since| match start(*node) {
+        let slowest = &mut self.slowest_start;
+        self.starting_since.retain(|node, since| match start_state(*node) {
             StartState::Starting | StartState::Unknown => true,
             StartState::Left => false,
             StartState::Ready => {
@@ -52,7 +52,7 @@ impl StartTimes {
     ///
     /// A new leader has seen no server become ready, so every starting server counts as overdue.
     pub(super) fn overdue(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        let late = move |since: &Instant| now.since(*since) >= self.slowest;
-        self.starting.iter().filter(move |(_, since)| late(since)).map(|(node, _)| *node)
+        let is_late = move |since: &Instant| now.since(*since) >= self.slowest_start;
+        self.starting_since.iter().filter(move |(_, since)| is_late(since)).map(|(node, _)| *node)
     }
 }

@@ -12,8 +12,8 @@ impl RolloutEvaluation<'_> {
     /// Whether the rollout waits for one of its tasks, or for one that an earlier rollout has left
     /// running.
     pub(super) fn awaits_task(self, when: TaskTime) -> bool {
-        let is_left = self.rollout.next_task(when).is_some();
-        (is_left && !mutant::active(Mutant::TaskSkipped))
+        let has_pending_task = self.rollout.next_task(when).is_some();
+        (has_pending_task && !mutant::active(Mutant::TaskSkipped))
             || self.cluster.task_permit(self.name).is_some()
     }
 
@@ -28,7 +28,7 @@ impl RolloutEvaluation<'_> {
             .cluster
             .task_servers(self.name)
             .find(|node| !is_running && self.can_run_task(*node));
-        Decision { task, ..self.empty_decision() }
+        Decision { task_runner: task, ..self.empty_decision() }
     }
 
     /// Describes an unreachable server that blocks a task which must run on every server.
@@ -36,12 +36,12 @@ impl RolloutEvaluation<'_> {
         let task = self
             .rollout
             .due_task()
-            .filter(|due| due.title.each_server && !self.rollout.is_rolling_back())?;
-        let mut left =
-            self.cluster.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
-        let unreachable = left.find(|node| self.is_unreachable(*node))?;
-        let node = self.node_name(unreachable);
-        let alternative = match self.group.can_do_without(unreachable) {
+            .filter(|due_task| due_task.summary.each_server && !self.rollout.is_rolling_back())?;
+        let mut remaining_servers =
+            self.cluster.task_servers(self.name).filter(|node| !task.progress.done.contains(node));
+        let unreachable_node = remaining_servers.find(|node| self.is_unreachable(*node))?;
+        let node = self.node_name(unreachable_node);
+        let alternative = match self.group.can_do_without(unreachable_node) {
             true => {
                 format!(", or go on without it: baton server quarantine {node} -g {}", self.name)
             }
@@ -49,21 +49,22 @@ impl RolloutEvaluation<'_> {
         };
         Some(format!(
             "the task {} is still to run on {node}, which is silent; bring it back{alternative}",
-            task.title.name
+            task.summary.name
         ))
     }
 
     fn can_run_task(self, node: NodeId) -> bool {
         let report = self.reports.fresh_report(self.now, self.cluster, node);
         report.is_some_and(|report| report.staged.contains(&self.rollout.release))
-            && self.rollout.due_task().is_none_or(|task| !task.servers.done.contains(&node))
+            && self.rollout.due_task().is_none_or(|task| !task.progress.done.contains(&node))
             && self.cluster.permit_blocking_task(self.name, node).is_none()
             && !self.reports.is_duplicated(self.now, node)
             && self.fits_cap(node)
     }
 
-    /// Whether the cap has room for the server's permit. Unavailable servers do not count, because
-    /// a task takes nothing out of service.
+    /// Whether the cap (the limit on a group's open permits) has room for the permit under which
+    /// the server would run the task. Unavailable servers do not count, because a task takes
+    /// nothing out of service.
     fn fits_cap(self, node: NodeId) -> bool {
         self.cluster.groups_of_permit(node, Some(self.name)).all(|(name, group)| {
             let limit = match self.cluster.cap_rule(group, true) {

@@ -83,7 +83,7 @@ impl TestLeader {
         leader.coordinator.handle(
             leader.now,
             &leader.mesh.cluster,
-            Input::Changed { roster: true },
+            Input::Changed { members_changed: true },
         );
         leader
     }
@@ -155,7 +155,11 @@ impl TestLeader {
                 ) => {
                     self.mesh.submit(1, command);
                     let cluster = &self.mesh.cluster;
-                    self.coordinator.handle(self.now, cluster, Input::Changed { roster: true });
+                    self.coordinator.handle(
+                        self.now,
+                        cluster,
+                        Input::Changed { members_changed: true },
+                    );
                     self.coordinator.handle(self.now, cluster, Input::Decided);
                 }
                 Output::Propose(_)
@@ -181,7 +185,7 @@ impl TestLeader {
         let proof = CloseProof::Ready { release, rollout, settings: Default::default() };
         self.mesh.submit_ok(number, ClusterCommand::Close { permit, incarnation, proof });
         self.set_service(number, ServiceCondition::Available, release);
-        self.handle(Input::Changed { roster: true });
+        self.handle(Input::Changed { members_changed: true });
     }
 
     /// Lets the first server go alone and get ready.
@@ -199,13 +203,13 @@ impl TestLeader {
             ServiceCondition::Moving { step: "probing".into() },
             self.mesh.new_release,
         );
-        self.handle(Input::Changed { roster: true });
+        self.handle(Input::Changed { members_changed: true });
     }
 
     fn set_policy(&mut self, change: PolicyChange) {
         let (group, person) = (self.mesh.group.clone(), String::new());
         self.mesh.submit_ok(1, ClusterCommand::SetGroup { group, change, person });
-        self.handle(Input::Changed { roster: true });
+        self.handle(Input::Changed { members_changed: true });
     }
 
     fn rollout(&self) -> &Rollout {
@@ -226,7 +230,9 @@ fn idle_leader_polls_half_as_often() {
     assert_eq!(rounds(&mut leader), 10);
     let (group, rollout, person) = (leader.mesh.group.clone(), leader.mesh.rollout, String::new());
     let order = RolloutOperation::Abort;
-    leader.mesh.submit_ok(1, ClusterCommand::Steer { group, rollout, stage: 0, order, person });
+    leader
+        .mesh
+        .submit_ok(1, ClusterCommand::Steer { group, rollout, stage: 0, operation: order, person });
     assert_eq!(rounds(&mut leader), 5);
 }
 
@@ -307,7 +313,7 @@ fn server_removed_while_starting_blocks_no_other() {
     leader.advance(20);
     assert_eq!(leader.holders(), [(lost, PermitKind::Restart)], "it may be about to fail");
     leader.mesh.submit_ok(1, ClusterCommand::Remove { node: lost, person: String::new() });
-    leader.handle(Input::Changed { roster: true });
+    leader.handle(Input::Changed { members_changed: true });
     leader.advance(3);
     assert_eq!(leader.holders().len(), 2, "{:?}", leader.rollout().phase);
 }
@@ -417,7 +423,7 @@ fn duplicated_node_gets_no_permit() {
         leader.set_service(number, unready(), leader.mesh.new_release);
     }
     leader.mesh.submit_ok(1, ClusterCommand::Live { incarnation: Incarnation(2) });
-    leader.handle(Input::Changed { roster: true });
+    leader.handle(Input::Changed { members_changed: true });
     leader.advance(3); // only the older incarnation answers
     for number in 2..=4 {
         leader.set_service(number, ServiceCondition::Available, leader.stable_release());
@@ -490,7 +496,7 @@ fn server_unready_only_in_another_group_does_not_count_in_this_one() {
     }
     leader.set_service_in("db", 1, ServiceCondition::Available, leader.stable_release());
     leader.set_service_in("db", 2, unready(), leader.stable_release());
-    leader.handle(Input::Changed { roster: true });
+    leader.handle(Input::Changed { members_changed: true });
     leader.advance(2);
     let [(holder, _)] = leader.holders()[..] else { panic!("{:?}", leader.holders()) };
     assert_ne!(holder, node(1), "db has no room for it");
@@ -519,7 +525,7 @@ fn holder_for_one_group_is_listed_as_unavailable_in_another() {
     }
     leader.set_service(1, unready(), leader.stable_release());
     leader.set_service_in("db", 1, dead(), leader.stable_release());
-    leader.handle(Input::Changed { roster: true });
+    leader.handle(Input::Changed { members_changed: true });
     leader.advance(2);
     assert_eq!(leader.holders(), [(node(1), PermitKind::Restart)], "the ill go first");
     let (cluster, web) = (&leader.mesh.cluster, &leader.mesh.group);

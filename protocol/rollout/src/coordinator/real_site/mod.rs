@@ -1,8 +1,8 @@
 //! Schedules visits of the real site during a rollout (rule Real site of `docs/safety.md`).
 //!
-//! Such a visit requests pages through the balancer, as a user would. Visits run before the
-//! rollout, once the release has traffic, at the end, and repeatedly while they fail. `results`
-//! assesses them.
+//! In such a visit, a watcher (the node on a balancer's machine) requests pages through the
+//! balancer, as a user would. Visits run before the rollout, once the release has traffic, at the
+//! end, and repeatedly while they fail. `results` assesses them.
 
 mod results;
 
@@ -52,12 +52,12 @@ enum Milestone {
 #[derive(Debug, Default)]
 pub struct SiteCheck {
     rollout: RolloutId,
-    reached: Option<Milestone>,
+    milestone: Option<Milestone>,
     /// Visits that the rollout still waits for at this milestone, unless one reaches the intended
     /// release.
     tries_left: u8,
     /// Requested visits without a result, by the watcher that runs each.
-    pending: BTreeMap<NodeId, SiteVisitRequest>,
+    pending_visits: BTreeMap<NodeId, SiteVisitRequest>,
     requested_at: Instant,
     notified_round: Round,
     /// Files that are missing on new instances, and whether the site serves each without the
@@ -75,13 +75,14 @@ impl HealthReports {
 impl Coordinator {
     /// Collects the results of visits, and requests the visits that are due.
     pub(super) fn update_site_checks(&mut self, now: Instant, cluster: &ClusterState) {
-        let mut before = core::mem::take(&mut self.reports.site_checks);
+        let mut previous_checks = core::mem::take(&mut self.reports.site_checks);
         for (name, group) in cluster
             .groups()
             .iter()
             .filter(|_| cluster.level() >= Level::SIXTH && !mutant::active(Mutant::RealSiteIgnored))
         {
-            let Some(rollout) = group.active().filter(|_| self.reports.site(name, group).is_some())
+            let Some(rollout) =
+                group.active_rollout().filter(|_| self.reports.site(name, group).is_some())
             else {
                 continue;
             };
@@ -90,20 +91,21 @@ impl Coordinator {
             let is_closed = |watcher: &NodeId| {
                 self.reports
                     .fresh_report(now, cluster, *watcher)
-                    .is_some_and(|report| report.closures.contains_key(name))
+                    .is_some_and(|report| report.site_closures.contains_key(name))
             };
             // A maintenance page says nothing about a release.
             if group.maintenance().is_some() || group.watchers.iter().any(is_closed) {
                 continue;
             }
             let Some(previous) = evaluation.baseline_release() else { continue };
-            let known = before.remove(name).filter(|check| check.rollout == rollout.id);
-            let mut check = known.unwrap_or_else(|| SiteCheck {
+            let existing_check =
+                previous_checks.remove(name).filter(|check| check.rollout == rollout.id);
+            let mut check = existing_check.unwrap_or_else(|| SiteCheck {
                 rollout: rollout.id,
-                results: SiteVisitResults::with_front_page(rollout.findings.front_page),
+                results: SiteVisitResults::with_front_page(rollout.observations.front_page_status),
                 ..SiteCheck::default()
             });
-            let counted = check.collect_results(evaluation);
+            let counted_requests = check.collect_results(evaluation);
             check.request_visits(evaluation);
             self.outputs.extend(
                 check
@@ -114,9 +116,9 @@ impl Coordinator {
             if let Some(history) = self.reports.requests.get_mut(name) {
                 history.rate_limited_release =
                     check.results.is_rate_limited.then(|| rollout.error_guard_id());
-                for (side, count) in counted {
+                for (serving_release, count) in counted_requests {
                     history.timeline.exclude_visit_requests(
-                        if side == ServingRelease::New {
+                        if serving_release == ServingRelease::New {
                             rollout.error_guard_id()
                         } else {
                             previous
@@ -133,116 +135,141 @@ impl Coordinator {
 impl SiteCheck {
     /// Whether the next step of the rollout waits for a visit.
     pub(super) fn is_awaited(&self, now: Instant) -> bool {
-        let is_first = self.reached == Some(Milestone::Before);
+        let is_first = self.milestone == Some(Milestone::Before);
         self.tries_left > 0
-            && !self.pending.is_empty()
+            && !self.pending_visits.is_empty()
             && (now.since(self.requested_at) < FIRST_VISIT_TIMEOUT || !is_first)
     }
 
     /// Collects the results that have arrived. Returns how many of the visits' requests a balancer
     /// has counted for each release.
     fn collect_results(&mut self, evaluation: RolloutEvaluation<'_>) -> Vec<(ServingRelease, u64)> {
-        let RolloutEvaluation { now, cluster, reports: evidence, name, rollout, .. } = evaluation;
-        let mut counted = Vec::new();
-        let was_open = !self.pending.is_empty();
-        let expected_side = if self.reached == Some(Milestone::Before) {
+        let RolloutEvaluation { now, cluster, reports: health_reports, name, rollout, .. } =
+            evaluation;
+        let mut counted_requests = Vec::new();
+        let had_pending_visits = !self.pending_visits.is_empty();
+        let expected_release = if self.milestone == Some(Milestone::Before) {
             ServingRelease::Old
         } else {
             ServingRelease::New
         };
-        self.pending.retain(|watcher, request| {
-            let Some(report) = evidence.fresh_report(now, cluster, *watcher) else { return false };
+        self.pending_visits.retain(|watcher, request| {
+            let Some(report) = health_reports.fresh_report(now, cluster, *watcher) else {
+                return false;
+            };
             let Some(visit) = report.site_visits.get(name).filter(|visit| visit.id == request.id)
             else {
                 return now.since(self.requested_at) < SITE_VISIT_TIMEOUT + RETRY_INTERVAL;
             };
             self.files.extend(
-                request.files.iter().map(|path| (path.clone(), visit.own_files.contains(path))),
+                request
+                    .files
+                    .iter()
+                    .map(|path| (path.clone(), visit.files_served_by_site.contains(path))),
             );
-            counted.extend(request.sides.keys().next().map(|side| (*side, visit.counted)));
+            counted_requests.extend(
+                request
+                    .addresses_by_release
+                    .keys()
+                    .next()
+                    .map(|serving_release| (*serving_release, visit.counted_requests)),
+            );
             // If a release has started to get traffic since the request, it may have responded
             // instead of the other release.
             if visit_request_for(evaluation, *watcher)
-                .sides
+                .addresses_by_release
                 .keys()
-                .all(|side| request.sides.contains_key(side))
+                .all(|serving_release| request.addresses_by_release.contains_key(serving_release))
             {
-                if visit.tours.iter().any(|(side, _)| *side == expected_side) {
+                if visit
+                    .results
+                    .iter()
+                    .any(|(serving_release, _)| *serving_release == expected_release)
+                {
                     self.tries_left = 0;
                 }
-                let has_name = report.sites.get(name).is_some_and(|site| site.host.is_some());
+                let has_host_name = report.sites.get(name).is_some_and(|site| site.host.is_some());
                 self.results.add(
                     (second(now), *watcher),
-                    &visit.tours,
+                    &visit.results,
                     cluster.intended_responses(rollout.release),
-                    has_name,
+                    has_host_name,
                 );
             }
             self.notified_round = Round::default();
             false
         });
-        if was_open && self.pending.is_empty() {
+        if had_pending_visits && self.pending_visits.is_empty() {
             // A slow site gets no further tries.
             let is_quick = now.since(self.requested_at) < SHARED_FAILURE_RETRY_INTERVAL;
             self.tries_left = if is_quick { self.tries_left.saturating_sub(1) } else { 0 };
         }
-        counted
+        counted_requests
     }
 
     fn request_visits(&mut self, evaluation: RolloutEvaluation<'_>) {
-        let RolloutEvaluation { now, cluster, reports: evidence, name, group, rollout } =
+        let RolloutEvaluation { now, cluster, reports: health_reports, name, group, rollout } =
             evaluation;
         let services = || {
             group
-                .counted()
-                .filter_map(|node| Some((node, evidence.service(now, cluster, name, node)?)))
+                .counted_members()
+                .filter_map(|node| Some((node, health_reports.service(now, cluster, name, node)?)))
         };
-        if !self.pending.is_empty()
+        if !self.pending_visits.is_empty()
             || !rollout.may_start()
-            || !services().any(|(_, service)| service.visit.is_on)
+            || !services().any(|(_, service)| service.visit.is_enabled)
         {
             return;
         }
         let has_site = |watcher: &&NodeId| {
-            evidence
+            health_reports
                 .fresh_report(now, cluster, **watcher)
                 .is_some_and(|report| report.sites.contains_key(name))
         };
-        let all = Vec::from_iter(
+        let requests = Vec::from_iter(
             group
                 .watchers
                 .iter()
                 .filter(has_site)
                 .map(|watcher| (*watcher, visit_request_for(evaluation, *watcher))),
         );
-        let [old, new] = [ServingRelease::Old, ServingRelease::New]
-            .map(|side| all.iter().find(|(_, request)| request.sides.contains_key(&side)).cloned());
+        let [old_release_request, new_release_request] = [ServingRelease::Old, ServingRelease::New]
+            .map(|serving_release| {
+                requests
+                    .iter()
+                    .find(|(_, request)| {
+                        request.addresses_by_release.contains_key(&serving_release)
+                    })
+                    .cloned()
+            });
         let is_updated = |(_, service): (NodeId, &ServiceReport)| {
             let release = with_settings_as_release(service, rollout)
                 .map_or(service.release, |updated| updated.release);
             release == Some(rollout.error_guard_id())
                 && !matches!(service.condition, ServiceCondition::Moving { .. })
         };
-        let milestone = match (&old, &new) {
-            (None, None) => self.reached,
+        let milestone = match (&old_release_request, &new_release_request) {
+            (None, None) => self.milestone,
             (Some(_), None) => Some(Milestone::Before),
             (None, Some(_)) if services().all(is_updated) => Some(Milestone::End),
             (_, Some(_)) => Some(Milestone::Traffic(rollout.stage)),
         };
-        let (takes_any, pause) = (
+        let (is_failing, retry_interval) = (
             self.results.is_failing(),
             if self.results.is_shared() { SHARED_FAILURE_RETRY_INTERVAL } else { RETRY_INTERVAL },
         );
-        if core::mem::replace(&mut self.reached, milestone) != milestone {
+        if core::mem::replace(&mut self.milestone, milestone) != milestone {
             self.tries_left = TRIES_MAX;
         }
-        if self.tries_left > 0 || (takes_any && now.since(self.requested_at) >= pause) {
-            self.pending.extend(old.into_iter().chain(new));
+        if self.tries_left > 0 || (is_failing && now.since(self.requested_at) >= retry_interval) {
+            self.pending_visits.extend(old_release_request.into_iter().chain(new_release_request));
         }
         for (node, service) in services() {
-            let unasked =
+            let unchecked_files =
                 service.visit.missing_files.iter().filter(|path| !self.files.contains_key(*path));
-            let files = unasked
+            // One request names at most `FILES_MAX` files, and a whole rollout about four times as
+            // many.
+            let files = unchecked_files
                 .take((4 * FILES_MAX).saturating_sub(self.files.len()).min(FILES_MAX))
                 .cloned()
                 .collect_set();
@@ -251,38 +278,39 @@ impl SiteCheck {
                 .filter(|_| !files.is_empty())
                 .find(|watcher| has_site(&watcher))
             {
-                self.pending.entry(watcher).or_default().files = files;
+                self.pending_visits.entry(watcher).or_default().files = files;
             }
         }
-        for request in self.pending.values_mut() {
+        for request in self.pending_visits.values_mut() {
             let number = u64::try_from(now.since(Instant::ZERO).as_micros()).unwrap_or_default();
-            (request.id, request.takes_any) = ((evidence.term(), number), takes_any);
+            (request.id, request.accepts_unknown_release) =
+                ((health_reports.term(), number), is_failing);
             (self.requested_at, self.notified_round) = (now, Round::default());
         }
     }
 
-    /// Returns the messages for watchers and holders. They are sent after a change, and again in
-    /// each round because a message may be lost.
+    /// Returns the messages for watchers and for servers that are being updated. They are sent
+    /// after a change, and again in each round because a message may be lost.
     fn messages(&mut self, evaluation: RolloutEvaluation<'_>) -> Vec<(NodeId, VisitMessage)> {
         if core::mem::replace(&mut self.notified_round, evaluation.reports.round())
             == evaluation.reports.round()
         {
             return Vec::new();
         }
-        let served = self
+        let served_files = self
             .files
             .iter()
             .filter(|(_, is_served)| **is_served)
             .map(|(path, _)| path.clone())
             .collect_set();
-        let holders = evaluation
+        let holder_messages = evaluation
             .cluster
             .permits_in(evaluation.name)
-            .filter(|_| !served.is_empty())
-            .map(|permit| (permit.node, VisitMessage::ServedBySite(served.clone())));
-        holders
+            .filter(|_| !served_files.is_empty())
+            .map(|permit| (permit.node, VisitMessage::ServedBySite(served_files.clone())));
+        holder_messages
             .chain(
-                self.pending
+                self.pending_visits
                     .iter()
                     .map(|(watcher, request)| (*watcher, VisitMessage::RealSite(request.clone()))),
             )
@@ -299,13 +327,13 @@ fn visit_request_for(evaluation: RolloutEvaluation<'_>, watcher: NodeId) -> Site
         (evaluation.name, evaluation.group),
         watcher,
     ) {
-        let Some((service, ports)) = service.filter(|_| server.sends) else { continue };
+        let Some((service, ports)) = service.filter(|_| server.gets_requests) else { continue };
         let updated = with_settings_as_release(service, evaluation.rollout);
         let is_new =
             responding_release(updated.as_ref().unwrap_or(service), ports, id.slot, server)
                 == Some(evaluation.rollout.error_guard_id());
         request
-            .sides
+            .addresses_by_release
             .entry(if is_new { ServingRelease::New } else { ServingRelease::Old })
             .or_default()
             .extend(server.address);

@@ -1,5 +1,5 @@
-//! Assesses the visits of the real site, with the same statistics as the requests of a single
-//! route.
+//! Assesses the visits of the real site (baton's own test requests through the balancer), with the
+//! same statistics as the requests of a single route.
 
 use crate::agent::visit::comparison::SiteComparison;
 use crate::agent::visit::real_site::ServingRelease;
@@ -22,10 +22,10 @@ const FAULT_BYTES_MAX: usize = 400;
 pub(in crate::coordinator) struct SiteVisitResults {
     /// Best visit of the previous release, with which all others are compared.
     reference: Option<VisitResult>,
-    old: RouteRecord,
-    new: RouteRecord,
+    old_release: RouteRecord,
+    new_release: RouteRecord,
     /// Last fault of the new release.
-    fault: String,
+    last_fault: String,
     /// Whether the new release has responded to its last visit with 429.
     pub(super) is_rate_limited: bool,
 }
@@ -45,56 +45,67 @@ impl SiteVisitResults {
         self.reference.as_ref()?.front_page_status()
     }
 
-    /// Adds the results of one visit by `node`. `has_name` means that the visit used the site's
-    /// host name.
+    /// Adds the results of one visit by `node`. `uses_public_host_name` means that the visit used
+    /// the site's host name.
     pub(super) fn add(
         &mut self,
         (at, node): (Second, NodeId),
-        tours: &[(ServingRelease, VisitResult)],
+        visits: &[(ServingRelease, VisitResult)],
         intended: &IntendedResponses,
         has_name: bool,
     ) {
-        let tours_on =
-            |chosen| tours.iter().filter(move |(side, _)| *side == chosen).map(|(_, tour)| tour);
-        if let Some(tour) = tours_on(ServingRelease::Old).next()
+        let visits_on = |wanted_release| {
+            visits
+                .iter()
+                .filter(move |(serving_release, _)| *serving_release == wanted_release)
+                .map(|(_, visit)| visit)
+        };
+        // The reference is replaced while it has no working front page, or until the previous
+        // release has passed a visit.
+        if let Some(visit) = visits_on(ServingRelease::Old).next()
             && (self.front_page().is_none()
-                || (self.old.total.served == 0 && tour.front_page_status() == self.front_page()))
+                || (self.old_release.total.served == 0
+                    && visit.front_page_status() == self.front_page()))
         {
-            self.reference = Some(tour.clone());
+            self.reference = Some(visit.clone());
         }
-        tours_on(ServingRelease::New)
-            .for_each(|tour| self.is_rate_limited = tour.front_page_status() == Some(429));
-        let Some(before) = &self.reference else { return };
-        let fault = |tour| SiteComparison { before, intended, has_name }.fault(tour);
+        visits_on(ServingRelease::New)
+            .for_each(|visit| self.is_rate_limited = visit.front_page_status() == Some(429));
+        let Some(reference) = &self.reference else { return };
+        let fault_of = |visit| {
+            SiteComparison { baseline: reference, intended, uses_public_host_name: has_name }
+                .fault(visit)
+        };
         let sample = |has_failed: bool| RouteSample {
             at,
             node,
             tally: RequestTally { served: (!has_failed).into(), failed: has_failed.into() },
             has_hung: false,
         };
-        tours_on(ServingRelease::Old).for_each(|tour| self.old.add(sample(fault(tour).is_some())));
+        visits_on(ServingRelease::Old)
+            .for_each(|visit| self.old_release.add(sample(fault_of(visit).is_some())));
         let faults = Vec::from_iter(
-            tours_on(ServingRelease::New).chain(tours_on(ServingRelease::Unknown)).map(fault),
+            visits_on(ServingRelease::New).chain(visits_on(ServingRelease::Unknown)).map(fault_of),
         );
-        let Some(worst) = faults.iter().max() else { return };
-        self.new.add(sample(worst.is_some()));
-        if let Some(worst) = worst {
-            self.fault = text::shorten(worst, FAULT_BYTES_MAX);
+        let Some(worst_fault) = faults.iter().max() else { return };
+        self.new_release.add(sample(worst_fault.is_some()));
+        if let Some(worst_fault) = worst_fault {
+            self.last_fault = text::shorten(worst_fault, FAULT_BYTES_MAX);
             // The new release has failed every visit that reached it alone, so the good responses
             // must have come from the previous release.
             if faults.contains(&None) {
-                self.old.add(sample(false));
+                self.old_release.add(sample(false));
             }
         }
     }
 
     pub(super) fn is_failing(&self) -> bool {
-        self.new.is_failing()
+        self.new_release.is_failing()
     }
 
     /// Whether the previous release has failed its last visit.
     pub(super) fn is_shared(&self) -> bool {
-        self.old.is_failing()
+        self.old_release.is_failing()
     }
 
     /// Assesses the failures from the second `from` on, and returns the last fault too. `is_alone`
@@ -104,24 +115,27 @@ impl SiteVisitResults {
         from: Second,
         is_alone: bool,
     ) -> Option<(StreakAssessment, &str)> {
-        let streak = Vec::from_iter(self.new.streak(from));
-        if self.old.shares_failures(streak.last()?.at) {
+        let streak = Vec::from_iter(self.new_release.streak(from));
+        if self.old_release.shares_failures(streak.last()?.at) {
             return None;
         }
-        let successes = self.old.successes_between(streak.last()?.at, streak.first()?.at);
-        let case = StreakAssessment::new(
+        let successes = self.old_release.successes_between(streak.last()?.at, streak.first()?.at);
+        let assessment = StreakAssessment::new(
             streak.len(),
-            self.old.total.chance_of_streak(streak.len(), 0.0),
+            self.old_release.total.chance_of_streak(streak.len(), 0.0),
             successes,
             false,
         );
         // The history may be a single visit. But the next visit follows within a second, so a
         // suspicion costs little.
-        let least = match streak.len() {
+        let min_certainty = match streak.len() {
             CERTAIN_ALONE_STREAK_MIN.. if is_alone => Certainty::Worse,
             SUSPECT_STREAK_MIN.. => Certainty::Suspect,
             _ => Certainty::Doubtful,
         };
-        Some((StreakAssessment { certainty: case.certainty.max(least), ..case }, &self.fault))
+        Some((
+            StreakAssessment { certainty: assessment.certainty.max(min_certainty), ..assessment },
+            &self.last_fault,
+        ))
     }
 }

@@ -14,25 +14,35 @@ pub fn baseline_requests(series: &RequestSeries) -> RequestCount {
 /// `score_min` is the log-likelihood ratio by which such a change point must explain the requests
 /// better than no change.
 pub(super) fn recovery_second(series: &RequestSeries, score_min: f64) -> Second {
-    let strict = |count: &RequestCount| Symptom::Unanswered.as_failures(*count);
-    let all: RequestCount = series.values().map(strict).sum();
-    let (mut later, mut best) = (RequestCount::default(), (score_min, 0));
-    for (second, count) in series.iter().rev().map(|(second, it)| (second, strict(it))) {
-        let earlier = all.checked_sub(later).unwrap_or_default();
+    let with_hangs_as_failures = |count: &RequestCount| Symptom::Unanswered.as_failures(*count);
+    let total: RequestCount = series.values().map(with_hangs_as_failures).sum();
+    let (mut later_requests, mut best_score_and_second) = (RequestCount::default(), (score_min, 0));
+    for (second, count) in
+        series.iter().rev().map(|(second, it)| (second, with_hangs_as_failures(it)))
+    {
+        let earlier_requests = total.checked_sub(later_requests).unwrap_or_default();
         // An incident ends with a failure, so only seconds with a failure are candidates.
-        if count.failed > 0 && later.total() > 0 && is_material_difference(earlier, later) {
-            let score = log_likelihood(earlier) + log_likelihood(later) - log_likelihood(all);
-            best = if score > best.0 { (score, second + 1) } else { best };
+        if count.failed > 0
+            && later_requests.total() > 0
+            && is_material_difference(earlier_requests, later_requests)
+        {
+            let score = log_likelihood(earlier_requests) + log_likelihood(later_requests)
+                - log_likelihood(total);
+            best_score_and_second = if score > best_score_and_second.0 {
+                (score, second + 1)
+            } else {
+                best_score_and_second
+            };
         }
-        later += count;
+        later_requests += count;
     }
-    best.1
+    best_score_and_second.1
 }
 
 /// Returns the log-likelihood of `count` under its own failure rate.
 fn log_likelihood(count: RequestCount) -> f64 {
-    let part = |requests: u64| {
+    let term = |requests: u64| {
         requests as f64 * (requests.max(1) as f64 / count.total().max(1) as f64).ln()
     };
-    part(count.failed) + part(count.served)
+    term(count.failed) + term(count.served)
 }

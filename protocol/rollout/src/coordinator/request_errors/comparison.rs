@@ -2,7 +2,7 @@
 //!
 //! While both releases have traffic, they are compared second by second. Afterwards, the new
 //! release is compared with a baseline of earlier requests. A single bad server does not decide the
-//! result.
+//! result. A symptom is a way of failing without a 5xx status, such as hanging.
 
 use std::collections::BTreeSet;
 
@@ -51,9 +51,9 @@ pub struct ReleaseComparison<'a> {
     /// Release that it replaces.
     pub previous: ReleaseId,
     /// Requests before the rollout.
-    pub before: RequestCount,
+    pub requests_before: RequestCount,
     /// First second that counts.
-    pub from: Second,
+    pub from_second: Second,
     /// Whether a visit has found a legitimate reason for the release to respond with more
     /// redirects.
     pub redirects_are_intended: bool,
@@ -84,16 +84,18 @@ impl ComparisonResult {
     /// Whether the new release has failed clearly more requests while the previous release was
     /// serving at the same time.
     ///
-    /// If a suspicion has `expired`, it is enough that the previous release has served every
+    /// If a suspicion has `is_expired`, it is enough that the previous release has served every
     /// request and the new one none.
-    pub fn is_proven(self, expired: bool) -> bool {
-        let Assessment { certainty, tried, baseline: measure, .. } = self.concurrent;
-        let is_clear_cut =
-            tried.served == 0 && tried.failed > 2 && measure.failed == 0 && measure.served > 2;
-        let needed = if expired { Certainty::Suspect } else { Certainty::Worse };
+    pub fn is_proven(self, is_expired: bool) -> bool {
+        let Assessment { certainty, judged: tried, baseline: baseline_count, .. } = self.concurrent;
+        let is_clear_cut = tried.served == 0
+            && tried.failed > 2
+            && baseline_count.failed == 0
+            && baseline_count.served > 2;
+        let min_certainty = if is_expired { Certainty::Suspect } else { Certainty::Worse };
         certainty == Certainty::Worse
-            || (certainty >= needed && is_clear_cut)
-            || (self.worst_route.certainty >= needed
+            || (certainty >= min_certainty && is_clear_cut)
+            || (self.worst_route.certainty >= min_certainty
                 && self.worst_route.control == ControlResult::Works)
     }
 }
@@ -101,21 +103,26 @@ impl ComparisonResult {
 impl ReleaseComparison<'_> {
     pub fn run(self) -> ComparisonResult {
         let mut result = self.compare_failures();
-        let (new, old) = (self.total(self.release, self.from), self.total(self.previous, 0));
-        let beside = self.total(self.previous, self.from);
+        let (new_total, old_total) =
+            (self.total(self.release, self.from_second), self.total(self.previous, 0));
+        let concurrent_old_total = self.total(self.previous, self.from_second);
         for symptom in Symptom::ALL {
-            let other = (result.certainty() < Certainty::Worse)
-                .then(|| self.compare_symptom(symptom, [new, beside]));
-            if let Some(other) = other.flatten().filter(|it| it.certainty() > result.certainty()) {
-                result = ComparisonResult { symptom: Some(symptom), ..other };
+            let symptom_result = (result.certainty() < Certainty::Worse)
+                .then(|| self.compare_symptom(symptom, [new_total, concurrent_old_total]));
+            if let Some(symptom_result) =
+                symptom_result.flatten().filter(|it| it.certainty() > result.certainty())
+            {
+                result = ComparisonResult { symptom: Some(symptom), ..symptom_result };
             }
         }
         // Long-lived streams move from a drained server to the previous release, and later move
         // back.
-        let most = new.total().max(old.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
-        let stalled = self.history.stalls.unusual_count(self.release, self.from);
+        let lingering_max =
+            new_total.total().max(old_total.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
+        let stalled = self.history.stalls.unusual_count(self.release, self.from_second);
         ComparisonResult {
-            has_stalled_requests: stalled.map_or(new.details.lingering > most, |count| count > 0),
+            has_stalled_requests: stalled
+                .map_or(new_total.details.lingering > lingering_max, |count| count > 0),
             ..result
         }
     }
@@ -123,11 +130,13 @@ impl ReleaseComparison<'_> {
     /// Returns the worst route that speaks against the release at `now`. A mere doubt expires if
     /// nobody requests its route again.
     pub fn worst_route(self, now: Second) -> Option<BrokenRoute> {
-        let Self { history, release, previous, from, .. } = self;
-        RouteComparison { history, release, previous: Some(previous), from }.worst(|broken| {
-            broken.assessment.certainty > Certainty::Doubtful
-                || now < broken.last_failure.0 + DOUBT_HOLD_SECONDS
-        })
+        let Self { history, release, previous, from_second: from, .. } = self;
+        RouteComparison { history, release, previous: Some(previous), from_second: from }.worst(
+            |broken| {
+                broken.assessment.certainty > Certainty::Doubtful
+                    || now < broken.last_failure.0 + DOUBT_HOLD_SECONDS
+            },
+        )
     }
 
     fn total(self, release: ReleaseId, from: Second) -> RequestCount {
@@ -139,50 +148,66 @@ impl ReleaseComparison<'_> {
     fn compare_symptom(
         self,
         symptom: Symptom,
-        [new, beside]: [RequestCount; 2],
+        [new_total, concurrent_old_total]: [RequestCount; 2],
     ) -> Option<ComparisonResult> {
-        let (history, since) = (self.history, (self.release, self.from));
-        let (usual, last) = (self.before + beside, history.last_second(self.release)?);
-        let counts = match symptom {
+        let (history, since) = (self.history, (self.release, self.from_second));
+        let (usual_requests, last_second) =
+            (self.requests_before + concurrent_old_total, history.last_second(self.release)?);
+        let is_relevant = match symptom {
             Symptom::Refused => !mutant::active(Mutant::RefusalsIgnored),
             Symptom::Redirected => !self.redirects_are_intended,
             // HAProxy counts long polls as unanswered while their number grows. The same happened
             // on the previous release during the drain.
             Symptom::Unanswered => {
-                new.details.unanswered / 2 >= beside.details.unanswered
+                new_total.details.unanswered / 2 >= concurrent_old_total.details.unanswered
                     && !mutant::active(Mutant::HangsIgnored)
             }
             Symptom::Slow => true,
         };
-        let last_seconds = |excused, seconds| {
-            history.total_after_warmup(since, excused, (last + 1).saturating_sub(seconds))
+        let last_seconds = |warmup_seconds, seconds| {
+            history.total_after_warmup(
+                since,
+                warmup_seconds,
+                (last_second + 1).saturating_sub(seconds),
+            )
         };
-        let (present, recent) = (last_seconds(0, CURRENT_SECONDS), last_seconds(0, RECENT_SECONDS));
+        let (current_requests, recent_requests) =
+            (last_seconds(0, CURRENT_SECONDS), last_seconds(0, RECENT_SECONDS));
         // On a quiet site, the last seconds may have no request.
-        let latest = if symptom.as_failures(present).total() > 0 { present } else { recent };
-        if !counts
-            || !symptom.dominates(if symptom.warmup_seconds() > 0 { latest } else { recent }, usual)
+        let latest = if symptom.as_failures(current_requests).total() > 0 {
+            current_requests
+        } else {
+            recent_requests
+        };
+        if !is_relevant
+            || !symptom.dominates(
+                if symptom.warmup_seconds() > 0 { latest } else { recent_requests },
+                usual_requests,
+            )
             || (symptom == Symptom::Refused && !history.has_lost_users(since, self.previous))
         {
             return None;
         }
-        let before = symptom.as_failures(self.before);
+        let before = symptom.as_failures(self.requests_before);
         let mut result = ReleaseComparison {
             history: &history.with_symptom_as_failure(symptom, since),
-            before,
+            requests_before: before,
             ..self
         }
         .compare_failures();
         if symptom.warmup_seconds() > 0 {
-            if !symptom.dominates(last_seconds(symptom.warmup_seconds(), RECENT_SECONDS), usual) {
+            if !symptom
+                .dominates(last_seconds(symptom.warmup_seconds(), RECENT_SECONDS), usual_requests)
+            {
                 result = ComparisonResult::default();
             }
             if result.certainty() == Certainty::Alike {
-                let (tried, measure) = (symptom.as_failures(latest), symptom.as_failures(usual));
+                let (tried, baseline_count) =
+                    (symptom.as_failures(latest), symptom.as_failures(usual_requests));
                 result.alone = Assessment {
                     certainty: Certainty::Doubtful,
-                    tried,
-                    baseline: measure,
+                    judged: tried,
+                    baseline: baseline_count,
                     has_ended: false,
                 };
             }
@@ -191,94 +216,128 @@ impl ReleaseComparison<'_> {
     }
 
     fn compare_failures(self) -> ComparisonResult {
-        let old = self.history.series(0, |_, release| release == self.previous);
-        let tried = self
+        let old_series = self.history.series(0, |_, release| release == self.previous);
+        let instance_totals = self
             .history
-            .totals(self.from)
+            .totals(self.from_second)
             .filter(|((_, it), count)| *it == self.release && count.total() > 0);
-        let mut tried: Vec<_> = tried.map(|((node, _), count)| (count, node)).collect();
+        let mut server_totals: Vec<_> =
+            instance_totals.map(|((node, _), count)| (count, node)).collect();
         let nodes =
-            |tried: &[(RequestCount, NodeId)]| tried.iter().map(|(_, node)| *node).collect_set();
-        let all = self.compare_on_servers(&nodes(&tried), &old);
-        if all.certainty() == Certainty::Alike {
-            return all;
+            |totals: &[(RequestCount, NodeId)]| totals.iter().map(|(_, node)| *node).collect_set();
+        let all_servers_result = self.compare_on_servers(&nodes(&server_totals), &old_series);
+        if all_servers_result.certainty() == Certainty::Alike {
+            return all_servers_result;
         }
-        tried.retain(|(count, node)| !self.was_already_failing(*node, *count, &old));
+        server_totals.retain(|(count, node)| !self.was_already_failing(*node, *count, &old_series));
         let mut result = ComparisonResult {
-            has_enough_requests: all.has_enough_requests,
-            ..self.compare_on_servers(&nodes(&tried), &old)
+            has_enough_requests: all_servers_result.has_enough_requests,
+            ..self.compare_on_servers(&nodes(&server_totals), &old_series)
         };
-        if tried.len() > 1 {
+        if server_totals.len() > 1 {
             // A bad release fails on every server. If the others do well without the worst one,
             // that server is the cause.
-            tried.sort_by_key(|(count, _)| count.failed);
-            tried.pop();
-            let rest = self.compare_on_servers(&nodes(&tried), &old);
-            for (result, rest) in
-                [(&mut result.concurrent, rest.concurrent), (&mut result.alone, rest.alone)]
-            {
-                let of_one = if result.has_ended { Certainty::Alike } else { Certainty::Suspect };
-                result.certainty = result.certainty.min(rest.certainty.max(of_one));
+            server_totals.sort_by_key(|(count, _)| count.failed);
+            server_totals.pop();
+            let without_worst_server = self.compare_on_servers(&nodes(&server_totals), &old_series);
+            for (result, assessment_without_worst) in [
+                (&mut result.concurrent, without_worst_server.concurrent),
+                (&mut result.alone, without_worst_server.alone),
+            ] {
+                let single_server_certainty =
+                    if result.has_ended { Certainty::Alike } else { Certainty::Suspect };
+                result.certainty = result
+                    .certainty
+                    .min(assessment_without_worst.certainty.max(single_server_certainty));
             }
         }
         result
     }
 
     /// Judges the release by its requests on these servers.
-    fn compare_on_servers(self, nodes: &BTreeSet<NodeId>, old: &RequestSeries) -> ComparisonResult {
-        let mut new = self
-            .history
-            .series(self.from, |node, release| release == self.release && nodes.contains(&node));
-        let all = unanswered_as_served(new.values().copied().sum());
-        let mut alone = new.split_off(&old.keys().next_back().map_or(0, |last| last + 1));
+    fn compare_on_servers(
+        self,
+        nodes: &BTreeSet<NodeId>,
+        old_series: &RequestSeries,
+    ) -> ComparisonResult {
+        let mut new_series = self.history.series(self.from_second, |node, release| {
+            release == self.release && nodes.contains(&node)
+        });
+        let new_total = unanswered_as_served(new_series.values().copied().sum());
+        let mut alone_series =
+            new_series.split_off(&old_series.keys().next_back().map_or(0, |last| last + 1));
         // Failures that have ended on all servers were an outage.
-        let alone =
-            to_periods(alone.split_off(&recovery_second(&alone, RECOVERY_SCORE_MIN)).into_values());
-        let first = new.keys().next().copied().unwrap_or(Second::MAX);
-        old.range(first..).for_each(|(second, _)| _ = new.entry(*second).or_default());
-        let beside = paired_periods(new.into_iter(), |second, _| {
-            let others = old.get(&second).copied().unwrap_or_default();
+        let alone_periods = to_periods(
+            alone_series
+                .split_off(&recovery_second(&alone_series, RECOVERY_SCORE_MIN))
+                .into_values(),
+        );
+        let first_second = new_series.keys().next().copied().unwrap_or(Second::MAX);
+        old_series
+            .range(first_second..)
+            .for_each(|(second, _)| _ = new_series.entry(*second).or_default());
+        let concurrent_periods = paired_periods(new_series.into_iter(), |second, _| {
+            let others = old_series.get(&second).copied().unwrap_or_default();
             match mutant::active(Mutant::SharedErrorsBlamed) {
                 true => RequestCount::new(others.total(), 0),
                 false => others,
             }
         });
-        let at_the_end = OUTAGE_WINDOWS.into_iter().find_map(|seconds| {
+        let outage_requests = OUTAGE_WINDOWS.into_iter().find_map(|seconds| {
             let result = assess(
-                &to_periods(old.values().rev().take(seconds).rev().copied()),
-                ComparisonBaseline::Earlier(self.before),
+                &to_periods(old_series.values().rev().take(seconds).rev().copied()),
+                ComparisonBaseline::Earlier(self.requests_before),
             );
-            (result.certainty >= Certainty::Suspect && !result.has_ended).then_some(result.tried)
+            (result.certainty >= Certainty::Suspect && !result.has_ended).then_some(result.judged)
         });
         // A leader that was elected just before the rollout has seen no earlier requests.
-        let lately = if alone.is_empty() { self.before } else { baseline_requests(old) };
-        let usual = match at_the_end {
+        let recent_baseline = if alone_periods.is_empty() {
+            self.requests_before
+        } else {
+            baseline_requests(old_series)
+        };
+        let usual_requests = match outage_requests {
             Some(outage) => outage,
-            _ if lately.total() > self.before.total() => lately,
-            _ => self.before,
+            _ if recent_baseline.total() > self.requests_before.total() => recent_baseline,
+            _ => self.requests_before,
         };
-        let worse = |periods: &[RequestPeriod], measure| {
-            let (of_many, of_few) = (assess(periods, measure), exact_test::assess(periods, usual));
-            if of_few.certainty > of_many.certainty { of_few } else { of_many }
+        let assess_with_both_tests = |periods: &[RequestPeriod], baseline| {
+            let (sequential_result, exact_result) =
+                (assess(periods, baseline), exact_test::assess(periods, usual_requests));
+            if exact_result.certainty > sequential_result.certainty {
+                exact_result
+            } else {
+                sequential_result
+            }
         };
-        let earlier = ComparisonBaseline::Earlier(usual);
+        let earlier_baseline = ComparisonBaseline::Earlier(usual_requests);
         let mut result = ComparisonResult {
-            concurrent: worse(&beside, ComparisonBaseline::Others),
-            alone: worse(&alone, earlier),
-            has_enough_requests: has_enough_requests(&beside, ComparisonBaseline::Others)
-                || has_enough_requests(&alone, earlier),
+            concurrent: assess_with_both_tests(&concurrent_periods, ComparisonBaseline::Others),
+            alone: assess_with_both_tests(&alone_periods, earlier_baseline),
+            has_enough_requests: has_enough_requests(
+                &concurrent_periods,
+                ComparisonBaseline::Others,
+            ) || has_enough_requests(&alone_periods, earlier_baseline),
             ..ComparisonResult::default()
         };
         // No further request can settle a suspicion from the time with the previous release.
-        if !alone.is_empty() && result.concurrent.certainty < Certainty::Worse {
+        if !alone_periods.is_empty() && result.concurrent.certainty < Certainty::Worse {
             result.concurrent.certainty = result.concurrent.certainty.min(Certainty::Doubtful);
         }
         // A release that has not served anyone has proved nothing, also if others fail meanwhile.
-        if all.served == 0 && all.failed > 0 && self.before.failure_rate() <= 0.25 {
-            let certainty = if all.failed > 2 { Certainty::Suspect } else { Certainty::Doubtful };
+        if new_total.served == 0
+            && new_total.failed > 0
+            && self.requests_before.failure_rate() <= 0.25
+        {
+            let certainty =
+                if new_total.failed > 2 { Certainty::Suspect } else { Certainty::Doubtful };
             if certainty > result.certainty() {
-                result.alone =
-                    Assessment { certainty, tried: all, baseline: self.before, has_ended: false };
+                result.alone = Assessment {
+                    certainty,
+                    judged: new_total,
+                    baseline: self.requests_before,
+                    has_ended: false,
+                };
             }
         }
         result
@@ -286,26 +345,45 @@ impl ReleaseComparison<'_> {
 
     /// Whether a server was already an outlier on the previous release, and has not become much
     /// worse.
-    fn was_already_failing(self, node: NodeId, now: RequestCount, old: &RequestSeries) -> bool {
-        let own = self.history.seconds((node, self.previous), 0);
-        let others =
-            |second, own| old.get(&second).and_then(|all| all.checked_sub(own)).unwrap_or_default();
-        let periods = paired_periods(own, others);
-        let past = assess(&periods, ComparisonBaseline::Others);
-        let own_now = || self.history.seconds((node, self.release), self.from).map(|(_, it)| it);
-        let since = assess(&to_periods(own_now()), ComparisonBaseline::Earlier(past.tried));
+    fn was_already_failing(
+        self,
+        node: NodeId,
+        new_count: RequestCount,
+        old_series: &RequestSeries,
+    ) -> bool {
+        let old_seconds = self.history.seconds((node, self.previous), 0);
+        let others = |second, server_count| {
+            old_series
+                .get(&second)
+                .and_then(|total| total.checked_sub(server_count))
+                .unwrap_or_default()
+        };
+        let periods = paired_periods(old_seconds, others);
+        let old_assessment = assess(&periods, ComparisonBaseline::Others);
+        let new_seconds =
+            || self.history.seconds((node, self.release), self.from_second).map(|(_, it)| it);
+        let new_assessment =
+            assess(&to_periods(new_seconds()), ComparisonBaseline::Earlier(old_assessment.judged));
         // On a quiet site, a few failures are all that a bad server can show.
-        let all: RequestCount =
+        let old_total: RequestCount =
             self.history.seconds((node, self.previous), 0).map(|(_, it)| it).sum();
-        let rest = old.values().copied().sum::<RequestCount>().checked_sub(all).unwrap_or_default();
-        let stands_out = is_material_difference(all, rest) && all.total() < FEW_REQUESTS;
-        let may_be = || {
-            assess(&to_periods(own_now()), ComparisonBaseline::Earlier(all)).certainty
+        let other_servers_total = old_series
+            .values()
+            .copied()
+            .sum::<RequestCount>()
+            .checked_sub(old_total)
+            .unwrap_or_default();
+        let stands_out = is_material_difference(old_total, other_servers_total)
+            && old_total.total() < FEW_REQUESTS;
+        let is_no_worse = || {
+            assess(&to_periods(new_seconds()), ComparisonBaseline::Earlier(old_total)).certainty
                 < Certainty::Suspect
         };
-        now.failed > 0
-            && ((past.certainty == Certainty::Worse && since.certainty < Certainty::Worse)
-                || ((stands_out || past.certainty >= Certainty::Suspect) && may_be()))
+        new_count.failed > 0
+            && ((old_assessment.certainty == Certainty::Worse
+                && new_assessment.certainty < Certainty::Worse)
+                || ((stands_out || old_assessment.certainty >= Certainty::Suspect)
+                    && is_no_worse()))
     }
 }
 

@@ -17,54 +17,65 @@ const SUSPECT_P_MAX: f64 = 0.01;
 /// Periods in which a release must fail to be worse, because failures come in clusters.
 const PERIODS_MIN: usize = 4;
 
-/// Judges the latest of `periods`, which are sorted oldest first. The baseline `baseline` can only
-/// make a release suspect. Only concurrent requests can prove it worse.
+/// Judges the latest of `periods`, which are sorted oldest first. `baseline` can only make a
+/// release suspect. Only concurrent requests can prove it worse.
 pub(super) fn assess(periods: &[RequestPeriod], baseline: RequestCount) -> Assessment {
-    let (mut sum, mut failing, mut result) = (RequestPeriod::default(), 0, Assessment::default());
+    let (mut sum, mut failing_periods, mut result) =
+        (RequestPeriod::default(), 0, Assessment::default());
     for period in periods.iter().rev() {
         sum = RequestPeriod {
             judged: sum.judged + period.judged,
             others: sum.others + period.others,
         };
-        failing += usize::from(period.judged.failed > 0);
-        let RequestPeriod { judged: tried, others } = sum;
-        if tried.total() > REQUESTS_MAX {
+        failing_periods += usize::from(period.judged.failed > 0);
+        let RequestPeriod { judged: judged_requests, others } = sum;
+        if judged_requests.total() > REQUESTS_MAX {
             break;
         }
+        // The test applies only if most judged requests fail, and hardly any of the others.
         let certainty = match () {
             () if period.judged.failed == 0
-                || tried.failure_rate() < 0.75
+                || judged_requests.failure_rate() < 0.75
                 || others.failure_rate() > 0.125 =>
             {
                 continue;
             }
-            () if failing >= PERIODS_MIN && p_value(tried, others) <= WORSE_P_MAX => {
+            () if failing_periods >= PERIODS_MIN
+                && p_value(judged_requests, others) <= WORSE_P_MAX =>
+            {
                 Certainty::Worse
             }
-            () if tried.failed > 1 && p_value(tried, others + baseline) <= SUSPECT_P_MAX => {
+            () if judged_requests.failed > 1
+                && p_value(judged_requests, others + baseline) <= SUSPECT_P_MAX =>
+            {
                 Certainty::Suspect
             }
             () if baseline.failure_rate() <= 0.25 => Certainty::Doubtful,
             () => continue,
         };
         if certainty >= result.certainty {
-            let measure = if others.total() > 0 { others } else { baseline };
-            result = Assessment { certainty, tried, baseline: measure, has_ended: false };
+            let compared_requests = if others.total() > 0 { others } else { baseline };
+            result = Assessment {
+                certainty,
+                judged: judged_requests,
+                baseline: compared_requests,
+                has_ended: false,
+            };
         }
     }
     result
 }
 
-/// Returns the probability that `tried` has at least this many of the failures, if every request is
-/// equally likely to fail.
-fn p_value(tried: RequestCount, others: RequestCount) -> f64 {
-    let all = tried + others;
+/// Returns the probability that `judged` has at least this many of the failures, if every request
+/// is equally likely to fail.
+fn p_value(judged: RequestCount, others: RequestCount) -> f64 {
+    let total = judged + others;
     let ln_binomial = |n: u64, k: u64| {
         (0..k).map(|index| (n.saturating_sub(index) as f64 / (index + 1) as f64).ln()).sum::<f64>()
     };
     let ln_probability = |failed| {
-        ln_binomial(all.failed, failed) + ln_binomial(all.served, tried.total() - failed)
-            - ln_binomial(all.total(), tried.total())
+        ln_binomial(total.failed, failed) + ln_binomial(total.served, judged.total() - failed)
+            - ln_binomial(total.total(), judged.total())
     };
-    (tried.failed..=tried.total()).map(|failed| ln_probability(failed).exp()).sum()
+    (judged.failed..=judged.total()).map(|failed| ln_probability(failed).exp()).sum()
 }

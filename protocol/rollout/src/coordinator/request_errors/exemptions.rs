@@ -13,21 +13,23 @@ use baton_spec::intended::IntendedResponses;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Exemptions<'a> {
     pub(super) intended: Option<&'a IntendedResponses>,
-    /// Whether a visit reaches the page. A visit is slow and keeps its cookies, so rate limits and
-    /// cookie redirects should not stop it.
+    /// Whether a visit (baton's own test requests) reaches the page. A visit is slow and keeps its
+    /// cookies, so rate limits and cookie redirects should not stop it.
     pub(super) reaches_page: bool,
-    pub(super) past: &'a RouteHistory,
+    pub(super) route_history: &'a RouteHistory,
 }
 
 impl Exemptions<'_> {
-    pub(super) fn covers(self, ended: &RouteCount) -> bool {
-        match ended.outcome {
+    pub(super) fn covers(self, route_count: &RouteCount) -> bool {
+        match route_count.outcome {
             RequestOutcome::CookieRedirect | RequestOutcome::Error(429) if self.reaches_page => {
                 true
             }
-            RequestOutcome::Error(..500) if !self.past.has_worked(&ended.route) => true,
+            RequestOutcome::Error(..500) if !self.route_history.has_worked(&route_count.route) => {
+                true
+            }
             RequestOutcome::Error(status) => {
-                self.intended.is_some_and(|intended| intended.covers(&ended.route, status))
+                self.intended.is_some_and(|intended| intended.covers(&route_count.route, status))
             }
             _ => false,
         }
@@ -40,26 +42,26 @@ impl Exemptions<'_> {
         mut count: RequestCount,
         routes: Option<&[RouteCount]>,
     ) -> RequestCount {
-        let exempt = routes
+        let exempt_counts = routes
             .into_iter()
             .flatten()
-            .filter(|ended| self.covers(ended))
-            .map(|ended| (ended.outcome, u64::from(ended.count)));
-        let classes = [4, 5].into_iter().filter(|class| {
+            .filter(|route_count| self.covers(route_count))
+            .map(|route_count| (route_count.outcome, u64::from(route_count.count)));
+        let exempt_classes = [4, 5].into_iter().filter(|class| {
             routes.is_none() && self.intended.is_some_and(|intended| intended.covers_class(*class))
         });
-        for (outcome, number) in
-            exempt.chain(classes.map(|class| (RequestOutcome::Error(class * 100), u64::MAX)))
+        for (outcome, exempt_count) in exempt_counts
+            .chain(exempt_classes.map(|class| (RequestOutcome::Error(class * 100), u64::MAX)))
         {
             let counter = match outcome {
                 RequestOutcome::Error(500..) => {
-                    count.served = count.served.saturating_add(number.min(count.failed));
+                    count.served = count.served.saturating_add(exempt_count.min(count.failed));
                     &mut count.failed
                 }
                 RequestOutcome::Error(_) => &mut count.refused,
                 _ => &mut count.details.redirected,
             };
-            *counter = counter.saturating_sub(number);
+            *counter = counter.saturating_sub(exempt_count);
         }
         count
     }

@@ -69,7 +69,7 @@ pub struct RequestHistory {
     /// Requests of each route.
     pub routes: RouteHistory,
     pub(in crate::coordinator) stalls: StalledRequests,
-    /// Release that answers even a visit of the real site with 429.
+    /// Release that answers even a visit (baton's own test requests) of the real site with 429.
     pub(in crate::coordinator) rate_limited_release: Option<ReleaseId>,
 }
 
@@ -85,40 +85,50 @@ impl RequestHistory {
         intended: impl Fn(ReleaseId) -> Option<&'a IntendedResponses>,
     ) {
         let Some(count) = server.requests else { return };
-        let last = self.last_samples.get(&id).copied();
+        let last_sample = self.last_samples.get(&id).copied();
         // The balancer counts connections that a restart ends as errors, but they belong to neither
         // release. So a release counts only from the first sample in which the balancer sends to
         // it.
         let release = service
             .and_then(|(service, ports)| responding_release(service, ports, id.slot, server))
-            .filter(|answering| {
-                server.sends || last.is_some_and(|last| last.release == Some(*answering))
+            .filter(|responding| {
+                server.gets_requests
+                    || last_sample
+                        .is_some_and(|last_sample| last_sample.release == Some(*responding))
             });
         self.last_samples.insert(
             id,
             CounterSample { at: now, count, release, has_routes: server.routes.is_some() },
         );
-        if let Some(stalled) = server.stalled {
+        if let Some(stalled) = server.stalled_requests {
             self.stalls.record_sample(now, id, release, stalled);
         }
-        let last = last
+        let last_sample = last_sample
             .filter(|sample| sample.release == release && now.saturating_sub(sample.at) <= GAP_MAX);
         // After a reload, the balancer counts from 0 again. That loses the requests of one sample.
-        if let Some((release, new)) = release.zip(last.and_then(|it| count.checked_sub(it.count)))
-            && (server.sends || new != RequestCount::default())
+        if let Some((release, new_requests)) =
+            release.zip(last_sample.and_then(|it| count.checked_sub(it.count)))
+            && (server.gets_requests || new_requests != RequestCount::default())
         {
             let reaches_page = service.is_some_and(|(service, _)| !service.visit.lacks_page)
                 && self.rate_limited_release != Some(release);
-            let exemptions =
-                Exemptions { intended: intended(release), reaches_page, past: &self.routes };
+            let exemptions = Exemptions {
+                intended: intended(release),
+                reaches_page,
+                route_history: &self.routes,
+            };
             // A report may repeat the last sample.
-            let routes = server.routes.iter().flatten().filter(|_| new != RequestCount::default());
-            let routes = Vec::from_iter(routes.filter(|ended| {
-                !matches!(ended.outcome, RequestOutcome::Error(_)) || !exemptions.covers(ended)
+            let routes =
+                server.routes.iter().flatten().filter(|_| new_requests != RequestCount::default());
+            let routes = Vec::from_iter(routes.filter(|route_count| {
+                !matches!(route_count.outcome, RequestOutcome::Error(_))
+                    || !exemptions.covers(route_count)
             }));
-            let judged = exemptions.apply(new, server.routes.as_deref());
-            self.add(now, (id.node, release), judged);
-            routes.into_iter().for_each(|ended| self.routes.add(now, (id.node, release), ended));
+            let judged_requests = exemptions.apply(new_requests, server.routes.as_deref());
+            self.add(now, (id.node, release), judged_requests);
+            routes
+                .into_iter()
+                .for_each(|route_count| self.routes.add(now, (id.node, release), route_count));
         }
     }
 
@@ -163,25 +173,25 @@ impl RequestHistory {
     ) -> Self {
         let series = |instance: &(NodeId, ReleaseId)| {
             let is_new = instance.1 == release;
-            let first =
+            let first_second =
                 if is_new { self.warmup_end(*instance, from, symptom.warmup_seconds()) } else { 0 };
-            let seconds = self.seconds(*instance, first);
+            let seconds = self.seconds(*instance, first_second);
             (*instance, seconds.map(|(second, it)| (second, symptom.as_failures(it))).collect())
         };
         Self { instances: self.instances.keys().map(series).collect_map(), ..Self::default() }
     }
 
     /// Sums the requests of `release` from the second `from` on. It skips the first `warmup`
-    /// seconds that each instance has had since `began`.
+    /// seconds that each instance has had since `start_second`.
     pub fn total_after_warmup(
         &self,
-        (release, began): (ReleaseId, Second),
+        (release, start_second): (ReleaseId, Second),
         warmup: u64,
         from: Second,
     ) -> RequestCount {
         let instances = self.instances.keys().filter(|(_, it)| *it == release);
         let seconds = |instance: &_| {
-            self.seconds(*instance, self.warmup_end(*instance, began, warmup).max(from))
+            self.seconds(*instance, self.warmup_end(*instance, start_second, warmup).max(from))
         };
         instances.flat_map(seconds).map(|(_, count)| count).sum()
     }
@@ -189,31 +199,33 @@ impl RequestHistory {
     pub(in crate::coordinator) fn warmup_end(
         &self,
         instance: (NodeId, ReleaseId),
-        began: Second,
+        start_second: Second,
         warmup: u64,
     ) -> Second {
-        self.seconds(instance, began).next().map_or(began, |(first, _)| first + warmup)
+        self.seconds(instance, start_second)
+            .next()
+            .map_or(start_second, |(first, _)| first + warmup)
     }
 
     /// Returns the last second in which a balancer was seen to use `release`.
     pub fn last_second(&self, release: ReleaseId) -> Option<Second> {
-        let own = self.instances.iter().filter(|((_, it), _)| *it == release);
-        own.filter_map(|(_, series)| Some(series.back()?.0)).max()
+        let release_series = self.instances.iter().filter(|((_, it), _)| *it == release);
+        release_series.filter_map(|(_, series)| Some(series.back()?.0)).max()
     }
 
-    /// Relabels the requests of `new` as requests of `release`, and forgets the earlier requests of
-    /// `release`. Does nothing if `new` has no requests.
-    pub fn replace_release(&mut self, release: ReleaseId, new: ReleaseId) {
-        if new == release || self.last_second(new).is_none() {
+    /// Relabels the requests of `replacement` as requests of `release`, and forgets the earlier
+    /// requests of `release`. Does nothing if `replacement` has no requests.
+    pub fn replace_release(&mut self, release: ReleaseId, replacement: ReleaseId) {
+        if replacement == release || self.last_second(replacement).is_none() {
             return;
         }
         self.routes.rename(release, REPLACED_SETTINGS);
-        self.routes.rename(new, release);
-        let kept =
+        self.routes.rename(replacement, release);
+        let kept_instances =
             core::mem::take(&mut self.instances).into_iter().filter(|((_, it), _)| *it != release);
-        self.instances = kept
-            .map(|((node, counted_as), all)| {
-                ((node, if counted_as == new { release } else { counted_as }), all)
+        self.instances = kept_instances
+            .map(|((node, counted_as), series)| {
+                ((node, if counted_as == replacement { release } else { counted_as }), series)
             })
             .collect_map();
     }
@@ -231,17 +243,17 @@ impl RequestHistory {
     /// Returns a copy with only the chosen instances.
     #[must_use]
     pub fn filtered(&self, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Self {
-        let chosen =
+        let chosen_instances =
             self.instances.iter().filter(|((node, release), _)| is_chosen(*node, *release));
         Self {
-            instances: chosen.map(|(key, it)| (*key, it.clone())).collect_map(),
+            instances: chosen_instances.map(|(key, it)| (*key, it.clone())).collect_map(),
             ..Self::default()
         }
     }
 
     /// Whether any balancer reports the paths of its requests.
     pub fn has_routes(&self) -> bool {
-        self.last_samples.values().any(|reading| reading.has_routes)
+        self.last_samples.values().any(|sample| sample.has_routes)
     }
 
     /// Returns whether any balancer counts requests.
@@ -279,12 +291,13 @@ impl RequestHistory {
         from: Second,
         is_chosen: impl Fn(NodeId, ReleaseId) -> bool,
     ) -> RequestSeries {
-        let chosen = self.instances.keys().filter(|(node, release)| is_chosen(*node, *release));
-        let mut all = RequestSeries::new();
-        for (second, count) in chosen.flat_map(|it| self.seconds(*it, from)) {
-            *all.entry(second).or_default() += count;
+        let chosen_instances =
+            self.instances.keys().filter(|(node, release)| is_chosen(*node, *release));
+        let mut combined_series = RequestSeries::new();
+        for (second, count) in chosen_instances.flat_map(|it| self.seconds(*it, from)) {
+            *combined_series.entry(second).or_default() += count;
         }
-        all
+        combined_series
     }
 }
 
@@ -296,12 +309,15 @@ pub fn responding_release(
     slot: Slot,
     server: &BackendServer,
 ) -> Option<ReleaseId> {
-    let moves = |condition: &ServiceCondition| matches!(condition, ServiceCondition::Moving { .. });
+    let is_in_transition =
+        |condition: &ServiceCondition| matches!(condition, ServiceCondition::Moving { .. });
     if ports.has_second_port() && slot != service.slot {
-        return service.spare.as_ref().filter(|_| server.sends).map(|spare| spare.release);
+        return service.spare.as_ref().filter(|_| server.gets_requests).map(|spare| spare.release);
     }
     let shares_socket = ports.side_by_side == Some(SideBySide::Socket);
-    let other_stops =
-        shares_socket && service.spare.as_ref().is_some_and(|it| moves(&it.condition));
-    service.release.filter(|_| !other_stops && (server.sends || !moves(&service.condition)))
+    let is_spare_stopping =
+        shares_socket && service.spare.as_ref().is_some_and(|it| is_in_transition(&it.condition));
+    service.release.filter(|_| {
+        !is_spare_stopping && (server.gets_requests || !is_in_transition(&service.condition))
+    })
 }

@@ -17,11 +17,11 @@ const STALL_HOLD_SECONDS: u64 = 70;
 
 /// Seconds after which a suspicion ends the rollout. If the previous release has no traffic, only
 /// time can tell a bad release from an outage.
-pub const SUSPICION_TIMEOUT: u64 = 90;
+pub const SUSPICION_TIMEOUT_SECONDS: u64 = 90;
 
 /// Seconds for which the overall failure rate must be suspect before a control server rolls back.
 /// Many outages end sooner.
-const CONTROL_DELAY: u64 = 5;
+const CONTROL_DELAY_SECONDS: u64 = 5;
 
 /// Effect of the requests on a rollout whose release is not clearly worse.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,7 +54,8 @@ impl HoldTimers {
 
     /// Whether the release must be compared with an old server.
     pub fn needs_control(self, now: Second, result: ComparisonResult) -> bool {
-        let has_lasted = self.suspect_since.is_some_and(|since| now >= since + CONTROL_DELAY);
+        let has_lasted =
+            self.suspect_since.is_some_and(|since| now >= since + CONTROL_DELAY_SECONDS);
         result.worst_route.certainty >= Certainty::Suspect
             || (has_lasted && result.certainty() >= Certainty::Suspect)
     }
@@ -69,21 +70,21 @@ impl HoldTimers {
         let is_suspect = result.certainty() >= Certainty::Suspect;
         // A suspicion that briefly drops to a doubt keeps its start time. A doubt that follows a
         // suspicion gets its full time.
-        let stays = is_suspect || (is_doubtful && self.suspect_since.is_some());
-        let suspect = elapsed(&mut self.suspect_since, stays).filter(|_| is_suspect);
-        let doubtful = elapsed(&mut self.doubtful_since, is_doubtful && !is_suspect);
-        let lingering = elapsed(&mut self.stalled_since, result.has_stalled_requests);
+        let keeps_suspicion = is_suspect || (is_doubtful && self.suspect_since.is_some());
+        let suspect_for = elapsed(&mut self.suspect_since, keeps_suspicion).filter(|_| is_suspect);
+        let doubtful_for = elapsed(&mut self.doubtful_since, is_doubtful && !is_suspect);
+        let stalled_for = elapsed(&mut self.stalled_since, result.has_stalled_requests);
         // A doubt about a route has its own expiry, which each further failure postpones.
         let doubt_timeout = if result.worst_route.certainty > Certainty::Alike {
-            SUSPICION_TIMEOUT
+            SUSPICION_TIMEOUT_SECONDS
         } else {
             DOUBT_HOLD_SECONDS
         };
-        match suspect {
-            Some(SUSPICION_TIMEOUT..) => HoldStatus::Expired,
+        match suspect_for {
+            Some(SUSPICION_TIMEOUT_SECONDS..) => HoldStatus::Expired,
             Some(_) => HoldStatus::Wait,
-            None if doubtful.is_some_and(|it| it < doubt_timeout) => HoldStatus::Wait,
-            None if lingering.is_some_and(|it| it < STALL_HOLD_SECONDS) => HoldStatus::Wait,
+            None if doubtful_for.is_some_and(|it| it < doubt_timeout) => HoldStatus::Wait,
+            None if stalled_for.is_some_and(|it| it < STALL_HOLD_SECONDS) => HoldStatus::Wait,
             None if self.control_since.is_some_and(|since| now < since + DOUBT_HOLD_SECONDS) => {
                 HoldStatus::Wait
             }

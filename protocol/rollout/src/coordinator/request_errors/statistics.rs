@@ -59,7 +59,7 @@ pub enum Certainty {
 pub struct Assessment {
     pub certainty: Certainty,
     /// Judged requests since the difference began.
-    pub tried: RequestCount,
+    pub judged: RequestCount,
     /// Requests with which they were compared.
     pub baseline: RequestCount,
     /// Whether the latest requests show that the failures have stopped.
@@ -74,6 +74,8 @@ impl ComparisonBaseline {
     /// moment from a bad release. If every request fails, 3 periods are enough, because each
     /// further period costs the users most.
     fn score_max(self, period: RequestPeriod) -> f64 {
+        // The divisors are just below 3, 4 and 10, so that this many periods reach the score
+        // despite rounding.
         match self {
             Self::Others if period.judged.served == 0 => CERTAIN_SCORE / 2.99,
             Self::Others => CERTAIN_SCORE / 3.99,
@@ -81,17 +83,22 @@ impl ComparisonBaseline {
         }
     }
 
-    fn score(self, RequestPeriod { judged: tried, others }: RequestPeriod, factor: f64) -> f64 {
+    fn score(
+        self,
+        RequestPeriod { judged: judged_requests, others }: RequestPeriod,
+        factor: f64,
+    ) -> f64 {
         // The number of trials in which the judged requests could fail, and the probability of each
         // if the release is no worse.
         let (trials, chance) = match self {
             Self::Others => {
-                let all = tried + others;
-                (all.failed, tried.total() as f64 / all.total().max(1) as f64)
+                let total = judged_requests + others;
+                (total.failed, judged_requests.total() as f64 / total.total().max(1) as f64)
             }
-            Self::Earlier(count) => (tried.total(), highest_share(count)),
+            Self::Earlier(count) => (judged_requests.total(), highest_share(count)),
         };
-        tried.failed as f64 * factor.ln() - trials as f64 * (chance * (factor - 1.0)).ln_1p()
+        judged_requests.failed as f64 * factor.ln()
+            - trials as f64 * (chance * (factor - 1.0)).ln_1p()
     }
 }
 
@@ -105,8 +112,9 @@ fn highest_share(count: RequestCount) -> f64 {
 /// Returns whether a difference matters: at least one percentage point, and twice the failures or
 /// half the successes.
 pub fn is_material_difference(judged: RequestCount, baseline: RequestCount) -> bool {
-    let usual = baseline.failure_rate();
-    judged.failure_rate() >= usual + usual.min((1.0 - usual) / 2.0).max(EFFECT_MIN)
+    let baseline_rate = baseline.failure_rate();
+    judged.failure_rate()
+        >= baseline_rate + baseline_rate.min((1.0 - baseline_rate) / 2.0).max(EFFECT_MIN)
 }
 
 /// Judges `periods`, which are sorted oldest first. The difference may have begun in any of them.
@@ -114,41 +122,50 @@ pub fn assess(periods: &[RequestPeriod], baseline: ComparisonBaseline) -> Assess
     let (mut scores, mut sum) = ([(0.0, 0.0); FACTORS.len()], RequestPeriod::default());
     let mut result = Assessment::default();
     let first_failure = periods.iter().position(|it| it.judged.failed > 0).unwrap_or(periods.len());
-    let calm = || periods.iter().rev().take_while(|it| it.judged.failed == 0);
-    let calm =
-        calm().nth(CALM_PERIODS_MIN - 1).map_or(0, |_| calm().map(|it| it.judged.served).sum());
+    let calm_periods = || periods.iter().rev().take_while(|it| it.judged.failed == 0);
+    let calm_requests = calm_periods()
+        .nth(CALM_PERIODS_MIN - 1)
+        .map_or(0, |_| calm_periods().map(|it| it.judged.served).sum());
     // If the requests were still failing at the same rate, such a gap would be very unlikely.
     let is_over = |judged: RequestCount| {
-        let before = RequestCount::new(judged.served.saturating_sub(calm), judged.failed);
-        calm > 0 && (1.0 - before.failure_rate()).powf(calm as f64) <= CALM_CHANCE_MAX
+        let before_calm =
+            RequestCount::new(judged.served.saturating_sub(calm_requests), judged.failed);
+        calm_requests > 0
+            && (1.0 - before_calm.failure_rate()).powf(calm_requests as f64) <= CALM_CHANCE_MAX
     };
     for period in periods.iter().skip(first_failure).rev() {
         sum = RequestPeriod {
             judged: sum.judged + period.judged,
             others: sum.others + period.others,
         };
-        for ((whole, capped), factor) in scores.iter_mut().zip(FACTORS) {
+        for ((full_score, capped_score), factor) in scores.iter_mut().zip(FACTORS) {
             let score = baseline.score(*period, factor);
-            (*whole, *capped) = (*whole + score, *capped + score.min(baseline.score_max(*period)));
+            (*full_score, *capped_score) =
+                (*full_score + score, *capped_score + score.min(baseline.score_max(*period)));
         }
-        let compared = match baseline {
+        let baseline_count = match baseline {
             ComparisonBaseline::Others => sum.others,
             ComparisonBaseline::Earlier(count) => count,
         };
         let certainty = match () {
-            () if !is_material_difference(sum.judged, compared) => continue,
-            () if scores.iter().any(|(_, capped)| *capped >= CERTAIN_SCORE) => Certainty::Worse,
-            () if scores.iter().all(|(whole, _)| *whole < DOUBTFUL_SCORE)
+            () if !is_material_difference(sum.judged, baseline_count) => continue,
+            () if scores.iter().any(|(_, capped_score)| *capped_score >= CERTAIN_SCORE) => {
+                Certainty::Worse
+            }
+            () if scores.iter().all(|(full_score, _)| *full_score < DOUBTFUL_SCORE)
                 || is_over(sum.judged) =>
             {
                 continue;
             }
-            () if scores.iter().any(|(whole, _)| *whole >= SUSPECT_SCORE) => Certainty::Suspect,
+            () if scores.iter().any(|(full_score, _)| *full_score >= SUSPECT_SCORE) => {
+                Certainty::Suspect
+            }
             () => Certainty::Doubtful,
         };
         if certainty > result.certainty {
             let has_ended = is_over(sum.judged);
-            result = Assessment { certainty, tried: sum.judged, baseline: compared, has_ended };
+            result =
+                Assessment { certainty, judged: sum.judged, baseline: baseline_count, has_ended };
         }
     }
     result
@@ -156,9 +173,10 @@ pub fn assess(periods: &[RequestPeriod], baseline: ComparisonBaseline) -> Assess
 
 /// Returns whether [`assess`] would have noticed it if all judged requests had failed.
 pub fn has_enough_requests(periods: &[RequestPeriod], baseline: ComparisonBaseline) -> bool {
-    let fail = |period: &RequestPeriod| RequestPeriod {
+    let as_all_failed = |period: &RequestPeriod| RequestPeriod {
         judged: RequestCount::new(0, period.judged.total()),
         ..*period
     };
-    assess(&periods.iter().map(fail).collect::<Vec<_>>(), baseline).certainty == Certainty::Worse
+    assess(&periods.iter().map(as_all_failed).collect::<Vec<_>>(), baseline).certainty
+        == Certainty::Worse
 }

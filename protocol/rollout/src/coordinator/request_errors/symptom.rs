@@ -30,9 +30,11 @@ impl Symptom {
 
     /// Returns the same requests, with those that have the symptom as failures.
     pub fn as_failures(self, count: RequestCount) -> RequestCount {
-        let found = self.count_in(count);
-        let served = if self == Self::Unanswered { count.served } else { count.served - found };
-        RequestCount::new(served, count.failed.saturating_add(found))
+        let symptom_count = self.count_in(count);
+        // Unanswered requests are not part of `served`, unlike those with the other symptoms.
+        let served =
+            if self == Self::Unanswered { count.served } else { count.served - symptom_count };
+        RequestCount::new(served, count.failed.saturating_add(symptom_count))
     }
 
     fn count_in(self, count: RequestCount) -> u64 {
@@ -51,12 +53,16 @@ impl Symptom {
 
     /// Whether the symptom dominates `count`, and was rare in `baseline`.
     pub fn dominates(self, count: RequestCount, baseline: RequestCount) -> bool {
-        let (share, before) = (self.share(count), self.share(baseline));
-        let time = |it: RequestCount| it.typical_milliseconds().unwrap_or(0);
+        let (share, baseline_share) = (self.share(count), self.share(baseline));
+        let typical_ms = |it: RequestCount| it.typical_milliseconds().unwrap_or(0);
         match self {
-            Self::Unanswered => share > 0.25 && before <= share / 4.0,
-            Self::Slow if time(count) < time(baseline).saturating_mul(SLOWDOWN_FACTOR) => false,
-            Self::Slow | Self::Refused | Self::Redirected => share > 0.5 && before <= 0.25,
+            Self::Unanswered => share > 0.25 && baseline_share <= share / 4.0,
+            Self::Slow
+                if typical_ms(count) < typical_ms(baseline).saturating_mul(SLOWDOWN_FACTOR) =>
+            {
+                false
+            }
+            Self::Slow | Self::Refused | Self::Redirected => share > 0.5 && baseline_share <= 0.25,
         }
     }
 

@@ -41,8 +41,8 @@ fn compare(stretches: &[Stretch]) -> ComparisonResult {
         history: &history,
         release: NEW,
         previous: OLD,
-        before: failed_of(0, 100_000),
-        from: 0,
+        requests_before: failed_of(0, 100_000),
+        from_second: 0,
         redirects_are_intended: false,
     }
     .run()
@@ -76,8 +76,8 @@ fn client_errors_count_only_if_they_dominate_and_were_rare() {
             history: &history,
             release: NEW,
             previous: OLD,
-            before: refusing(old),
-            from: 0,
+            requests_before: refusing(old),
+            from_second: 0,
             redirects_are_intended: false,
         }
         .run()
@@ -106,8 +106,8 @@ fn compare_quiet_site(
         history: &history,
         release: NEW,
         previous: OLD,
-        before,
-        from: 0,
+        requests_before: before,
+        from_second: 0,
         redirects_are_intended: redirects_are_meant,
     }
     .run()
@@ -194,8 +194,8 @@ fn scanner_on_the_first_server_causes_no_rollback() {
         history: &history,
         release: NEW,
         previous: OLD,
-        before: failed_of(0, 500),
-        from: 0,
+        requests_before: failed_of(0, 500),
+        from_second: 0,
         redirects_are_intended: false,
     }
     .run();
@@ -207,7 +207,7 @@ fn errors_that_begin_late_are_not_diluted_by_the_time_before() {
     let late =
         compare(&[(1..8, OLD, 0..204, 0), (0..1, NEW, 0..200, 0), (0..1, NEW, 200..204, 50)]);
     assert_eq!(
-        (late.concurrent.certainty, late.concurrent.tried),
+        (late.concurrent.certainty, late.concurrent.judged),
         (Certainty::Worse, failed_of(200, 4_000))
     );
 }
@@ -267,7 +267,8 @@ fn restarts_and_balancer_reloads_add_no_failures_to_either_release() {
             Some(release),
             if sends { ServiceCondition::Available } else { ServiceCondition::moving("", 0) },
         );
-        let server = BackendServer { sends, requests: Some(count), ..BackendServer::up() };
+        let server =
+            BackendServer { gets_requests: sends, requests: Some(count), ..BackendServer::up() };
         history.record_sample(
             second,
             CounterId { watcher: node, node, slot: Slot::First },

@@ -13,40 +13,40 @@ const STEPS_MAX: u64 = 60;
 #[derive(Clone, Debug, Default)]
 pub struct RequestTimeline {
     pub rollout: Option<RolloutId>,
-    pub began: Second,
+    pub began_at: Second,
     /// Last second, once the rollout is over.
-    pub ended: Option<Second>,
+    pub ended_at: Option<Second>,
     /// Seconds in each step.
-    pub step: u64,
+    pub step_seconds: u64,
     /// Requests of each release in each step.
     pub releases: BTreeMap<ReleaseId, Vec<RequestCount>>,
-    /// How many of these requests came from baton's own visits.
-    visits: BTreeMap<ReleaseId, u64>,
+    /// How many of these requests came from visits, baton's own test requests.
+    visit_requests: BTreeMap<ReleaseId, u64>,
 }
 
 impl RequestTimeline {
     /// Starts a new timeline for a new rollout, and ends the timeline when `rollout` is `None`.
     pub fn track_rollout(&mut self, now: Second, rollout: Option<RolloutId>) {
         if rollout.is_none() {
-            self.ended.get_or_insert(now);
+            self.ended_at.get_or_insert(now);
         } else if rollout != self.rollout {
-            *self = Self { rollout, began: now, step: 2, ..Self::default() };
+            *self = Self { rollout, began_at: now, step_seconds: 2, ..Self::default() };
         }
     }
 
     pub(super) fn add(&mut self, now: Second, release: ReleaseId, count: RequestCount) {
-        if self.rollout.is_none() || self.ended.is_some() {
+        if self.rollout.is_none() || self.ended_at.is_some() {
             return;
         }
-        let passed = now.saturating_sub(self.began);
-        while passed / self.step >= STEPS_MAX {
-            self.step *= 2;
+        let elapsed_seconds = now.saturating_sub(self.began_at);
+        while elapsed_seconds / self.step_seconds >= STEPS_MAX {
+            self.step_seconds *= 2;
             for steps in self.releases.values_mut() {
                 *steps = steps.chunks(2).map(|pair| pair.iter().copied().sum()).collect();
             }
         }
         let steps = self.releases.entry(release).or_default();
-        steps.resize((passed / self.step) as usize + 1, RequestCount::default());
+        steps.resize((elapsed_seconds / self.step_seconds) as usize + 1, RequestCount::default());
         if let Some(last) = steps.last_mut() {
             *last += count;
         }
@@ -54,18 +54,18 @@ impl RequestTimeline {
 
     /// Records that `count` of the requests that a balancer counted came from a visit.
     pub fn exclude_visit_requests(&mut self, release: ReleaseId, count: u64) {
-        let sum = self.visits.entry(release).or_default();
+        let sum = self.visit_requests.entry(release).or_default();
         *sum = sum.saturating_add(count);
     }
 
     /// Returns all requests to a release, except those of visits.
     pub fn total(&self, release: ReleaseId) -> RequestCount {
-        let all: RequestCount = self.releases.get(&release).into_iter().flatten().copied().sum();
+        let total: RequestCount = self.releases.get(&release).into_iter().flatten().copied().sum();
         RequestCount {
-            served: all
+            served: total
                 .served
-                .saturating_sub(self.visits.get(&release).copied().unwrap_or_default()),
-            ..all
+                .saturating_sub(self.visit_requests.get(&release).copied().unwrap_or_default()),
+            ..total
         }
     }
 }

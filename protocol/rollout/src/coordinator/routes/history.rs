@@ -10,7 +10,7 @@ use baton_base::id::{NodeId, ReleaseId};
 
 /// Seconds after which a route without requests is forgotten. A release that is deployed in the
 /// evening may get its first users in the morning.
-const ROUTE_RETENTION: u64 = 24 * 60 * 60;
+const ROUTE_RETENTION_SECONDS: u64 = 24 * 60 * 60;
 
 /// Maximum number of releases for which a route keeps records.
 const RELEASES_MAX: usize = 4;
@@ -33,7 +33,7 @@ pub(super) struct RouteEntry(Vec<(ReleaseId, RouteRecord)>);
 pub struct RouteHistory {
     pub(super) routes: RouteTable<RouteEntry>,
     /// Requests to all known routes together.
-    pub(super) known: BTreeMap<(Second, NodeId), RequestTally>,
+    pub(super) known_route_totals: BTreeMap<(Second, NodeId), RequestTally>,
 }
 
 impl RouteEntry {
@@ -46,43 +46,58 @@ impl RouteEntry {
     }
 
     pub(super) fn record_for(&self, release: ReleaseId) -> Option<&RouteRecord> {
-        self.0.iter().find(|(own, _)| *own == release).map(|(_, record)| record)
+        self.0
+            .iter()
+            .find(|(record_release, _)| *record_release == release)
+            .map(|(_, record)| record)
     }
 
     /// Returns the requests on all other releases. A release that has never served the route is no
     /// baseline, and is left out.
     pub(super) fn total_of_other_releases(&self, release: ReleaseId) -> RequestTally {
-        let others =
-            self.0.iter().filter(|(own, record)| *own != release && record.total.served > 0);
-        others.map(|(_, record)| record.total).fold(RequestTally::default(), RequestTally::plus)
+        let other_records = self.0.iter().filter(|(record_release, record)| {
+            *record_release != release && record.total.served > 0
+        });
+        other_records
+            .map(|(_, record)| record.total)
+            .fold(RequestTally::default(), RequestTally::plus)
     }
 }
 
 impl RouteHistory {
     /// Adds requests of an instance. A 4xx status counts neither for nor against a route.
-    pub fn add(&mut self, now: Second, (node, release): (NodeId, ReleaseId), ended: &RouteCount) {
-        let tally = match ended.outcome {
-            _ if !(1..=ROUTE_BYTES_MAX).contains(&ended.route.len()) || ended.count == 0 => return,
+    pub fn add(
+        &mut self,
+        now: Second,
+        (node, release): (NodeId, ReleaseId),
+        route_count: &RouteCount,
+    ) {
+        let tally = match route_count.outcome {
+            _ if !(1..=ROUTE_BYTES_MAX).contains(&route_count.route.len())
+                || route_count.count == 0 =>
+            {
+                return;
+            }
             RequestOutcome::Served | RequestOutcome::CookieRedirect => {
-                RequestTally { served: ended.count, failed: 0 }
+                RequestTally { served: route_count.count, failed: 0 }
             }
             RequestOutcome::Error(500..) | RequestOutcome::Hung => {
-                RequestTally { served: 0, failed: ended.count }
+                RequestTally { served: 0, failed: route_count.count }
             }
             RequestOutcome::Error(_) => return,
         };
-        let RouteEntry(records) = self.routes.touch(&ended.route, tally.served > 0);
+        let RouteEntry(records) = self.routes.touch(&route_count.route, tally.served > 0);
         if records.iter().any(|(_, record)| record.total.served > 0) {
-            let sum = self.known.entry((now, node)).or_default();
+            let sum = self.known_route_totals.entry((now, node)).or_default();
             *sum = sum.plus(tally);
         }
-        let position = records.iter().position(|(own, _)| *own == release);
+        let position = records.iter().position(|(record_release, _)| *record_release == release);
         let mut record = position.map(|at| records.remove(at).1).unwrap_or_default();
         record.add(RouteSample {
             at: now,
             tally,
             node,
-            has_hung: ended.outcome == RequestOutcome::Hung,
+            has_hung: route_count.outcome == RequestOutcome::Hung,
         });
         records.drain(..records.len().saturating_sub(RELEASES_MAX - 1));
         records.push((release, record));
@@ -97,16 +112,21 @@ impl RouteHistory {
     /// of `to`.
     pub fn rename(&mut self, from: ReleaseId, to: ReleaseId) {
         self.routes.retain(|RouteEntry(records)| {
-            records.retain(|(own, _)| *own != to);
-            records.iter_mut().filter(|(own, _)| *own == from).for_each(|(own, _)| *own = to);
+            records.retain(|(record_release, _)| *record_release != to);
+            records
+                .iter_mut()
+                .filter(|(record_release, _)| *record_release == from)
+                .for_each(|(record_release, _)| *record_release = to);
             true
         });
     }
 
     pub fn prune(&mut self, now: Second) {
-        self.known = self.known.split_off(&(now.saturating_sub(HISTORY_SECONDS), NodeId([0; 32])));
+        self.known_route_totals = self
+            .known_route_totals
+            .split_off(&(now.saturating_sub(HISTORY_SECONDS), NodeId([0; 32])));
         self.routes.retain(|RouteEntry(records)| {
-            records.retain(|(_, record)| record.last_used() + ROUTE_RETENTION >= now);
+            records.retain(|(_, record)| record.last_used_at() + ROUTE_RETENTION_SECONDS >= now);
             !records.is_empty()
         });
     }
@@ -115,7 +135,7 @@ impl RouteHistory {
     pub fn unserved(&self, release: ReleaseId) -> Vec<&str> {
         let is_unserved = |route: &RouteEntry| {
             route.total_of_other_releases(release).served >= COMMON_SUCCESSES_MIN
-                && route.record_for(release).is_none_or(|own| own.total.served == 0)
+                && route.record_for(release).is_none_or(|record| record.total.served == 0)
         };
         let mut names = Vec::from_iter(
             self.routes.iter().filter(|(_, route)| is_unserved(route)).map(|(name, _)| name),
@@ -128,21 +148,23 @@ impl RouteHistory {
     /// releases. It is empty if no route has failed recently.
     pub fn describe_most_failing(&self, now: Second, release: Option<ReleaseId>) -> String {
         let failures = |RouteEntry(records): &RouteEntry| {
-            let chosen =
-                records.iter().filter(|(own, _)| release.is_none_or(|wanted| wanted == *own));
-            chosen
+            let matching_records = records.iter().filter(|(record_release, _)| {
+                release.is_none_or(|wanted| wanted == *record_release)
+            });
+            matching_records
                 .map(|(_, record)| record.tally_since(now.saturating_sub(FAILING_SECONDS)))
                 .fold(RequestTally::default(), RequestTally::plus)
                 .failed
         };
-        let mut all = Vec::from_iter(
+        let mut failing_routes = Vec::from_iter(
             self.routes
                 .iter()
                 .map(|(name, route)| (Reverse(failures(route)), name))
                 .filter(|(failed, _)| failed.0 > 0),
         );
-        all.sort_unstable();
-        let names = Vec::from_iter(all.into_iter().take(FAILING_MAX).map(|(_, name)| name));
+        failing_routes.sort_unstable();
+        let names =
+            Vec::from_iter(failing_routes.into_iter().take(FAILING_MAX).map(|(_, name)| name));
         if names.is_empty() { String::new() } else { format!(". Most often: {}", names.join(", ")) }
     }
 }

@@ -50,9 +50,9 @@ pub struct BrokenRoute {
     pub last_failure: (Second, NodeId),
     is_unserved: bool,
     route: String,
-    failed: u32,
+    failed_count: u32,
     has_hung: bool,
-    before: RequestTally,
+    past_tally: RequestTally,
 }
 
 /// Inputs of a comparison of a group's routes with their history.
@@ -64,7 +64,7 @@ pub struct RouteComparison<'a> {
     /// Release that it replaces; `None` asks whether a route is broken, whatever the cause.
     pub previous: Option<ReleaseId>,
     /// First second that counts.
-    pub from: Second,
+    pub from_second: Second,
 }
 
 impl StreakAssessment {
@@ -76,13 +76,13 @@ impl StreakAssessment {
         successes: usize,
         is_alone: bool,
     ) -> Self {
-        let needed = match successes {
+        let certain_length_min = match successes {
             2.. => CERTAIN_STREAK_MIN,
             0 if !is_alone => usize::MAX,
             _ => CERTAIN_ALONE_STREAK_MIN,
         };
         let certainty = match chance {
-            ..=CERTAIN_P_MAX if length >= needed => Certainty::Worse,
+            ..=CERTAIN_P_MAX if length >= certain_length_min => Certainty::Worse,
             ..=SUSPECT_P_MAX if length >= SUSPECT_STREAK_MIN => Certainty::Suspect,
             ..=DOUBTFUL_P_MAX => Certainty::Doubtful,
             _ => Certainty::Alike,
@@ -101,10 +101,10 @@ impl BrokenRoute {
         self.is_unserved && (!self.has_hung || self.assessment.certainty >= Certainty::Suspect)
     }
 
-    /// Describes the failures. `new` names the release, and `old` names the previous release while
-    /// it has traffic.
-    pub fn describe(&self, new: &str, old: Option<&str>) -> String {
-        let Self { route, failed, before, .. } = self;
+    /// Describes the failures. `new_version` names the release, and `old_version` names the
+    /// previous release while it has traffic.
+    pub fn describe(&self, new_version: &str, old_version: Option<&str>) -> String {
+        let Self { route, failed_count: failed, past_tally: before, .. } = self;
         let requests = if *failed == 1 {
             "the last request".to_owned()
         } else {
@@ -115,13 +115,13 @@ impl BrokenRoute {
         } else {
             String::new()
         };
-        let meanwhile = old
+        let meanwhile = old_version
             .filter(|_| self.assessment.control == ControlResult::Works)
             .map(|old| format!(", and {old} still serves it"))
             .unwrap_or_default();
-        let all = before.served.saturating_add(before.failed);
+        let past_total = before.served.saturating_add(before.failed);
         format!(
-            "{new} has failed {requests} for {route}{hangs}. Before, that route failed {} of {all}{meanwhile}",
+            "{new_version} has failed {requests} for {route}{hangs}. Before, that route failed {} of {past_total}{meanwhile}",
             before.failed
         )
     }
@@ -133,16 +133,18 @@ impl RouteComparison<'_> {
         let routes =
             || self.history.routes.routes.iter().filter(|_| !mutant::active(Mutant::RoutesIgnored));
         routes().find(|(_, route)| {
-            route.record_for(self.release).is_some_and(|own| own.is_failing())
+            route.record_for(self.release).is_some_and(|record| record.is_failing())
         })?;
         // Among many routes that fail now and then, one will have a streak.
-        let flaky = routes().filter(|(_, route)| self.past(route).failed > 0).count();
-        let broken =
-            routes().filter_map(|(name, route)| self.judge(name, route, 1.0 + flaky as f64));
-        broken.filter(is_relevant).max_by_key(|broken| (broken.assessment, broken.failed))
+        let flaky_count = routes().filter(|(_, route)| self.past_tally(route).failed > 0).count();
+        let broken_routes =
+            routes().filter_map(|(name, route)| self.judge(name, route, 1.0 + flaky_count as f64));
+        broken_routes
+            .filter(is_relevant)
+            .max_by_key(|broken| (broken.assessment, broken.failed_count))
     }
 
-    fn past(self, route: &RouteEntry) -> RequestTally {
+    fn past_tally(self, route: &RouteEntry) -> RequestTally {
         if self.previous.is_some() {
             route.total_of_other_releases(self.release)
         } else {
@@ -151,59 +153,70 @@ impl RouteComparison<'_> {
     }
 
     fn judge(self, name: &str, route: &RouteEntry, candidates: f64) -> Option<BrokenRoute> {
-        let (own, before) =
-            (route.record_for(self.release).filter(|own| own.is_failing())?, self.past(route));
-        let is_fair = !mutant::active(Mutant::SharedRouteBlamed);
-        let old = self.previous.and_then(|previous| route.record_for(previous)).filter(|_| is_fair);
-        let streak = Vec::from_iter(own.streak(self.from));
-        let (first, last) = (streak.last()?, streak.first()?);
-        let is_alone = self
+        let (record, past_requests) = (
+            route.record_for(self.release).filter(|candidate| candidate.is_failing())?,
+            self.past_tally(route),
+        );
+        let considers_old_release = !mutant::active(Mutant::SharedRouteBlamed);
+        let old_record = self
             .previous
-            .and_then(|previous| self.history.last_second(previous))
-            .is_none_or(|left| left + OUTAGE_MARGIN_SECONDS < last.at);
+            .and_then(|previous| route.record_for(previous))
+            .filter(|_| considers_old_release);
+        let streak = Vec::from_iter(record.streak(self.from_second));
+        let (first_failure, last_failure) = (streak.last()?, streak.first()?);
+        let is_alone =
+            self.previous.and_then(|previous| self.history.last_second(previous)).is_none_or(
+                |last_old_second| last_old_second + OUTAGE_MARGIN_SECONDS < last_failure.at,
+            );
         // A single failure just before the previous release lost its traffic may be chance, and no
         // success can follow to clear it.
         let is_shared = |old: &RouteRecord| {
-            old.shares_failures(first.at) && (!is_alone || old.streak(0).nth(1).is_some())
+            old.shares_failures(first_failure.at) && (!is_alone || old.streak(0).nth(1).is_some())
         };
-        if before.served < KNOWN_SUCCESSES_MIN || old.is_some_and(is_shared) {
+        if past_requests.served < KNOWN_SUCCESSES_MIN || old_record.is_some_and(is_shared) {
             return None;
         }
-        let failed = own.tally_since(first.at).failed;
+        let failed = record.tally_since(first_failure.at).failed;
         // A streak that follows successes could have begun after any of them.
-        let tries = candidates * (1.0 + f64::from(own.total.served));
-        let chance = |length, floor| tries * before.chance_of_streak(length, floor);
+        let tries = candidates * (1.0 + f64::from(record.total.served));
+        let chance = |length, floor| tries * past_requests.chance_of_streak(length, floor);
         if chance(streak.len(), 0.0) > DOUBTFUL_P_MAX {
             return None;
         }
-        let beside = old.map_or(0.0, |old| {
-            old.tally_since(first.at.saturating_sub(OUTAGE_MARGIN_SECONDS)).failure_rate()
+        let old_failure_rate = old_record.map_or(0.0, |old| {
+            old.tally_since(first_failure.at.saturating_sub(OUTAGE_MARGIN_SECONDS)).failure_rate()
         });
-        let floor = self.history.routes.background_failure_rate(&streak).max(beside);
+        let failure_rate_floor =
+            self.history.routes.background_failure_rate(&streak).max(old_failure_rate);
         let is_warm = |sample: &RouteSample| {
             sample.at
                 >= self.history.warmup_end(
                     (sample.node, self.release),
-                    self.from,
+                    self.from_second,
                     Symptom::Unanswered.warmup_seconds(),
                 )
         };
         let length = streak.iter().filter(|sample| !sample.has_hung || is_warm(sample)).count();
-        let successes = if is_fair {
-            old.map_or(0, |old| old.successes_between(first.at, last.at))
+        let successes = if considers_old_release {
+            old_record.map_or(0, |old| old.successes_between(first_failure.at, last_failure.at))
         } else {
             length
         };
         // The hangs of a cold instance can only raise a doubt.
-        let case = StreakAssessment::new(length, chance(length.max(1), floor), successes, is_alone);
-        (case.certainty > Certainty::Alike).then(|| BrokenRoute {
-            assessment: case,
-            last_failure: (last.at, last.node),
-            is_unserved: own.total.served == 0,
+        let assessment = StreakAssessment::new(
+            length,
+            chance(length.max(1), failure_rate_floor),
+            successes,
+            is_alone,
+        );
+        (assessment.certainty > Certainty::Alike).then(|| BrokenRoute {
+            assessment,
+            last_failure: (last_failure.at, last_failure.node),
+            is_unserved: record.total.served == 0,
             route: name.to_owned(),
-            failed,
+            failed_count: failed,
             has_hung: streak.iter().any(|sample| sample.has_hung),
-            before,
+            past_tally: past_requests,
         })
     }
 }
@@ -214,24 +227,25 @@ impl RouteHistory {
     /// time.
     fn background_failure_rate(&self, streak: &[&RouteSample]) -> f64 {
         let mut sums = [RequestTally::default(); 2];
-        for ((second, node), tally) in &self.known {
-            let chosen = [
+        for ((second, node), tally) in &self.known_route_totals {
+            let applies_to_sum = [
                 streak.iter().any(|sample| sample.at.abs_diff(*second) <= OUTAGE_MARGIN_SECONDS),
                 streak.iter().any(|sample| sample.node == *node),
             ];
             sums.iter_mut()
-                .zip(chosen)
+                .zip(applies_to_sum)
                 .filter(|(_, is_chosen)| *is_chosen)
                 .for_each(|(sum, _)| *sum = sum.plus(*tally));
         }
-        let own = streak
+        let streak_failures = streak
             .iter()
             .map(|sample| sample.tally)
             .fold(RequestTally::default(), RequestTally::plus)
             .failed;
         sums.into_iter()
             .map(|sum| {
-                RequestTally { failed: sum.failed.saturating_sub(own), ..sum }.failure_rate()
+                RequestTally { failed: sum.failed.saturating_sub(streak_failures), ..sum }
+                    .failure_rate()
             })
             .fold(0.0, f64::max)
     }

@@ -12,7 +12,7 @@ const SAMPLE_TTL: u64 = 3;
 
 #[derive(Debug, Default)]
 pub struct StalledRequests {
-    current: BTreeMap<CounterId, (Second, Option<ReleaseId>, u32)>,
+    latest_samples: BTreeMap<CounterId, (Second, Option<ReleaseId>, u32)>,
     /// Stalled requests in the whole group, per second.
     totals: BTreeMap<Second, u32>,
 }
@@ -25,16 +25,16 @@ impl StalledRequests {
         release: Option<ReleaseId>,
         count: u32,
     ) {
-        self.current.insert(id, (now, release, count));
+        self.latest_samples.insert(id, (now, release, count));
         if !self.totals.contains_key(&now) {
-            self.current.retain(|_, (at, ..)| *at + SAMPLE_TTL >= now);
+            self.latest_samples.retain(|_, (at, ..)| *at + SAMPLE_TTL >= now);
             self.totals = self.totals.split_off(&now.saturating_sub(HISTORY_SECONDS));
             self.totals.insert(now, self.sum(|_| true));
         }
     }
 
     fn sum(&self, is_chosen: impl Fn(Option<ReleaseId>) -> bool) -> u32 {
-        self.current
+        self.latest_samples
             .values()
             .filter(|(_, release, _)| is_chosen(*release))
             .map(|(.., count)| *count)
@@ -47,15 +47,27 @@ impl StalledRequests {
     ///
     /// Returns `None` if no balancer reports stalled requests.
     pub fn unusual_count(&self, release: ReleaseId, from: Second) -> Option<u32> {
-        let mut earlier = Vec::from_iter(
+        let mut earlier_totals = Vec::from_iter(
             self.totals.range(..=from.max(*self.totals.keys().next()?)).map(|(_, count)| *count),
         );
         // The median ignores an earlier release that hung.
-        earlier.sort_unstable();
-        let usual =
-            earlier.get(earlier.len() / 2).max(self.totals.get(&from)).copied().unwrap_or_default();
-        let (own, others) =
-            (self.sum(|own| own == Some(release)), self.sum(|own| own != Some(release)));
-        Some(if own.saturating_sub(1) > usual.max(others / 2).saturating_mul(2) { own } else { 0 })
+        earlier_totals.sort_unstable();
+        let usual_total = earlier_totals
+            .get(earlier_totals.len() / 2)
+            .max(self.totals.get(&from))
+            .copied()
+            .unwrap_or_default();
+        let (release_count, others_count) = (
+            self.sum(|sample_release| sample_release == Some(release)),
+            self.sum(|sample_release| sample_release != Some(release)),
+        );
+        Some(
+            if release_count.saturating_sub(1) > usual_total.max(others_count / 2).saturating_mul(2)
+            {
+                release_count
+            } else {
+                0
+            },
+        )
     }
 }

@@ -57,11 +57,11 @@ impl RequestTally {
     /// of at least `floor`. Each failure makes the next one more likely, as the true share is
     /// unknown (the beta-binomial distribution with Jeffreys' prior).
     pub(in crate::coordinator) fn chance_of_streak(self, length: usize, floor: f64) -> f64 {
-        let next = |more: usize| {
-            let failed = f64::from(self.failed) + more as f64;
+        let next_failure_chance = |streak_so_far: usize| {
+            let failed = f64::from(self.failed) + streak_so_far as f64;
             ((failed + 0.5) / (failed + f64::from(self.served) + 1.0)).max(floor)
         };
-        (0..length).map(next).product()
+        (0..length).map(next_failure_chance).product()
     }
 }
 
@@ -88,7 +88,7 @@ impl RouteRecord {
         self.samples.drain(..self.samples.len().saturating_sub(SAMPLES_MAX));
     }
 
-    pub(super) fn last_used(&self) -> Second {
+    pub(super) fn last_used_at(&self) -> Second {
         self.samples.back().map_or(0, |last| last.at)
     }
 
@@ -104,7 +104,10 @@ impl RouteRecord {
     }
 
     /// Returns the samples from the second `from` on, the latest first.
-    pub(in crate::coordinator) fn since(&self, from: Second) -> impl Iterator<Item = &RouteSample> {
+    pub(in crate::coordinator) fn samples_since(
+        &self,
+        from: Second,
+    ) -> impl Iterator<Item = &RouteSample> {
         self.samples.iter().rev().take_while(move |sample| sample.at >= from)
     }
 
@@ -114,12 +117,12 @@ impl RouteRecord {
         &self,
         from: Second,
     ) -> impl Iterator<Item = &RouteSample> {
-        self.since(from).take_while(|sample| sample.tally.served == 0)
+        self.samples_since(from).take_while(|sample| sample.tally.served == 0)
     }
 
     /// Returns the requests from the second `from` on.
     pub(in crate::coordinator) fn tally_since(&self, from: Second) -> RequestTally {
-        self.since(from)
+        self.samples_since(from)
             .map(|sample| sample.tally)
             .fold(RequestTally::default(), RequestTally::plus)
     }
@@ -127,6 +130,8 @@ impl RouteRecord {
     /// Counts the seconds without a failure between `first` and `last`. Only these rule out an
     /// outage that spans the whole interval.
     pub(in crate::coordinator) fn successes_between(&self, first: Second, last: Second) -> usize {
-        self.since(first + 1).filter(|sample| sample.at < last && sample.tally.failed == 0).count()
+        self.samples_since(first + 1)
+            .filter(|sample| sample.at < last && sample.tally.failed == 0)
+            .count()
     }
 }

@@ -48,7 +48,7 @@ fn certainty_after(before: &str, outcomes: &str) -> Certainty {
         history: &simulate(before, outcomes),
         previous: Some(RELEASES[0]),
         release: RELEASES[1],
-        from: 60,
+        from_second: 60,
     };
     comparison.worst(|_| true).map_or(Alike, |broken| broken.assessment.certainty)
 }
@@ -94,7 +94,7 @@ fn common_routes_are_listed_until_the_release_serves_them() {
 #[test]
 fn a_route_stays_broken_however_long_both_releases_have_failed_it() {
     let history = &simulate("ssssssssssssssssssss", &"fF".repeat(500));
-    let broken =
-        RouteComparison { history, previous: None, release: RELEASES[1], from: 0 }.worst(|_| true);
+    let broken = RouteComparison { history, previous: None, release: RELEASES[1], from_second: 0 }
+        .worst(|_| true);
     assert_eq!(broken.map(|broken| broken.assessment.certainty), Some(Worse));
 }

@@ -96,7 +96,7 @@ impl TestCluster {
                 .changed_variables(header),
         }];
         let wish = BuildRequest {
-            is_clean: false,
+            forces_rebuild: false,
             service: &header.service,
             version: Some(&header.version),
             origin: None,
@@ -155,7 +155,7 @@ fn build_only_variable_reaches_no_service_and_restarts_none() {
     assert!(!mesh.cluster.groups()[&web].needs_new_settings());
     assert_eq!((mesh.start_value(2), for_build(&mesh)), (None, Some("token".to_owned())));
     mesh.set("rotated", SettingsActivation::Now).unwrap();
-    assert!(mesh.cluster.groups()[&web].active().is_none());
+    assert!(mesh.cluster.groups()[&web].active_rollout().is_none());
     assert_eq!((mesh.start_value(2), for_build(&mesh)), (None, Some("rotated".to_owned())));
     mesh.put_variable(&web, "KEY", None, VariableScope::Builds);
     assert!(for_build(&mesh).is_none() && mesh.cluster.groups()[&web].settings.keys().is_empty());
@@ -199,7 +199,7 @@ fn level_5_encodings_match_golden_file() {
         RunReport::Killed((mesh.new_release, "late".to_owned())),
     ));
     let remark = BalancerConfigWarning {
-        effect: ConfigImpact::Uncounted,
+        impact: ConfigImpact::Uncounted,
         problem: "line".into(),
         fix: "edit".into(),
     };
@@ -208,11 +208,14 @@ fn level_5_encodings_match_golden_file() {
         is_https: true,
         ..BalancerSite::default()
     };
-    let visit =
-        VisitReport { doubted: vec!["/".into()], is_unreached: true, ..VisitReport::default() };
+    let visit = VisitReport {
+        failing_pages: vec!["/".into()],
+        is_unreached: true,
+        ..VisitReport::default()
+    };
     let service = ServiceReport { visit, ..ServiceReport::new(None, ServiceCondition::Absent) };
     let report = HealthReport {
-        remarks: [(group.clone(), vec![remark])].into(),
+        config_warnings: [(group.clone(), vec![remark])].into(),
         sites: [(group.clone(), site.clone())].into(),
         services: [(group.clone(), service)].into(),
         ..HealthReport::default()
@@ -226,9 +229,9 @@ fn level_5_encodings_match_golden_file() {
     };
     let (uncounted, site) = (Some("line".into()), Some(site));
     let findings = RolloutObservations {
-        uncounted,
+        request_hiding_config_line: uncounted,
         site,
-        redirects_are_meant: true,
+        are_redirects_intended: true,
         ..RolloutObservations::default()
     };
     let ready = Readiness {
@@ -247,7 +250,10 @@ fn level_5_encodings_match_golden_file() {
         ("findings", codec::encode(&findings)),
         ("ready", codec::encode(&ready)),
         ("word", codec::encode(&VisitEnvelope(22, group, VisitMessage::Unreached("lb1".into())))),
-        ("journal", codec::encode(&Journal { old_front_page: Some(200), ..Journal::default() })),
+        (
+            "journal",
+            codec::encode(&Journal { old_front_page_status: Some(200), ..Journal::default() }),
+        ),
     ];
     assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::FIFTH));
     crate::golden::assert_matches(

@@ -22,12 +22,12 @@ impl TestCluster {
 
     fn consistency_command(&self, parity: Consistency) -> ClusterCommand {
         let lines =
-            self.cluster.groups()[&self.group].settings.lines.as_ref().map(|lines| lines.key);
+            self.cluster.groups()[&self.group].settings.snippets.as_ref().map(|lines| lines.key);
         let report = ConsistencyReport {
             group: self.group.clone(),
             node: node(3),
-            lines,
-            parity,
+            snippets_key: lines,
+            consistency: parity,
             person: String::new(),
         };
         ClusterCommand::Settings(SettingsCommand::Parity(report))
@@ -109,6 +109,6 @@ fn releases_are_removed_with_their_group_unless_another_could_use_them() {
             }),
         );
         assert_eq!(mesh.cluster.releases().contains_key(&mesh.new_release), has_other);
-        assert_eq!(mesh.cluster.abandoned().contains(&mesh.new_release), !has_other);
+        assert_eq!(mesh.cluster.abandoned_releases().contains(&mesh.new_release), !has_other);
     }
 }

@@ -64,7 +64,7 @@ fn server_missing_from_the_balancer_gets_no_permit_and_the_fix_is_named() {
     let (group, incarnation) = (leader.mesh.group.clone(), Incarnation(1));
     leader.mesh.submit_ok(1, ClusterCommand::WatchBalancer { group, on: true, incarnation });
     leader.balancer_servers = Some(vec![1, 2, 3]);
-    leader.handle(Input::Changed { roster: false });
+    leader.handle(Input::Changed { members_changed: false });
     leader.advance(15);
     assert_eq!(leader.holders(), []);
     let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
@@ -86,10 +86,12 @@ fn blocked_rollback_names_the_blocking_holder() {
     leader.unreachable.insert(lost);
     let (group, rollout, person) = (leader.mesh.group.clone(), leader.mesh.rollout, String::new());
     let order = RolloutOperation::Rollback;
-    leader.mesh.submit_ok(1, ClusterCommand::Steer { group, rollout, stage: 0, order, person });
-    leader.handle(Input::Changed { roster: true });
+    leader
+        .mesh
+        .submit_ok(1, ClusterCommand::Steer { group, rollout, stage: 0, operation: order, person });
+    leader.handle(Input::Changed { members_changed: true });
     leader.advance(15);
-    let RolloutPhase::Blocked { reason, back } = &leader.rollout().phase else {
+    let RolloutPhase::Blocked { reason, rollback_reason: back } = &leader.rollout().phase else {
         panic!("{:?}", leader.rollout())
     };
     assert!(reason.contains(&format!("n{number} holds permit")), "{reason}");
@@ -108,7 +110,7 @@ fn duplicated_node_is_named_as_blocker_even_if_one_copy_serves() {
         );
     }
     leader.mesh.submit_ok(1, ClusterCommand::Live { incarnation: Incarnation(2) });
-    leader.handle(Input::Changed { roster: true });
+    leader.handle(Input::Changed { members_changed: true });
     leader.advance(2);
     for number in 2..=4 {
         leader.set_service(number, ServiceCondition::Available, leader.mesh.new_release);

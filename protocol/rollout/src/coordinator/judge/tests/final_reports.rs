@@ -30,7 +30,7 @@ impl TestLeader {
     fn report_file_switch(&mut self, server: NodeId) {
         let mut report =
             ServiceReport::new(Some(self.mesh.new_release), ServiceCondition::Available);
-        report.files.switches_to = Some(self.mesh.new_release);
+        report.files.file_switch_target = Some(self.mesh.new_release);
         self.services.insert(server, [(self.mesh.group.clone(), report)].into());
     }
 
@@ -38,12 +38,12 @@ impl TestLeader {
     fn lose_all_reports(&mut self) {
         self.unreachable = (1..=3).map(node).collect();
         self.coordinator = Coordinator::new(self.now, TERM);
-        self.handle(Input::Changed { roster: true });
+        self.handle(Input::Changed { members_changed: true });
     }
 
     fn has_recorded_files(&self) -> bool {
         assert_eq!(self.rollout().phase, RolloutPhase::Done);
-        self.mesh.cluster.groups()[&self.mesh.group].switches_files
+        self.mesh.cluster.groups()[&self.mesh.group].can_switch_files
     }
 }
 
@@ -86,7 +86,7 @@ fn repeated_deployment_keeps_the_group_files_only() {
     let again =
         NewRollout { direction: RolloutDirection::Forward, ..leader.mesh.rollback(release) };
     leader.mesh.submit_ok(1, ClusterCommand::CreateRollout(again));
-    leader.handle(Input::Changed { roster: false });
+    leader.handle(Input::Changed { members_changed: false });
     leader.advance(3);
     assert_ne!(leader.rollout().id, first);
     assert!(leader.has_recorded_files());

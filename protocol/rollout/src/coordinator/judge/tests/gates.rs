@@ -24,7 +24,7 @@ impl TestLeader {
         let Some(result) = self.gate_results.get(&node) else { return GateReadings::default() };
         let stage = self.mesh.cluster.gated_stage(&self.mesh.cluster.groups()[&self.mesh.group]);
         let last = Some((self.round, result.clone()));
-        let reading = stage.map(|stage| GateReading { stage, last });
+        let reading = stage.map(|stage| GateReading { stage, last_result: last });
         let of_group = reading.map(|reading| (self.mesh.group.clone(), reading));
         [("errors".parse().unwrap(), of_group.into_iter().collect())].into()
     }

@@ -59,10 +59,10 @@ impl TestLeader {
         let new = NewRollout {
             group,
             release,
-            expected,
+            expected_generation: expected,
             direction: RolloutDirection::Forward,
             person,
-            skips_guard: false,
+            skips_error_guard: false,
             allow_downtime: false,
         };
         self.mesh.submit_ok(1, ClusterCommand::CreateRollout(new));
@@ -86,7 +86,9 @@ fn a_permit_that_staging_never_closes_holds_up_no_rollout_of_production() {
     leader.roll_out_web();
     assert_eq!(leader.rollout().phase, RolloutPhase::Done);
     let held = DesiredState::for_node(&leader.mesh.cluster, stuck).assignments;
-    assert!(held[&staging()].held.is_some() && held[&leader.mesh.group].held.is_none());
+    assert!(
+        held[&staging()].held_permit.is_some() && held[&leader.mesh.group].held_permit.is_none()
+    );
 }
 
 #[test]
@@ -110,7 +112,7 @@ fn removed_group_returns_only_on_command_and_after_its_service_has_stopped() {
     let order = GroupRemoval::Order { group: staging(), person: String::new() };
     mesh.submit_ok(1, ClusterCommand::RemoveGroup(order));
     assert_eq!(mesh.cluster.permits_in(&staging()).count(), 0);
-    assert_eq!(DesiredState::for_node(&mesh.cluster, node(2)).removed, [staging()].into());
+    assert_eq!(DesiredState::for_node(&mesh.cluster, node(2)).removed_groups, [staging()].into());
 
     let refused = Err(CommandRejection::GroupRemoved(staging()));
     mesh.submit_ok(1, ClusterCommand::RemoveGroup(GroupRemoval::Cleared(staging())));
@@ -121,7 +123,7 @@ fn removed_group_returns_only_on_command_and_after_its_service_has_stopped() {
     assert_eq!(mesh.submit(2, join_staging()).outcome, refused, "its old service may still run");
     mesh.submit_ok(2, ClusterCommand::RemoveGroup(GroupRemoval::Cleared(staging())));
     mesh.submit_ok(2, join_staging());
-    assert_eq!(mesh.cluster.groups()[&staging()].counted().count(), 0);
+    assert_eq!(mesh.cluster.groups()[&staging()].counted_members().count(), 0);
 }
 
 #[test]
@@ -188,9 +190,9 @@ fn a_change_of_service_outlasts_a_restart_and_ends_with_its_rollback() {
         1,
         ClusterCommand::Restart {
             group: group.clone(),
-            expected,
+            expected_generation: expected,
             person: String::new(),
-            only: None,
+            only_node: None,
         },
     );
     mesh.rollout = mesh.cluster.groups()[&group].last_rollout().unwrap();
@@ -200,7 +202,11 @@ fn a_change_of_service_outlasts_a_restart_and_ends_with_its_rollback() {
     let (verdict, found_on_target) = (Some(RolloutVerdict::RolledBack), [node(1), node(2)].into());
     mesh.submit_ok(
         1,
-        ClusterCommand::Decide(Decision { verdict, found_on_target, ..mesh.decision() }),
+        ClusterCommand::Decide(Decision {
+            verdict,
+            already_updated: found_on_target,
+            ..mesh.decision()
+        }),
     );
     assert_eq!(mesh.cluster.groups()[&group].service, "web".parse().ok());
 }
@@ -210,7 +216,10 @@ fn jobs_stay_with_the_release_that_an_aborted_rollout_has_left_on_all_servers() 
     let mut mesh = TestCluster::new(2, "1");
     mesh.raise_level();
     let found_on_target = [node(1), node(2)].into();
-    mesh.submit_ok(1, ClusterCommand::Decide(Decision { found_on_target, ..mesh.decision() }));
+    mesh.submit_ok(
+        1,
+        ClusterCommand::Decide(Decision { already_updated: found_on_target, ..mesh.decision() }),
+    );
     mesh.steer(RolloutOperation::Abort).unwrap();
     let third = mesh.register_changed(3, |_| {});
     mesh.roll_out(third);

@@ -17,7 +17,7 @@ impl TestLeader {
     fn make_slow(&mut self, number: u8) {
         self.set_service(number, unready(), self.stable_release());
         let services = self.services.get_mut(&node(number)).unwrap();
-        services.get_mut(&self.mesh.group).unwrap().failing = Some(FailureExtent::Partly);
+        services.get_mut(&self.mesh.group).unwrap().failure_extent = Some(FailureExtent::Partly);
     }
 
     fn keeps_in_balancer(&self, number: u8) -> bool {
@@ -43,13 +43,19 @@ impl TestLeader {
         );
         leader.set_service(1, ServiceCondition::Available, leader.stable_release());
         leader.set_service(2, ServiceCondition::Absent, leader.stable_release());
-        leader.handle(Input::Changed { roster: true });
+        leader.handle(Input::Changed { members_changed: true });
         leader
     }
 
     fn consistency_command(&self, parity: Consistency) -> ClusterCommand {
         let (group, person) = (self.mesh.group.clone(), String::new());
-        let report = ConsistencyReport { group, node: node(2), lines: None, parity, person };
+        let report = ConsistencyReport {
+            group,
+            node: node(2),
+            snippets_key: None,
+            consistency: parity,
+            person,
+        };
         ClusterCommand::Settings(SettingsCommand::Parity(report))
     }
 
@@ -99,7 +105,7 @@ fn blocked_rollout_does_not_advise_quarantining_the_only_server() {
     leader.mesh.leave(2);
     leader.unreachable.insert(node(1));
     leader.advance(120);
-    let phase = &leader.mesh.cluster.groups()[&leader.mesh.group].active().unwrap().phase;
+    let phase = &leader.mesh.cluster.groups()[&leader.mesh.group].active_rollout().unwrap().phase;
     let RolloutPhase::Blocked { reason, .. } = phase else { panic!("{phase:?}") };
     assert!(reason.contains("only server") && !reason.contains("quarantine"), "{reason}");
 }

@@ -227,8 +227,8 @@ fn roll_out(seed: u64, routes: u64, fault: Fault) -> RolloutResult {
             history: &history,
             release: NEW,
             previous: OLD,
-            before,
-            from: BASELINE_SECONDS,
+            requests_before: before,
+            from_second: BASELINE_SECONDS,
             redirects_are_intended: false,
         };
         let result = ComparisonResult {

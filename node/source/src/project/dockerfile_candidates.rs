@@ -83,10 +83,11 @@ fn starts_service(stage: &BuildStage) -> bool {
 }
 
 fn is_for_development(stage: &BuildStage) -> bool {
-    let is_set = |name: &str| stage.env.get(name).is_some_and(|it| it == "development");
+    let is_set_to_development =
+        |name: &str| stage.env.get(name).is_some_and(|it| it == "development");
     stage.name.as_ref().is_some_and(|it| has_word(it, &DEVELOPMENT_WORDS))
         || stage.command.iter().chain(&stage.entrypoint).any(|it| is_development_server(it))
-        || ["NODE_ENV", "RAILS_ENV", "FLASK_ENV"].into_iter().any(is_set)
+        || ["NODE_ENV", "RAILS_ENV", "FLASK_ENV"].into_iter().any(is_set_to_development)
 }
 
 /// Returns the paths of the project's Dockerfiles, the shallowest first.
@@ -122,22 +123,22 @@ impl DockerfileCandidate {
     pub(super) fn read(
         project: &Project,
         path: &str,
-        declared: &[Declarations],
+        declarations: &[Declarations],
     ) -> Result<Self, String> {
         let dockerfile = Dockerfile::read(&project.0.join(path))?;
-        let named = declared.iter().filter_map(|declaration| {
+        let declared_builds = declarations.iter().filter_map(|declaration| {
             Some((
                 declaration.build.clone().filter(|it| it.dockerfile == path)?,
                 declaration.is_for_development,
             ))
         });
         let (mut build, is_declared) =
-            match named.min_by_key(|(_, is_for_development)| *is_for_development) {
+            match declared_builds.min_by_key(|(_, is_for_development)| *is_for_development) {
                 Some((build, false)) => (build, true),
-                other => (
+                development_build => (
                     DeclaredBuild {
                         dockerfile: path.to_owned(),
-                        context: other.and_then(|it| it.0.context),
+                        context: development_build.and_then(|it| it.0.context),
                         ..DeclaredBuild::default()
                     },
                     false,
@@ -146,19 +147,24 @@ impl DockerfileCandidate {
         build.target.take_if(|it| dockerfile.stage(Some(it)).is_none());
         if build.target.is_none() {
             // A stage for development or for tests often comes last.
-            let last = dockerfile
+            let usable_last_stage = dockerfile
                 .stage(None)
                 .filter(|stage| !is_for_development(stage) && starts_service(stage));
-            let names = if last.is_some() { &FINAL_STAGE_NAMES[..2] } else { &FINAL_STAGE_NAMES };
+            // Only a stage named `production` or `prod` wins over a usable last stage.
+            let names = if usable_last_stage.is_some() {
+                &FINAL_STAGE_NAMES[..2]
+            } else {
+                &FINAL_STAGE_NAMES
+            };
             let final_stage = names.iter().find_map(|it| dockerfile.stage(Some(it))?.name.clone());
-            let is_used = |target: &String| {
-                last.is_some_and(|last| {
-                    last.name.as_ref().is_none_or(|name| {
+            let can_use_last_stage = |target: &String| {
+                usable_last_stage.is_some_and(|last_stage| {
+                    last_stage.name.as_ref().is_none_or(|name| {
                         name == target || FINAL_STAGE_NAMES.contains(&name.as_str())
                     })
                 })
             };
-            build.target = final_stage.filter(|it| !is_used(it));
+            build.target = final_stage.filter(|it| !can_use_last_stage(it));
         }
         let stage = dockerfile.stage(build.target.as_deref()).cloned().unwrap_or_default();
         let missing_sources = |context: &str| {
@@ -168,6 +174,8 @@ impl DockerfileCandidate {
         // package manifest.
         let ancestors =
             Vec::from_iter(path.match_indices('/').filter_map(|(at, _)| path.get(..at)));
+        // Sort keys: the fewest missing sources first, then a package manifest, and then the
+        // deepest directory that has one.
         let contexts = [""].into_iter().chain(ancestors).map(|directory| {
             (
                 missing_sources(directory).len(),
@@ -181,7 +189,7 @@ impl DockerfileCandidate {
             .take()
             .unwrap_or_else(|| contexts.min().map(|it| it.3.to_owned()).unwrap_or_default());
         let image = stage.base.rsplit('/').next().unwrap_or_default();
-        let fitness = match missing_sources(&context).first() {
+        let suitability = match missing_sources(&context).first() {
             _ if has_word(path, &DEVELOPMENT_WORDS) || is_for_development(&stage) => {
                 Suitability::Unsuitable("is for development".to_owned())
             }
@@ -203,25 +211,26 @@ impl DockerfileCandidate {
             None => Suitability::Suitable,
         };
         build.context = join_paths("", &context).filter(|it| !it.is_empty());
-        Ok(Self { build, dockerfile, stage, suitability: fitness, is_declared })
+        Ok(Self { build, dockerfile, stage, suitability, is_declared })
     }
 
     /// Returns a sort key that puts the best candidate first.
     pub(super) fn rank(&self) -> impl Ord + use<> {
         let path = &self.build.dockerfile;
-        let is_plain = matches!(path.rsplit('/').next(), Some("Dockerfile" | "Containerfile"))
-            || has_word(path, &["default"]);
+        let has_default_name =
+            matches!(path.rsplit('/').next(), Some("Dockerfile" | "Containerfile"))
+                || has_word(path, &["default"]);
         let merits = [
             self.is_declared,
             has_word(path, &PRODUCTION_WORDS),
             !path.contains('/'),
             !self.stage.ports.is_empty(),
-            is_plain,
+            has_default_name,
         ];
-        let class = (
+        let suitability_rank = (
             matches!(self.suitability, Suitability::Unsuitable(_)),
             self.suitability != Suitability::Suitable,
         );
-        (class, Reverse(merits))
+        (suitability_rank, Reverse(merits))
     }
 }

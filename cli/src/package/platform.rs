@@ -52,16 +52,16 @@ impl ServerPlatform {
     fn parse(output: &str) -> Result<Self, String> {
         let mut lines = output.lines();
         let architecture = Architecture::parse(lines.next().unwrap_or_default())?;
-        let glibc = lines.next().and_then(|it| GlibcVersion::parse(it.strip_prefix("glibc ")?));
+        let glibc = lines.next().and_then(|line| GlibcVersion::parse(line.strip_prefix("glibc ")?));
         let mut words = lines.next().unwrap_or_default().split_whitespace();
         let manager = match words.next() {
             Some("dpkg") => PackageManager::Dpkg,
             Some("rpm") => PackageManager::Rpm,
             Some(_) => PackageManager::None,
             None => {
-                let by_hand = baton_host::daemon::MANUAL_START_HINT;
+                let start_hint = baton_host::daemon::MANUAL_START_HINT;
                 return Err(format!(
-                    "this system has no systemd. Copy the binary to it, and run {by_hand}"
+                    "this system has no systemd. Copy the binary to it, and run {start_hint}"
                 ));
             }
         };

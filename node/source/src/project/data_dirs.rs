@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use super::declarations::{Declarations, join_paths};
 use super::dependencies::Dependencies;
+use super::dockerfile_candidates::DockerfileCandidate;
 use super::files::{Project, is_shell_safe};
-use super::image::DockerfileCandidate;
 use super::proposal::ServiceProposal;
 
 /// An ignored directory with one of these names probably holds data.
@@ -68,16 +68,18 @@ fn find_code_file(project: &Project, directory: &str) -> Option<PathBuf> {
             .is_some_and(|extension| CODE_EXTENSIONS.iter().any(|code| extension == *code))
             && !is_placeholder
     };
-    let full = project.0.join(directory);
+    let full_path = project.0.join(directory);
     // A downloaded archive has no repository, but its `.gitignore` still separates code from data.
-    let unpacked = || {
-        let mut walk = ignore::WalkBuilder::new(&full);
+    let list_without_git = || {
+        let mut walk = ignore::WalkBuilder::new(&full_path);
         let entries = walk.require_git(false).git_global(false).build().flatten().take(ENTRIES_MAX);
         entries
-            .filter_map(|entry| Some(entry.path().strip_prefix(&full).ok()?.to_owned()))
+            .filter_map(|entry| Some(entry.path().strip_prefix(&full_path).ok()?.to_owned()))
             .collect()
     };
-    let files = full.is_dir().then(|| crate::git::files(&full).unwrap_or_else(unpacked))?;
+    let files = full_path
+        .is_dir()
+        .then(|| crate::git::files(&full_path).unwrap_or_else(list_without_git))?;
     files.iter().map(|file| Path::new(directory).join(file)).find(is_code)
 }
 
@@ -87,10 +89,11 @@ pub(super) fn has_code(project: &Project, directory: &str) -> bool {
 
 /// Returns the outermost directories below `directory` that have no code.
 fn code_free_dirs(project: &Project, directory: &str) -> Vec<String> {
-    let inner = project.find(&format!("{directory}/*")).into_iter();
-    let inner = inner
-        .filter(|path| project.0.join(path).symlink_metadata().is_ok_and(|found| found.is_dir()));
-    inner
+    let subdirectories = project.find(&format!("{directory}/*")).into_iter();
+    let subdirectories = subdirectories.filter(|path| {
+        project.0.join(path).symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
+    });
+    subdirectories
         .flat_map(|path| {
             if has_code(project, &path) { code_free_dirs(project, &path) } else { vec![path] }
         })
@@ -100,7 +103,9 @@ fn code_free_dirs(project: &Project, directory: &str) -> Vec<String> {
 /// Returns whether a volume would hide the code of later releases.
 pub(super) fn hides_code(project: &Project, volume: &str, workdir: Option<&str>) -> bool {
     is_build_output(volume)
-        || workdir.is_some_and(|top| top != "/" && Path::new(top).starts_with(volume))
+        || workdir.is_some_and(|workdir_path| {
+            workdir_path != "/" && Path::new(workdir_path).starts_with(volume)
+        })
         || project_path(project, volume, workdir).is_some_and(|path| has_code(project, &path))
 }
 
@@ -114,15 +119,17 @@ pub(super) fn hides_code_note(volume: &str, file: &str) -> String {
 /// Maps a path in the container to the corresponding path in the project, using `WORKDIR` if it is
 /// known.
 fn project_path(project: &Project, volume: &str, workdir: Option<&str>) -> Option<String> {
-    let below = workdir.and_then(|top| Path::new(volume).strip_prefix(top).ok()?.to_str());
-    let ends = volume.match_indices('/').filter_map(|(at, _)| volume.get(at + 1..));
+    let path_in_workdir = workdir
+        .and_then(|workdir_path| Path::new(volume).strip_prefix(workdir_path).ok()?.to_str());
+    let suffixes = volume.match_indices('/').filter_map(|(at, _)| volume.get(at + 1..));
     // Skip top-level volumes such as `/data`: the application uses them only because a variable of
     // the image points there.
-    let existing = ends.skip(1).find(|end| !end.is_empty() && project.0.join(end).is_dir());
+    let existing_suffix =
+        suffixes.skip(1).find(|suffix| !suffix.is_empty() && project.0.join(suffix).is_dir());
     // A log directory is often named after the application, like its source package, so a match
     // means nothing.
-    let existing = existing.filter(|_| !volume.starts_with("/var/log/"));
-    join_paths("", below.or(existing)?).filter(|path| !path.is_empty())
+    let existing_suffix = existing_suffix.filter(|_| !volume.starts_with("/var/log/"));
+    join_paths("", path_in_workdir.or(existing_suffix)?).filter(|path| !path.is_empty())
 }
 
 /// Returns the directories that hold data according to the `.gitignore` files. Some may also
@@ -131,7 +138,7 @@ pub(super) fn ignored_data_dirs(project: &Project) -> Vec<String> {
     // The usual template for Python has `var`, `instance` and `media`, whether the project uses
     // them or not.
     let has_database = Dependencies::read(project).sqlite_driver().is_some();
-    let mut found = Vec::new();
+    let mut data_dirs = Vec::new();
     for file in project.find(".gitignore */.gitignore */*/.gitignore") {
         let (parent, text) =
             (file.trim_end_matches(".gitignore"), project.read(&file).unwrap_or_default());
@@ -140,32 +147,33 @@ pub(super) fn ignored_data_dirs(project: &Project) -> Vec<String> {
         {
             let Some(path) = join_paths(parent, line) else { continue };
             let parts = Vec::from_iter(path.split('/'));
-            let named = parts.iter().enumerate().filter(|(_, part)| DATA_DIR_NAMES.contains(part));
+            let data_components =
+                parts.iter().enumerate().filter(|(_, part)| DATA_DIR_NAMES.contains(part));
             let mut directories =
-                named.map(|(last, _)| parts.get(..=last).unwrap_or_default().join("/"));
+                data_components.map(|(index, _)| parts.get(..=index).unwrap_or_default().join("/"));
             // `/db/*.sqlite3` says nothing of the rest of `db`.
-            let whole = path.trim_end_matches(['*', '/']);
-            let directory =
-                directories.find(|directory| directory == whole || !has_code(project, directory));
+            let ignored_path = path.trim_end_matches(['*', '/']);
+            let directory = directories
+                .find(|directory| directory == ignored_path || !has_code(project, directory));
             let Some(directory) = directory else { continue };
             let is_for_uploads =
                 UPLOAD_DIR_NAMES.iter().any(|name| Path::new(&directory).ends_with(name))
                     && !directory.contains('*');
             // A pattern without a slash matches at any depth.
-            let mut deeper = Vec::new();
+            let mut nested_dirs = Vec::new();
             if is_for_uploads && UPLOAD_DIR_NAMES.contains(&line.trim_end_matches('/')) {
                 let name = line.trim_end_matches('/');
-                deeper = project.find(&format!("{parent}*/{name} {parent}*/*/{name}"));
-                deeper.retain(|path| crate::git::is_ignored(&project.0, path));
+                nested_dirs = project.find(&format!("{parent}*/{name} {parent}*/*/{name}"));
+                nested_dirs.retain(|path| crate::git::is_ignored(&project.0, path));
             }
             // A fresh clone has no uploads yet.
             let is_used = has_database
                 || project.0.join(&directory).is_dir()
-                || is_for_uploads && deeper.is_empty();
-            found.extend(is_used.then_some(directory).into_iter().chain(deeper));
+                || is_for_uploads && nested_dirs.is_empty();
+            data_dirs.extend(is_used.then_some(directory).into_iter().chain(nested_dirs));
         }
     }
-    found
+    data_dirs
 }
 
 impl ServiceProposal {
@@ -178,7 +186,7 @@ impl ServiceProposal {
                 continue;
             };
             self.merged.persist.extend(code_free_dirs(project, &path));
-            self.merged.keeps_files = true;
+            self.merged.stores_data_in_files = true;
             self.merged.warns.push(format!(
                 "{path} is not in --persist as a whole, because that would hide later changes of {}. Add each directory below it in which the application writes",
                 file.display()
@@ -191,57 +199,58 @@ impl ServiceProposal {
     pub(super) fn add_data_dirs(
         &mut self,
         project: &Project,
-        declared: &[Declarations],
+        declarations: &[Declarations],
         image: Option<&DockerfileCandidate>,
     ) {
         let workdir = image.and_then(|image| image.stage.directory.as_deref());
         let image_volumes = image.iter().flat_map(|candidate| {
             candidate.stage.volumes.iter().map(|path| (path, &candidate.build.dockerfile))
         });
-        let declared_volumes = declared.iter().flat_map(|declaration| {
+        let declared_volumes = declarations.iter().flat_map(|declaration| {
             declaration
                 .volumes
                 .iter()
                 .chain(&declaration.unsupported_volumes)
                 .map(|path| (path, &declaration.file))
         });
-        let mut found = Vec::new();
+        let mut candidates = Vec::new();
         for (volume, file) in image_volumes.chain(declared_volumes) {
             let relative_path = project_path(project, volume, workdir);
             match relative_path.filter(|path| !self.is_static() && !path.contains(' ')) {
-                _ if hides_code(project, volume, workdir) => self.unused.push(hides_code_note(volume, file)),
-                Some(path) => found.push((path, file.as_str())),
-                None => self.unused.push(format!(
+                _ if hides_code(project, volume, workdir) => self.unused_declarations.push(hides_code_note(volume, file)),
+                Some(path) => candidates.push((path, file.as_str())),
+                None => self.unused_declarations.push(format!(
                     "the volume {volume} of {file}. If the service writes there, add that directory to --persist"
                 )),
             }
         }
-        found.extend(
+        candidates.extend(
             ignored_data_dirs(project)
                 .into_iter()
                 .filter(|_| !self.is_static())
                 .map(|path| (path, ".gitignore")),
         );
-        let mut kept = Vec::new();
-        for (path, file) in found {
-            let all = &mut self.merged;
+        let mut persisted_descriptions = Vec::new();
+        for (path, file) in candidates {
+            let merged = &mut self.merged;
             let overlaps = |other: &String| {
                 Path::new(other).starts_with(&path) || Path::new(&path).starts_with(other)
             };
             let is_covered =
-                all.persist.iter().chain(&all.writable).chain(&all.assets).any(overlaps);
+                merged.persist.iter().chain(&merged.writable).chain(&merged.assets).any(overlaps);
             if !is_covered && is_shell_safe(&path) && !path.contains([' ', '=', '@', ':']) {
-                kept.extend((!has_code(project, &path)).then(|| format!("{path} ({file})")));
-                all.persist.push(path);
+                persisted_descriptions
+                    .extend((!has_code(project, &path)).then(|| format!("{path} ({file})")));
+                merged.persist.push(path);
             }
         }
         self.narrow_persist_around_code(project);
-        if !kept.is_empty() {
+        if !persisted_descriptions.is_empty() {
             self.merged.assumes.push(format!(
                 "the application keeps data in {}, so --persist has that",
-                kept.join(", ")
+                persisted_descriptions.join(", ")
             ));
-        } else if self.merged.hides_data && self.merged.persist.is_empty() {
+        } else if self.merged.writes_among_sources && self.merged.persist.is_empty() {
             self.merged
                 .unknown
                 .push("where the application writes. Add those paths to --persist".to_owned());
