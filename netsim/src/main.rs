@@ -441,6 +441,7 @@ fn run_mutants(
                 settings: options.settings || recommended_options.settings,
                 documents: options.documents || recommended_options.documents,
                 once: options.once || recommended_options.once,
+                portions: options.portions || recommended_options.portions,
                 ..options.clone()
             },
         };

@@ -109,7 +109,7 @@ impl LogReader {
         }
     }
 
-    /// Returns the servers whose logs are read. Also refreshes `helpers`, or with `--remote` the
+    /// Returns the servers whose logs are read. Also refreshes `auxiliary_servers`, or with `--remote` the
     /// pass.
     async fn list_servers(&mut self) -> Result<Vec<String>, CommandError> {
         if let Some(server) = &self.only_server {

@@ -68,7 +68,7 @@ fn find_code_file(project: &Project, directory: &str) -> Option<PathBuf> {
             .is_some_and(|extension| CODE_EXTENSIONS.iter().any(|code| extension == *code))
             && !is_placeholder
     };
-    let full_path = project.0.join(directory);
+    let full_path = project.directory.join(directory);
     // A downloaded archive has no repository, but its `.gitignore` still separates code from data.
     let list_without_git = || {
         let mut walk = ignore::WalkBuilder::new(&full_path);
@@ -91,7 +91,7 @@ pub(super) fn has_code(project: &Project, directory: &str) -> bool {
 fn code_free_dirs(project: &Project, directory: &str) -> Vec<String> {
     let subdirectories = project.find(&format!("{directory}/*")).into_iter();
     let subdirectories = subdirectories.filter(|path| {
-        project.0.join(path).symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
+        project.directory.join(path).symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
     });
     subdirectories
         .flat_map(|path| {
@@ -124,8 +124,9 @@ fn project_path(project: &Project, volume: &str, workdir: Option<&str>) -> Optio
     let suffixes = volume.match_indices('/').filter_map(|(at, _)| volume.get(at + 1..));
     // Skip top-level volumes such as `/data`: the application uses them only because a variable of
     // the image points there.
-    let existing_suffix =
-        suffixes.skip(1).find(|suffix| !suffix.is_empty() && project.0.join(suffix).is_dir());
+    let existing_suffix = suffixes
+        .skip(1)
+        .find(|suffix| !suffix.is_empty() && project.directory.join(suffix).is_dir());
     // A log directory is often named after the application, like its source package, so a match
     // means nothing.
     let existing_suffix = existing_suffix.filter(|_| !volume.starts_with("/var/log/"));
@@ -164,11 +165,11 @@ pub(super) fn ignored_data_dirs(project: &Project) -> Vec<String> {
             if is_for_uploads && UPLOAD_DIR_NAMES.contains(&line.trim_end_matches('/')) {
                 let name = line.trim_end_matches('/');
                 nested_dirs = project.find(&format!("{parent}*/{name} {parent}*/*/{name}"));
-                nested_dirs.retain(|path| crate::git::is_ignored(&project.0, path));
+                nested_dirs.retain(|path| crate::git::is_ignored(&project.directory, path));
             }
             // A fresh clone has no uploads yet.
             let is_used = has_database
-                || project.0.join(&directory).is_dir()
+                || project.directory.join(&directory).is_dir()
                 || is_for_uploads && nested_dirs.is_empty();
             data_dirs.extend(is_used.then_some(directory).into_iter().chain(nested_dirs));
         }

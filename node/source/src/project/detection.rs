@@ -178,7 +178,7 @@ impl<'a> FrameworkDetector<'a> {
     /// Returns whether the search succeeds, and adds what it captures to `facts`.
     fn search(&self, search: &Search, facts: &mut Facts) -> Result<bool, String> {
         if search.member {
-            return Ok(self.project.1.is_some());
+            return Ok(self.project.member_path.is_some());
         }
         if let Some(name) = &search.dependency {
             return Ok(self.dependencies.has(name));

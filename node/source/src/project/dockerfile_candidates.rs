@@ -92,7 +92,7 @@ fn is_for_development(stage: &BuildStage) -> bool {
 
 /// Returns the paths of the project's Dockerfiles, the shallowest first.
 pub(super) fn find_dockerfiles(project: &Project) -> Vec<String> {
-    let mut walk = WalkBuilder::new(&project.0);
+    let mut walk = WalkBuilder::new(&project.directory);
     walk.max_depth(Some(DEPTH_MAX))
         .hidden(false)
         .parents(false)
@@ -108,7 +108,7 @@ pub(super) fn find_dockerfiles(project: &Project) -> Vec<String> {
         let name = entry.file_name().to_str()?;
         let is_dockerfile = has_word(name, &["Dockerfile", "Containerfile"])
             && !NON_DOCKERFILE_EXTENSIONS.contains(&name.rsplit('.').next()?);
-        let path = entry.path().strip_prefix(&project.0).ok()?.to_str()?;
+        let path = entry.path().strip_prefix(&project.directory).ok()?.to_str()?;
         (is_dockerfile && entry.path().is_file() && !path.contains(char::is_control))
             .then(|| (entry.depth(), path.to_owned()))
     });
@@ -125,7 +125,7 @@ impl DockerfileCandidate {
         path: &str,
         declarations: &[Declarations],
     ) -> Result<Self, String> {
-        let dockerfile = Dockerfile::read(&project.0.join(path))?;
+        let dockerfile = Dockerfile::read(&project.directory.join(path))?;
         let declared_builds = declarations.iter().filter_map(|declaration| {
             Some((
                 declaration.build.clone().filter(|it| it.dockerfile == path)?,

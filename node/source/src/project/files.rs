@@ -29,9 +29,12 @@ const MANIFESTS: [&str; 10] = [
     "mix.exs",
 ];
 
-/// An application's sources: their directory, and their path from the workspace root if the
-/// application is a workspace member.
-pub(crate) struct Project(pub PathBuf, pub Option<String>);
+/// An application's sources.
+pub(crate) struct Project {
+    pub directory: PathBuf,
+    /// Path from the root of the workspace, if the project is a member of one.
+    pub member_path: Option<String>,
+}
 
 /// Returns whether a text can appear unquoted in a shell command, and contains no `..` that could
 /// leave the project.
@@ -58,12 +61,12 @@ fn decode(bytes: &[u8]) -> String {
 impl Project {
     /// Creates a project that belongs to no workspace.
     pub(crate) fn standalone(directory: &Path) -> Self {
-        Self(directory.to_owned(), None)
+        Self { directory: directory.to_owned(), member_path: None }
     }
 
     /// Returns the relative path to the workspace root, such as `../..`.
     pub(super) fn workspace_root(&self) -> String {
-        self.1.as_ref().map_or(".".to_owned(), |member| {
+        self.member_path.as_ref().map_or(".".to_owned(), |member| {
             Vec::from_iter(member.split('/').map(|_| "..")).join("/")
         })
     }
@@ -73,7 +76,7 @@ impl Project {
     pub(crate) fn find(&self, patterns: &str) -> Vec<String> {
         let expand = |pattern: &str| {
             let pattern = match pattern.strip_prefix('/') {
-                Some(path_from_root) if self.1.is_some() => {
+                Some(path_from_root) if self.member_path.is_some() => {
                     &format!("{}/{path_from_root}", self.workspace_root())
                 }
                 path_from_root => path_from_root.unwrap_or(pattern),
@@ -92,12 +95,12 @@ impl Project {
 
     /// Returns whether git tracks a file.
     pub(super) fn is_tracked(&self, path: &str) -> bool {
-        crate::git::is_tracked(&self.0, Path::new(path))
+        crate::git::is_tracked(&self.directory, Path::new(path))
     }
 
     /// Splits the directory's name into words of at least three characters.
     pub(super) fn name_words(&self) -> Vec<String> {
-        let name = self.0.file_name().unwrap_or_default().to_string_lossy();
+        let name = self.directory.file_name().unwrap_or_default().to_string_lossy();
         name.split(|it: char| !it.is_ascii_alphanumeric())
             .filter(|it| it.len() > 2)
             .map(str::to_owned)
@@ -105,7 +108,7 @@ impl Project {
     }
 
     pub(super) fn has_manifest(&self, directory: &str) -> bool {
-        MANIFESTS.iter().any(|it| self.0.join(directory).join(it).exists())
+        MANIFESTS.iter().any(|it| self.directory.join(directory).join(it).exists())
     }
 
     /// Returns whether a build would find this source of a `COPY`. For a glob, only its directory
@@ -118,22 +121,23 @@ impl Project {
             .take_while(|it| !it.contains(['*', '?', '[']));
         let path = super::declarations::join_paths(context, &Vec::from_iter(parts).join("/"));
         path.is_some_and(|relative| {
-            self.0.join(&relative).exists()
-                && (relative.is_empty() || !crate::git::is_ignored(&self.0, &relative))
+            self.directory.join(&relative).exists()
+                && (relative.is_empty() || !crate::git::is_ignored(&self.directory, &relative))
         })
     }
 
     /// Returns whether `path` is a tracked file, or a tracked directory with files. Hidden files do
     /// not count, because they only keep an empty directory in git.
     pub(super) fn has_tracked_files(&self, path: &str) -> bool {
-        let has_files =
-            self.0.join(path).is_file() || !self.matching_names(Path::new(path), "*").is_empty();
+        let has_files = self.directory.join(path).is_file()
+            || !self.matching_names(Path::new(path), "*").is_empty();
         has_files && self.is_tracked(path)
     }
 
     /// Returns a file's text, including comments. Fails if the file exceeds the size limit.
     pub(super) fn read_whole(&self, path: &str) -> Result<String, String> {
-        let path = Some(self.0.join(path)).filter(|it| it.is_file()).ok_or("it is no file")?;
+        let path =
+            Some(self.directory.join(path)).filter(|it| it.is_file()).ok_or("it is no file")?;
         let mut bytes = Vec::new();
         let read_result =
             File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
@@ -154,7 +158,7 @@ impl Project {
 
     /// Returns the sorted names in a directory that match a pattern.
     fn matching_names(&self, directory: &Path, pattern: &str) -> Vec<String> {
-        let directory = self.0.join(directory);
+        let directory = self.directory.join(directory);
         let Some((prefix, suffix)) = pattern.split_once('*') else {
             return Vec::from_iter(directory.join(pattern).exists().then(|| pattern.to_owned()));
         };
@@ -178,7 +182,7 @@ impl Project {
     /// # Errors
     /// The file cannot be read, or is a manifest with invalid syntax. The message names the file.
     pub(super) fn read(&self, path: &str) -> Result<String, String> {
-        let (full_path, mut bytes) = (self.0.join(path), Vec::new());
+        let (full_path, mut bytes) = (self.directory.join(path), Vec::new());
         if !full_path.is_file() {
             return Ok(String::new());
         }

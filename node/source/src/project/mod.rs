@@ -78,7 +78,7 @@ pub fn propose(
     let project_error =
         |reason: String| CommandError::refused(format!("{}: {reason}", directory.display()));
     let path = directory.canonicalize().map_err(|it| project_error(it.to_string()))?;
-    let project = Project(path.clone(), workspace::member_path(&path));
+    let project = Project { directory: path.clone(), member_path: workspace::member_path(&path) };
     let (declarations, catalog) =
         (declarations::read_all(&project), FrameworkCatalog::load().map_err(CommandError::error)?);
     let framework = match framework_name {
@@ -160,11 +160,12 @@ pub fn propose(
             proposal.add_data_dirs(&project, &declarations, candidates.first());
             proposal.require_php(&project);
             proposal.warn_of_migrations(&project);
-            let ignored_paths = WorkingCopy::new(&project.0).and_then(|it| it.ignored_paths());
+            let ignored_paths =
+                WorkingCopy::new(&project.directory).and_then(|it| it.ignored_paths());
             proposal.exclude_ignored(&ignored_paths.map_err(|it| project_error(it.to_string()))?);
-            proposal.close_htaccess_paths(&project.0);
+            proposal.close_htaccess_paths(&project.directory);
             proposal.choose_versions(&project, &candidates);
-            if let Some(member) = &project.1 {
+            if let Some(member) = &project.member_path {
                 proposal.rebase_on_workspace_root(
                     member,
                     &project.workspace_root(),
@@ -184,7 +185,7 @@ pub fn propose(
         )
     }));
     let directory_name =
-        project.0.file_name().and_then(|name| sanitize_name(&name.to_string_lossy()));
+        project.directory.file_name().and_then(|name| sanitize_name(&name.to_string_lossy()));
     proposal.service = directory_name.unwrap_or_else(|| "web".to_owned());
     Ok(proposal)
 }
@@ -232,7 +233,8 @@ fn named_framework(
 /// Lists the workspace members that baton can run, each with its framework, for a message.
 fn describe_members(project: &Project, catalog: &FrameworkCatalog) -> Option<String> {
     let descriptions = workspace::members(project).into_iter().filter_map(|path| {
-        let member = Project(project.0.join(&path), Some(path.clone()));
+        let member =
+            Project { directory: project.directory.join(&path), member_path: Some(path.clone()) };
         let proposal =
             FrameworkDetector::new(&member, catalog, &BTreeMap::new()).detect().ok()??;
         // A build script alone does not make an application: libraries have one too.

@@ -234,7 +234,11 @@ impl ServiceProposal {
             &framework_rule,
             (&stage.volumes, stage.directory.as_deref()),
         );
-        proposal.note_undeclared_steps(&project.0.join(&context), &framework_rule, &scripts);
+        proposal.note_undeclared_steps(
+            &project.directory.join(&context),
+            &framework_rule,
+            &scripts,
+        );
         let dockerfile_steps = String::from_iter(
             dockerfile
                 .text()
@@ -466,8 +470,9 @@ impl ServiceProposal {
             }
         }
         let mut ignored_dirs = data_dirs::ignored_data_dirs(project);
-        ignored_dirs
-            .retain(|path| project.0.join(path).is_dir() && !framework_rule.persist.contains(path));
+        ignored_dirs.retain(|path| {
+            project.directory.join(path).is_dir() && !framework_rule.persist.contains(path)
+        });
         ignored_dirs.dedup();
         let guessed_paths = framework_rule
             .persist

@@ -47,7 +47,7 @@ impl ServiceProposal {
         if self.kind() != ProposalKind::Files || self.merged.user.is_none() {
             return;
         }
-        let requirements = PhpRequirements::read(&project.0);
+        let requirements = PhpRequirements::read(&project.directory);
         self.merged.packages.extend(requirements.packages.iter().cloned());
         let Some(range) = &requirements.php else { return };
         self.features.push(format!("PHP {range} (composer.json)"));
@@ -64,8 +64,8 @@ impl ServiceProposal {
         let is_static = self.is_static();
         let applies_migrations = !self.merged.tasks.is_empty()
             || self.merged.run.as_deref().is_some_and(migrations::is_migration_command);
-        let directory =
-            migrations::find_directory(&project.0).filter(|_| !is_static && !applies_migrations);
+        let directory = migrations::find_directory(&project.directory)
+            .filter(|_| !is_static && !applies_migrations);
         self.merged.warns.extend(directory.as_deref().map(migrations::warning));
     }
 }

@@ -310,7 +310,7 @@ fn procfile(project: &Project) -> Option<Declarations> {
 /// and often syntactically invalid.
 fn example_variable_names(project: &Project) -> BTreeSet<String> {
     let files = project
-        .0
+        .directory
         .read_dir()
         .into_iter()
         .flatten()
