@@ -7,19 +7,19 @@
 
 use core::time::Duration;
 
-use baton_base::{codec};
-use baton_rollout::cluster::command::{JoinCandidate};
+use baton_base::codec;
 use baton_base::id::{BootId, Incarnation, LogIndex, MeshId, MeshName, NodeId};
-use baton_base::level::{Level};
-use baton_base::machine::{Machine as _};
-use baton_mesh::membership::{ConnectionEvent};
-use baton_protocol::node::{Input, Node, NodeConfig, Output};
+use baton_base::level::Level;
+use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
-use baton_mesh::trust::certificate::{NodeCertificate, MemberRole, ServerRights};
-use baton_mesh::trust::{founder};
-use baton_mesh::trust::key::{SecretKey};
-use baton_mesh::trust::token::{MeshContacts, JoinToken, KnownVoters, TokenTerms};
-use baton_protocol::wire::{Message};
+use baton_mesh::membership::ConnectionEvent;
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
+use baton_mesh::trust::founder_certificate;
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::{JoinToken, KnownVoters, MeshContacts, TokenTerms};
+use baton_protocol::node::{Input, Node, NodeConfig, Output};
+use baton_protocol::wire::Message;
+use baton_rollout::cluster::command::JoinCandidate;
 use libfuzzer_sys::fuzz_target;
 
 const TODAY: UnixTime = UnixTime(1_800_000_000);
@@ -43,29 +43,29 @@ impl Harness {
             node,
             key: key(2),
             operator: None,
-recovery: None,
+            recovery_key: None,
             mesh,
-            certificate: founder(&key(1), [4; 32], node),
+            certificate: founder_certificate(&key(1), [4; 32], node),
             boot: BootId(1),
             level: Level::HIGHEST,
             upgraded_at: UnixTime(0),
             name: "web1".parse().unwrap(),
             zone: None,
             addresses: vec!["10.0.0.1:7400".parse().unwrap()],
-            voters: KnownVoters { with_readable_level: LogIndex(0), nodes: Vec::new() },
-            bootstrap: Vec::new(),
+            token_voters: KnownVoters { as_of: LogIndex(0), nodes: Vec::new() },
+            bootstrap_addresses: Vec::new(),
             groups: [("web".parse().unwrap(), Default::default())].into(),
-            watches: Vec::new(),
+            watched_groups: Vec::new(),
             gates: Default::default(),
-            hooks: Default::default(),
-            persist: Default::default(),
+            groups_with_hooks: Default::default(),
+            persist_paths: Default::default(),
             fixed_ports: Default::default(),
             seed: 7,
             log_tail: 100,
-            pace: Default::default(),
+            announce_timing: Default::default(),
             bandwidth: Default::default(),
         };
-        let node = Node::found(config, Instant::ZERO, TODAY, name).unwrap();
+        let node = Node::found_mesh(config, Instant::ZERO, TODAY, name).unwrap();
         let peer = NodeId(key(3).public());
         let mut target = Self { node, now: Instant::ZERO, peer };
         target.advance(20);
@@ -117,7 +117,7 @@ recovery: None,
 fn certificate(peer: NodeId) -> NodeCertificate {
     let terms = TokenTerms {
         expires: UnixTime(TODAY.0 + 3_600),
-        uses: 1,
+        uses_max: 1,
         role: MemberRole::Member,
         rights: ServerRights::all(),
     };

@@ -8,26 +8,26 @@
 mod additions;
 #[path = "../../../node/balancer/src/haproxy_config/backend.rs"]
 mod backend;
-#[path = "../../../node/api/src/view/balancer_types.rs"]
-mod balanced;
 #[path = "../../../node/api/src/balancer_kind.rs"]
 mod balancer_kind;
+#[path = "../../../node/api/src/view/balancer_types.rs"]
+mod balancer_types;
 #[path = "../../../node/balancer/src/haproxy_config/canary.rs"]
 mod canary;
+#[path = "../../../node/balancer/src/haproxy_config/custom_backend.rs"]
+mod custom_backend;
 #[path = "../../../node/balancer/src/haproxy_config/edit.rs"]
 mod edit;
-#[path = "../../../node/balancer/src/haproxy_config/custom_backend.rs"]
-mod existing;
 #[path = "../../../node/balancer/src/haproxy_config/files.rs"]
 mod files;
 #[path = "../../../node/balancer/src/haproxy_config/health_check.rs"]
 mod health_check;
+#[path = "../../../node/balancer/src/haproxy_config/markers.rs"]
+mod markers;
 #[path = "../../../node/balancer/src/haproxy_config/references.rs"]
 mod references;
-#[path = "../../../node/balancer/src/haproxy_config/markers.rs"]
-mod section;
 #[path = "../../../node/balancer/src/haproxy_config/server_lines.rs"]
-mod servers;
+mod server_lines;
 #[path = "../../../node/balancer/src/haproxy_config/settings.rs"]
 mod settings;
 #[path = "../../../node/balancer/src/haproxy_config/syntax.rs"]
@@ -37,12 +37,12 @@ mod syntax;
 // two of its files.
 extern crate self as baton_api;
 
-use balanced as view;
+use balancer_types as view;
 
-use baton_files::saved;
-use balanced::{BalancerServer, BalancerView};
-use baton_rollout::cluster::policy::{RolloutStrategy};
-use baton_rollout::slot::{Slot};
+use balancer_types::{BalancerServer, BalancerView};
+use baton_files::text_file;
+use baton_rollout::cluster::policy::RolloutStrategy;
+use baton_rollout::slot::Slot;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
@@ -73,10 +73,12 @@ fuzz_target!(|data: &[u8]| {
         reload: None,
     };
     // A form feed divides the input into files.
-    let text = saved::decode(data);
-    let (own, later) = text.split_once('\x0c').unwrap_or((&text, ""));
-    let files =
-        files::SurroundingFiles { later: vec![("later.cfg".into(), later.to_owned())], ..Default::default() };
+    let text = text_file::decode(data);
+    let (main, later) = text.split_once('\x0c').unwrap_or((&text, ""));
+    let files = files::SurroundingFiles {
+        later: vec![("later.cfg".into(), later.to_owned())],
+        ..Default::default()
+    };
     let lookup = &|host: &str| Vec::from_iter(host.parse().ok());
     let edit = edit::BackendEdit {
         request: &request,
@@ -85,10 +87,13 @@ fuzz_target!(|data: &[u8]| {
         groups: &["blog".to_owned()],
         lookup,
     };
-    if let Ok(edited) = edit.of(own) {
-        let after = files::restore_line_endings(own, &edited.text);
-        assert_eq!(files::plain(&after), files::plain(&edited.text));
-        assert_eq!(files::difference(own, &after).is_empty(), own == after);
+    if let Ok(edited) = edit.apply_to(main) {
+        let after = files::restore_line_endings(main, &edited.text);
+        assert_eq!(
+            files::normalize_line_endings(&after),
+            files::normalize_line_endings(&edited.text)
+        );
+        assert_eq!(files::diff(main, &after).is_empty(), main == after);
         let _ = settings::check_duration(&edited.text, &edited.backend);
     }
 });

@@ -3,16 +3,18 @@
 
 #![no_main]
 
-use baton_base::{codec};
-use baton_mesh::consensus::{CommittedEntry};
-use baton_rollout::cluster::{ClusterState};
-use baton_rollout::cluster::signed_command::{ExternallySignedCommand, SignedCommand, CommandEnvelope};
-use baton_mesh::trust::takeover::{SignedTakeover};
+use baton_base::codec;
+use baton_mesh::consensus::CommittedEntry;
+use baton_mesh::trust::takeover::SignedTakeover;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::signed_command::{
+    CommandEnvelope, ExternallySignedCommand, SignedCommand,
+};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     let mut cluster = codec::decode_large::<ClusterState>(data).unwrap_or_default();
-    let entry = CommittedEntry::ClusterCommand(data.to_vec());
+    let entry = CommittedEntry::Command(data.to_vec());
     // The decoder accepts any index, but no real log reaches `u64::MAX`.
     if cluster.applied().0 < u64::MAX {
         let _ = cluster.apply(cluster.applied().next(), &entry);

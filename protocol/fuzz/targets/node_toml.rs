@@ -19,7 +19,7 @@ extern crate self as baton_api;
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
 
-use baton_files::saved;
+use baton_files::text_file;
 use libfuzzer_sys::fuzz_target;
 use rustix::fs::{MemfdFlags, memfd_create};
 
@@ -31,7 +31,7 @@ fuzz_target!(|data: &[u8]| {
     let flag = |key: &str| (key == "token_file").then(|| "/dev/null".to_owned());
     match config::Config::load(Some(path.as_ref()), |_| None, flag) {
         Ok(_) => {
-            let (text, group) = (saved::decode(data), "web".parse().unwrap());
+            let (text, group) = (text_file::decode(data), "web".parse().unwrap());
             let _ = config::edit::with_balancer(&text, &group, "shop", None);
             let _ = config::edit::without_group(&text, &group);
         }

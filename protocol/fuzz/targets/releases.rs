@@ -8,19 +8,18 @@ mod bulk_frame;
 #[path = "../../../node/service/src/check_request.rs"]
 mod check_request;
 
-use baton_release::header::{ReadHeader as _};
-use baton_release::header::{Header};
-use baton_mesh::signed_header::{SignedHeader};
-use baton_release::manifest::{Manifest};
-use baton_base::{codec};
+use baton_base::codec;
 use baton_base::id::{GroupName, MeshId};
-use baton_mesh::trust::credential::{KnownCredentials};
-use baton_release::trust::{release};
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::trust::credential::KnownCredentials;
+use baton_release::header::Header;
+use baton_release::manifest::Manifest;
+use baton_release::trust::release;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     if let Ok(manifest) = Manifest::decode(data) {
-        let _ = (manifest.places(), manifest.chunk_indexes(), manifest.size_bytes());
+        let _ = (manifest.chunk_locations(), manifest.chunk_indexes(), manifest.size_bytes());
         assert_eq!(Manifest::decode(&manifest.encode()).as_ref(), Ok(&manifest));
     }
     let (header, bytes) = data.split_at(data.len().min(bulk_frame::BULK_HEADER_BYTES));

@@ -3,21 +3,21 @@
 #![no_main]
 #![allow(dead_code, unused_imports)]
 
-#[path = "../../../node/service/src/env_files/parser.rs"]
-mod entries;
 #[path = "../../../node/service/src/env_files/lint.rs"]
-mod oddities;
+mod lint;
+#[path = "../../../node/service/src/env_files/parser.rs"]
+mod parser;
 
-use baton_files::saved;
+use baton_files::text_file;
 use libfuzzer_sys::fuzz_target;
-use oddities::EnvFileConsumer;
+use lint::EnvFileConsumer;
 
 fuzz_target!(|data: &[u8]| {
-    let text = saved::decode(data);
-    assert_eq!(saved::encode(&text), data);
-    let _ = entries::readings(&text);
+    let text = text_file::decode(data);
+    assert_eq!(text_file::encode(&text), data);
+    let _ = parser::interpretations(&text);
     for reader in [EnvFileConsumer::Systemd, EnvFileConsumer::Docker] {
-        let lines = oddities::lint_file(&text, reader);
-        assert!(lines.iter().all(|odd| (1..=text.lines().count()).contains(&odd.line)));
+        let lines = lint::lint_file(&text, reader);
+        assert!(lines.iter().all(|lint| (1..=text.lines().count()).contains(&lint.line)));
     }
 });
