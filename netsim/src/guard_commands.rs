@@ -19,7 +19,7 @@ pub fn false_alarms(seeds: Range<u64>, threads: usize) -> anyhow::Result<()> {
     let rolled_back_seeds =
         outcomes.get(&GuardTrialOutcome::RolledBack).cloned().unwrap_or_default();
     for seed in &rolled_back_seeds {
-        println!("# rolled back with --seed {seed}\n{}", GuardTrial::Good.scenario(*seed));
+        println!("# rolled back with --seed {seed}\n{}", GuardTrial::Good.scenario_toml(*seed));
     }
     ensure!(
         rolled_back_seeds.len() * 1_000 <= seeds.count(),
@@ -37,7 +37,11 @@ pub fn sensitivity(seeds: u64, threads: usize) -> anyhow::Result<()> {
         print!("{rate} a second, {} % fail anyway:", baseline_errors / 10);
         for rise in ERROR_RATE_INCREASES {
             let outcomes = run_trials(
-                GuardTrial::Bad { rate, baseline_errors, added_errors: rise },
+                GuardTrial::Bad {
+                    requests_per_second: rate,
+                    baseline_error_permille: baseline_errors,
+                    added_error_permille: rise,
+                },
                 1..seeds + 1,
                 threads,
             )?;
@@ -67,7 +71,7 @@ fn run_trials(
             match outcome {
                 Ok(outcome) => outcomes.entry(outcome).or_default().push(seed),
                 Err(failure) => {
-                    eprintln!("# --seed {seed}: {}\n{}", failure.reason, trial.scenario(seed));
+                    eprintln!("# --seed {seed}: {}\n{}", failure.reason, trial.scenario_toml(seed));
                     failed_seed_count += 1;
                 }
             }

@@ -241,7 +241,7 @@ impl ServerListUpdater {
                     || entry.ports != member.ports
                     || entry.host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
             }
-            None => member.is_admitted && member.has_served,
+            None => member.is_admitted && member.has_been_ready,
         };
         let (now, mut old_proofs) = (clock::now(), std::mem::take(&mut self.proofs));
         let attempts = members.iter().filter(needs_proof).filter_map(|member| {

@@ -50,7 +50,7 @@ impl Command {
             _ if globals.laptop.is_some() => false,
             Self::Rollout(Pause(_) | Resume(_) | Override { .. }) => false,
             Self::Rollback(_) | Self::Rollout(_) => true,
-            Self::Logs(arguments) => !arguments.names_server(),
+            Self::Logs(arguments) => !arguments.has_server_option(),
             _ => false,
         }
     }
@@ -118,7 +118,7 @@ impl Command {
                 command: Some(server::ServerSubcommand::Replace(arguments)),
             }) if arguments.names_machine() => Split(LocalRequirement::Node),
             Self::Deploy(_) | Self::Plan(_) => Split(LocalRequirement::Nothing),
-            Self::Logs(arguments) => Split(node_unless(arguments.names_server())),
+            Self::Logs(arguments) => Split(node_unless(arguments.has_server_option())),
             Self::Run(arguments) => Split(node_unless(arguments.names_server())),
             Self::Release(
                 release::ReleaseSubcommand::Seed(_) | release::ReleaseSubcommand::Get(_),

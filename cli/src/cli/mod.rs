@@ -217,7 +217,7 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
         shared.laptop = Laptop::find(&shared)?;
     }
     if command.uses_key(&shared) {
-        (shared.outside, shared.laptop) =
+        (shared.remote_client, shared.laptop) =
             (Some(baton_deploy::remote::client(&shared.remote)?), None);
     }
     if !baton_host::kernel::CAN_SERVE {
@@ -261,7 +261,7 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
     // Reject `--remote` for a command that needs a daemon, and can use neither ssh nor the key.
     if !shared.remote.is_empty()
         && shared.laptop.is_none()
-        && shared.outside.is_none()
+        && shared.remote_client.is_none()
         && needs_node
     {
         return Err(CommandError::refused(

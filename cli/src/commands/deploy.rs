@@ -147,7 +147,7 @@ impl Arguments {
             .clone()
             .resolve_for(&context.client, self.service_for(input).as_ref())
             .await?;
-        if let Some(directory) = input.directory().filter(|_| globals.outside.is_none())
+        if let Some(directory) = input.directory().filter(|_| globals.remote_client.is_none())
             && let Ok(past_rollouts) = context.client.past_rollouts(&group).await
         {
             crate::views::lost_commit::warn(directory, &past_rollouts);

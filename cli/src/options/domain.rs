@@ -55,7 +55,7 @@ fn parse_domain(text: &str) -> Result<DomainArg, String> {
 
 /// How `--domain` combines with a group's current domains.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum DomainMerge {
+pub enum ListMerge {
     Add,
     Replace,
 }
@@ -71,13 +71,13 @@ impl DomainOptions {
     pub fn apply_to(
         &self,
         current: &GroupDomains,
-        merge: DomainMerge,
+        merge: ListMerge,
     ) -> Result<Option<GroupDomains>, CommandError> {
         if !self.is_any_set() {
             return Ok(None);
         }
         let keeps_current_domains = self.domains.is_empty()
-            || merge == DomainMerge::Add && !self.domains.contains(&DomainArg(None));
+            || merge == ListMerge::Add && !self.domains.contains(&DomainArg(None));
         let mut names = if keeps_current_domains { current.names.clone() } else { Vec::new() };
         for domain in self.domains.iter().filter_map(|it| it.0.as_ref()) {
             if !names.contains(domain) {
@@ -164,7 +164,7 @@ pub async fn fetch_certificate(
 mod tests {
     use super::*;
 
-    fn names(typed: &[&str], before: &[&str], merge: DomainMerge) -> String {
+    fn names(typed: &[&str], before: &[&str], merge: ListMerge) -> String {
         let options = DomainOptions {
             domains: typed.iter().map(|it| parse_domain(it).unwrap()).collect(),
             ..DomainOptions::default()
@@ -182,7 +182,7 @@ mod tests {
             names(
                 &[" https://Shop.Example/", "shop.example.", "Bücher.example"],
                 &[],
-                DomainMerge::Add
+                ListMerge::Add
             ),
             "shop.example, xn--bcher-kva.example"
         );
@@ -206,8 +206,8 @@ mod tests {
 
     #[test]
     fn create_adds_and_set_replaces() {
-        assert_eq!(names(&["b.example"], &["a.example"], DomainMerge::Add), "a.example, b.example");
-        assert_eq!(names(&["b.example"], &["a.example"], DomainMerge::Replace), "b.example");
-        assert_eq!(names(&["None"], &["a.example"], DomainMerge::Add), "no domain");
+        assert_eq!(names(&["b.example"], &["a.example"], ListMerge::Add), "a.example, b.example");
+        assert_eq!(names(&["b.example"], &["a.example"], ListMerge::Replace), "b.example");
+        assert_eq!(names(&["None"], &["a.example"], ListMerge::Add), "no domain");
     }
 }

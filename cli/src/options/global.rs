@@ -43,7 +43,7 @@ pub struct GlobalOptions {
     pub laptop: Option<Laptop>,
     /// Client for the server of `--remote`, if the command works through that.
     #[arg(skip)]
-    pub outside: Option<ApiClient>,
+    pub remote_client: Option<ApiClient>,
 }
 
 /// Parses a value of `--ssh`. An empty value means this machine.
@@ -66,13 +66,13 @@ impl GlobalOptions {
 
     /// Returns a client for the node on which the command works.
     pub fn client(&self) -> ApiClient {
-        self.outside.clone().unwrap_or_else(|| ApiClient::Local(self.socket_path()))
+        self.remote_client.clone().unwrap_or_else(|| ApiClient::Local(self.socket_path()))
     }
 
     /// Fails if the command works through `--remote` and one of `options` is set. Each pair is an
     /// option's name and whether it is set.
     pub fn reject_with_remote(&self, options: &[(&str, bool)]) -> Result<(), CommandError> {
-        match options.iter().find(|(_, is_given)| *is_given && self.outside.is_some()) {
+        match options.iter().find(|(_, is_given)| *is_given && self.remote_client.is_some()) {
             Some((option, _)) => Err(CommandError::refused(format!(
                 "{option} works only on a server of the mesh, without --remote"
             ))),

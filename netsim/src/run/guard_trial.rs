@@ -1,6 +1,6 @@
 //! Generated scenarios that measure the error guard, which stops a release that fails more requests
-//! than the old one: how often it blames a good release, and which increase of the error rate it
-//! notices.
+//! than the old one. They measure how often it blames a good release, and how small an increase of
+//! the error rate it detects.
 
 use baton_base::rng::Rng;
 
@@ -11,7 +11,7 @@ use crate::run::seed::{SimulationFailure, SimulationOptions, run};
 /// Seconds that a rollout takes for each server.
 const SECONDS_PER_SERVER: u64 = 17;
 
-/// Kind of a rollout. Shares are in thousandths.
+/// Kind of trial: the rollout of a good or of a bad release.
 #[derive(Clone, Copy, Debug)]
 pub enum GuardTrial {
     /// A good release on 2 to 8 servers, at 1 to 200 requests a second, of which up to 10 % fail.
@@ -20,12 +20,12 @@ pub enum GuardTrial {
     Good,
     /// A bad release on eight servers.
     Bad {
-        /// Requests in a second.
-        rate: u64,
-        /// Share that fails with any release.
-        baseline_errors: u64,
-        /// Additional share that fails with the bad release.
-        added_errors: u64,
+        /// Requests per second.
+        requests_per_second: u64,
+        /// Share of requests that fail with any release, in thousandths.
+        baseline_error_permille: u64,
+        /// Additional share of requests that fail with the bad release, in thousandths.
+        added_error_permille: u64,
     },
 }
 
@@ -40,15 +40,20 @@ pub enum GuardTrialOutcome {
 }
 
 impl GuardTrial {
-    /// Returns the text of the scenario that a seed draws.
-    pub fn scenario(self, seed: u64) -> String {
+    /// Generates the scenario for `seed`, as TOML.
+    pub fn scenario_toml(self, seed: u64) -> String {
         let common_settings = |servers: u64, release| {
             let hosts = servers + 1;
             format!(
                 "about = \"\"\nhosts = {hosts}\nwitness = true\nbalancer = {servers}\ncap = 1\nreleases = [\"{release}\"]\n[users]\nbefore = 75.0\n"
             )
         };
-        if let Self::Bad { rate, baseline_errors: errors, added_errors: rise } = self {
+        if let Self::Bad {
+            requests_per_second: rate,
+            baseline_error_permille: errors,
+            added_error_permille: rise,
+        } = self
+        {
             return common_settings(8, "errs")
                 + &format!("rate = {rate}\nerrors = {errors}\nrelease_errors = {rise}\n");
         }
@@ -56,9 +61,9 @@ impl GuardTrial {
         let servers = rng.pick(&[2, 2, 3, 4, 8]).copied().unwrap_or_default();
         let rate = rng.pick(&[1, 10, 50, 100, 200]).copied().unwrap_or_default();
         // From 0 to 100 thousandths, and 0 for a fifth of the seeds.
-        let errors = rng.below(125).saturating_sub(24);
-        let mut text =
-            common_settings(servers, "good") + &format!("rate = {rate}\nerrors = {errors}\n");
+        let error_permille = rng.below(125).saturating_sub(24);
+        let mut text = common_settings(servers, "good")
+            + &format!("rate = {rate}\nerrors = {error_permille}\n");
         if rng.chance(1, 2) {
             text += &format!("bad_server = [{}, {}]\n", rng.below(servers), 50 + rng.below(951));
         }
@@ -86,14 +91,14 @@ impl GuardTrial {
         text
     }
 
-    /// Runs the rollout of one seed.
+    /// Runs the trial with one seed.
     ///
     /// # Errors
-    /// A property did not hold.
+    /// The simulation violated an invariant.
     pub fn run(self, seed: u64) -> Result<GuardTrialOutcome, SimulationFailure> {
         let tally = run(
             seed,
-            &SimulationOptions::for_scenario(Scenario::built_in("", &self.scenario(seed))),
+            &SimulationOptions::for_scenario(Scenario::built_in("", &self.scenario_toml(seed))),
         )?
         .tally;
         Ok(

@@ -1,13 +1,13 @@
-//! Parallel simulation of meshes without faults that are too large to handle event by event.
+//! Parallel simulation of fault-free meshes that are too large to simulate one event at a time.
 //!
 //! Time advances in windows that are shorter than any network delay, so no frame gets from one
 //! daemon to another within a window. All inputs of a window can therefore be passed to the daemons
 //! in parallel.
 //!
-//! The result does not depend on the speed of the threads. Only one thread drives each daemon, with
-//! its inputs in order and at their own times. The outputs take effect afterwards, in order of
-//! time. Events that these cause within the same window, such as a short timer or a fast disk sync,
-//! happen at the end of the window.
+//! The result does not depend on the speed of the threads. Only one thread drives each daemon,
+//! which gets its inputs in order, each with its own timestamp. The outputs take effect afterwards,
+//! in order of time. Events that the outputs cause within the same window, such as a short timer or
+//! a fast disk sync, happen at the end of the window.
 
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,16 +35,17 @@ struct TimedOutputs {
     at: Instant,
     host: Host,
     outputs: Vec<Output>,
-    /// Time at which the daemon wants to be woken, by its own clock. Only its last input of a
-    /// window sets this.
+    /// Time at which the daemon wants to be woken, by its own clock. Set only for the daemon's last
+    /// input in a window.
     wake_at: Option<Instant>,
     panic: Option<String>,
 }
 
 impl World {
-    /// Handles the next event and all others in the time window after it, up to the first event
-    /// that concerns more than one daemon. Returns `false` if no event is left. No frame may take
-    /// less time than the window.
+    /// Handles the next event and all others in the time window after it, up to and including the
+    /// first event that concerns more than one daemon. Returns `false` if no event is left.
+    ///
+    /// `window` must not exceed the shortest network delay.
     pub(crate) fn handle_window(&mut self, window: Duration) -> bool {
         debug_assert!(self.checker.is_sampled, "the other checks look at each event");
         let Some(first_event) = self.pop() else { return false };
@@ -52,7 +53,7 @@ impl World {
         let (mut inputs, mut shared_event) = (Vec::new(), None);
         let mut next_event = Some(first_event);
         while let Some(event) = next_event {
-            match self.independent_input(event, &inputs) {
+            match self.try_into_input(event, &inputs) {
                 Ok(input) => inputs.extend(input),
                 Err(event) => {
                     shared_event = Some((self.now, event));
@@ -62,7 +63,7 @@ impl World {
             next_event = self.pop_until(end);
         }
         inputs.sort_by_key(|it| it.host); // stable: each host's inputs stay in order of time
-        let mut all_outputs = drive_all(&mut self.hosts, 0, inputs);
+        let mut all_outputs = drive_in_parallel(&mut self.hosts, 0, inputs);
         all_outputs.sort_by_key(|it| it.at);
         for timed_outputs in all_outputs {
             self.apply_timed_outputs(timed_outputs);
@@ -76,7 +77,7 @@ impl World {
 
     /// Converts an event into an input for its daemon, or `Ok(None)` if the daemon is dead. An
     /// event that concerns more than one daemon is returned as `Err`.
-    fn independent_input(
+    fn try_into_input(
         &mut self,
         event: Event,
         inputs: &[TimedInput],
@@ -93,14 +94,14 @@ impl World {
         Ok(input.map(|input| TimedInput { at: self.now, host, input }))
     }
 
-    /// Returns whether a probe concerns only its daemon. An earlier input of the same window may
-    /// change the result of the probe.
+    /// Returns whether a probe can be handled in parallel. It cannot if `inputs` already has an
+    /// input for this host, because that input may change the probe's result.
     fn is_probe_independent(&self, host: Host, daemon_run: u64, inputs: &[TimedInput]) -> bool {
         let machine = &self.hosts[host];
-        let is_probed_normally = machine.daemon_run == daemon_run
+        let is_plain_probe_of_live_daemon = machine.daemon_run == daemon_run
             && machine.daemon.is_some()
             && !machine.service.reports_connections();
-        is_probed_normally && inputs.iter().all(|it| it.host != host)
+        is_plain_probe_of_live_daemon && inputs.iter().all(|it| it.host != host)
     }
 
     fn apply_timed_outputs(&mut self, timed_outputs: TimedOutputs) {
@@ -117,8 +118,9 @@ impl World {
     }
 }
 
-/// Passes inputs, ordered by host, to the daemons. `first_host` is the number of the first host.
-fn drive_all(
+/// Passes `inputs`, which are sorted by host, to the daemons in parallel. `first_host` is the host
+/// number of `hosts[0]`.
+fn drive_in_parallel(
     hosts: &mut [SimulatedHost],
     first_host: Host,
     mut inputs: Vec<TimedInput>,
@@ -129,20 +131,20 @@ fn drive_all(
     let split_host = if inputs_before_middle == 0 { middle_host + 1 } else { middle_host };
     let split_index = inputs.partition_point(|it| it.host < split_host);
     if inputs.len() <= SEQUENTIAL_INPUTS_MAX || split_index == inputs.len() {
-        return drive(hosts, first_host, inputs);
+        return drive_sequentially(hosts, first_host, inputs);
     }
     let high_inputs = inputs.split_off(split_index);
     let (low_hosts, high_hosts) = hosts.split_at_mut(split_host - first_host);
     let (mut outputs, high_outputs) = rayon::join(
-        || drive_all(low_hosts, first_host, inputs),
-        || drive_all(high_hosts, split_host, high_inputs),
+        || drive_in_parallel(low_hosts, first_host, inputs),
+        || drive_in_parallel(high_hosts, split_host, high_inputs),
     );
     outputs.extend(high_outputs);
     outputs
 }
 
 /// Passes inputs to the daemons on this thread alone.
-fn drive(
+fn drive_sequentially(
     hosts: &mut [SimulatedHost],
     first_host: Host,
     inputs: Vec<TimedInput>,

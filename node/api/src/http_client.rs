@@ -20,7 +20,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(900);
 const DOWNLOAD_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The system's certificates. A bundle in `CURL_CA_BUNDLE` or `SSL_CERT_FILE` adds to them.
+/// Directory of the system's certificates, which are trusted in addition to a bundle in
+/// `CURL_CA_BUNDLE` or `SSL_CERT_FILE`. `SSL_CERT_DIR` overrides it.
 const SYSTEM_CERTIFICATE_DIR: &str = "/etc/ssl/certs";
 
 /// Returns the value of the first of these environment variables that is not empty.
@@ -31,8 +32,8 @@ fn first_env_var(names: &[&str]) -> Option<String> {
 /// Reads the proxies from the environment as curl does: lowercase names take precedence, and
 /// `HTTP_PROXY` is ignored.
 fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
-    let exceptions = first_env_var(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
-    if exceptions.trim() == "*" {
+    let no_proxy_hosts = first_env_var(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
+    if no_proxy_hosts.trim() == "*" {
         return Ok(Vec::new());
     }
     let proxies = [
@@ -43,7 +44,7 @@ fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
     proxies
         .into_iter()
         .flatten()
-        .map(|proxy| Ok(proxy?.no_proxy(NoProxy::from_string(&exceptions))))
+        .map(|proxy| Ok(proxy?.no_proxy(NoProxy::from_string(&no_proxy_hosts))))
         .collect()
 }
 
@@ -140,15 +141,15 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     text.parse().ok().map(Duration::from_secs).or_else(delay_from_date)
 }
 
-/// Describes why a request failed. The message is public, so it names only the host: the rest of
-/// the URL may be a secret.
+/// Describes why a request failed. The message may be shown to others, so it names only the host:
+/// the rest of the URL may be a secret.
 pub fn describe_error(error: reqwest::Error) -> String {
     let host = error.url().and_then(|url| url.host_str()).map(|host| format!("{host}: "));
-    format!("{}{}", host.unwrap_or_default(), root_cause(&error.without_url()))
+    format!("{}{}", host.unwrap_or_default(), describe_root_cause(&error.without_url()))
 }
 
 /// Returns the innermost cause of an error, with advice if it is about a certificate.
-pub fn root_cause(mut error: &dyn Error) -> String {
+pub fn describe_root_cause(mut error: &dyn Error) -> String {
     while let Some(next) = error.source() {
         error = next;
     }

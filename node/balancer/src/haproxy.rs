@@ -1,5 +1,5 @@
-//! Reads the state of the local HAProxy from its stats socket (management guide, section 9.3). It
-//! makes no decisions.
+//! Reads the state of the local HAProxy from its stats socket (HAProxy Management Guide, section
+//! 9.3), and saves the servers' states to files, so that a drain survives a restart of HAProxy.
 //!
 //! The socket takes one command per connection, so each command opens a new one.
 
@@ -37,36 +37,39 @@ const SITE_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Allows about 600 bytes per server, for the largest accepted number of servers.
 const RESPONSE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Requests the statistics of the backends and servers (6) of all proxies (-1). It does not filter
-/// by name, because HAProxy would pick a frontend that has the same name as the backend.
+/// Requests the statistics of all proxies (-1), for backends and servers (type mask 2 + 4 = 6), and
+/// for all server ids (-1). It does not filter by name, because HAProxy would pick a frontend that
+/// has the same name as the backend.
 const SHOW_STAT: &str = "show stat -1 6 -1\n";
 
-/// Requests the configured weights, which are not in the statistics, and other data.
+/// Requests the servers' state, including their addresses and their configured weights, which are
+/// not in the statistics.
 const SHOW_SERVERS_STATE: &str = "show servers state\n";
 
-/// Requests facts about the process, among them its id.
+/// Requests information about the process, such as its PID and uptime.
 const SHOW_INFO: &str = "show info\n";
 
 /// Client for the stats socket of one HAProxy.
 #[derive(Clone, Debug)]
-pub struct HaProxy {
+pub struct HaProxyClient {
     pub socket: PathBuf,
-    /// Backends of each group, joined by `+`. The first is the main backend; the others are drained
-    /// with it.
+    /// Backend names of each group, as one string such as `shop+shop_api`. The first is the main
+    /// backend; a server that is drained there is also drained in the others.
     pub backends: BTreeMap<GroupName, String>,
 }
 
 /// Responses to [`SHOW_STAT`] and [`SHOW_SERVERS_STATE`].
 pub(super) struct StatsResponses {
     pub(super) statistics: String,
-    pub(super) states: String,
+    pub(super) servers_state: String,
 }
 
-/// HAProxy as a [`LocalBalancer`]. HAProxy queries the agents for the weights itself.
+/// HAProxy as a [`LocalBalancer`]. It sets no weights: HAProxy gets them from each server through
+/// its `agent-check`.
 pub struct HaProxyReader {
-    haproxy: HaProxy,
+    haproxy: HaProxyClient,
     state_files: Vec<StateFile>,
-    old_connections: OldConnectionCounter,
+    old_process_connections: OldConnectionCounter,
     data_dir: PathBuf,
     sites: BTreeMap<GroupName, BalancerSite>,
     next_site_refresh: Instant,
@@ -74,12 +77,12 @@ pub struct HaProxyReader {
 }
 
 impl HaProxyReader {
-    pub fn new(haproxy: HaProxy, data_dir: &Path) -> Self {
+    pub fn new(haproxy: HaProxyClient, data_dir: &Path) -> Self {
         let state_file_of = |group| StateFile::new(state_file::path(&haproxy.socket, group));
         Self {
             state_files: haproxy.backends.keys().map(state_file_of).collect(),
             haproxy,
-            old_connections: OldConnectionCounter::default(),
+            old_process_connections: OldConnectionCounter::default(),
             data_dir: data_dir.to_owned(),
             sites: BTreeMap::new(),
             next_site_refresh: Instant::now(),
@@ -108,7 +111,7 @@ impl LocalBalancer for HaProxyReader {
             Self {
                 haproxy,
                 state_files: files,
-                old_connections: old_counter,
+                old_process_connections: old_counter,
                 sites,
                 latencies: latencies_by_group,
                 data_dir,
@@ -131,26 +134,27 @@ impl LocalBalancer for HaProxyReader {
                 latencies.retain(|name, _| servers.contains_key(name));
                 for (name, sample) in haproxy_stats::latency_samples(&responses.statistics, backend)
                 {
-                    if let Some(count) = servers.get_mut(&name).and_then(|it| it.requests.as_mut())
+                    if let Some(request_count) =
+                        servers.get_mut(&name).and_then(|it| it.requests.as_mut())
                     {
-                        *count = latencies.entry(name).or_default().observe(
+                        *request_count = latencies.entry(name).or_default().observe(
                             Instant::now(),
-                            *count,
+                            *request_count,
                             sample,
                         );
                     }
                 }
             }
-            let managed = ManagedUpstream::load(data_dir, group).ok().flatten();
+            let managed_upstream = ManagedUpstream::load(data_dir, group).ok().flatten();
             // Write the state file before reporting: once the leader knows of a drain, a restart of
             // HAProxy must not undo it.
             match (&responses, &status) {
                 (Ok(responses), BalancerStatus::Seen(servers)) => {
-                    let ports = managed
+                    let unverified_ports = managed_upstream
                         .as_ref()
                         .map(|managed| managed.unverified_ports.clone())
                         .unwrap_or_default();
-                    file.update(&responses.states, backend, servers, &ports)
+                    file.update(&responses.servers_state, backend, servers, &unverified_ports)
                 }
                 _ => file.ensure_exists(),
             }
@@ -169,14 +173,14 @@ impl LocalBalancer for HaProxyReader {
     }
 
     async fn update_servers(
-        backend: &mut ServerListUpdate<'_>,
+        update: &mut ServerListUpdate<'_>,
         next: &ServerList,
     ) -> Result<(), String> {
-        backend.update_haproxy(next).await
+        update.update_haproxy(next).await
     }
 }
 
-impl HaProxy {
+impl HaProxyClient {
     /// Adds to each drained server the requests that old HAProxy processes (from before a reload)
     /// still have open there.
     async fn add_old_process_requests(
@@ -189,7 +193,7 @@ impl HaProxy {
         if servers.values().all(|server| server.gets_requests) {
             return Ok(());
         }
-        let addresses = haproxy_stats::addresses(&responses.states);
+        let addresses = haproxy_stats::addresses(&responses.servers_state);
         let mut drained: Vec<(SocketAddr, &mut BackendServer)> = servers
             .iter_mut()
             .filter(|(_, server)| !server.gets_requests)
@@ -211,25 +215,27 @@ impl HaProxy {
 
     /// Returns the id of the process that responds on the socket.
     pub(super) async fn pid(&self) -> Result<u32, String> {
-        self.info_field("Pid: ").await
+        self.info_number("Pid: ").await
     }
 
     /// Returns the number after `label` in the response to [`SHOW_INFO`].
-    pub(super) async fn info_field(&self, label: &str) -> Result<u32, String> {
+    pub(super) async fn info_number(&self, label: &str) -> Result<u32, String> {
         let info = self.query(SHOW_INFO).await?;
         let number = info.lines().find_map(|line| line.strip_prefix(label)?.parse().ok());
-        number.ok_or_else(|| format!("{} names no process", self.socket.display()))
+        number.ok_or_else(|| {
+            format!("{} reports no {}", self.socket.display(), label.trim_end_matches([':', ' ']))
+        })
     }
 
     /// Returns the servers of a group's backend, and the configured weight of each.
     pub async fn inspect(&self, group: &GroupName) -> (BalancerStatus, ConfiguredWeights) {
-        let backend = self.backends.get(group).map_or(group.as_str(), String::as_str);
-        backend_status(backend, &self.read().await)
+        let backends = self.backends.get(group).map_or(group.as_str(), String::as_str);
+        backend_status(backends, &self.read().await)
     }
 
     pub(super) async fn read(&self) -> Result<StatsResponses, String> {
         let statistics = self.query(SHOW_STAT).await?;
-        Ok(StatsResponses { statistics, states: self.query(SHOW_SERVERS_STATE).await? })
+        Ok(StatsResponses { statistics, servers_state: self.query(SHOW_SERVERS_STATE).await? })
     }
 
     /// Sends a command, with a timeout.
@@ -255,14 +261,14 @@ pub fn main_backend(backends: &str) -> &str {
     backends.split('+').next().unwrap_or(backends)
 }
 
-/// Returns the servers of a group's main backend. A draining server counts as in use while an extra
-/// backend still sends to it.
+/// Returns the servers of a group's main backend, and their configured weights. A draining server
+/// counts as in use while another of the group's backends still sends to it.
 fn backend_status(
     backends: &str,
     responses: &Result<StatsResponses, String>,
 ) -> (BalancerStatus, ConfiguredWeights) {
     let parsed = responses.as_ref().map_err(Clone::clone).and_then(|responses| {
-        let weights = haproxy_stats::weights(&responses.states, main_backend(backends));
+        let weights = haproxy_stats::weights(&responses.servers_state, main_backend(backends));
         let mut servers =
             haproxy_stats::parse_backend(&responses.statistics, main_backend(backends), &weights)?;
         // An admin may have removed an extra backend, which then sends nothing.
@@ -302,10 +308,10 @@ mod tests {
                 None => std::future::pending().await,
             }
         });
-        let haproxy = HaProxy { socket, backends: BTreeMap::new() };
+        let haproxy = HaProxyClient { socket, backends: BTreeMap::new() };
         let statistics = haproxy.query(SHOW_STAT).await;
-        let responses =
-            statistics.map(|statistics| StatsResponses { statistics, states: String::new() });
+        let responses = statistics
+            .map(|statistics| StatsResponses { statistics, servers_state: String::new() });
         let (status, _) = backend_status("shop", &responses);
         serving.abort();
         status
@@ -321,9 +327,9 @@ mod tests {
     #[tokio::test]
     async fn unreadable_status_names_the_reason() {
         assert!(reason(status_for_response(None).await).contains("did not answer within 1s"));
-        let none = reason(status_for_response(Some("Permission denied\n\n")).await);
-        assert_eq!(none, "HAProxy says: Permission denied");
-        let nowhere = HaProxy { socket: "/nowhere/s".into(), backends: BTreeMap::new() };
+        let denied_reason = reason(status_for_response(Some("Permission denied\n\n")).await);
+        assert_eq!(denied_reason, "HAProxy says: Permission denied");
+        let nowhere = HaProxyClient { socket: "/nowhere/s".into(), backends: BTreeMap::new() };
         assert!(
             reason(backend_status("shop", &nowhere.read().await).0)
                 .contains("/nowhere/s: No such file")

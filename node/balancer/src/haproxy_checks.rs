@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use baton_rollout::agent::balancer::BackendServer;
 use baton_rollout::slot::ServerName;
 
-use super::{HaProxy, haproxy_stats};
+use super::{HaProxyClient, haproxy_stats};
 
 /// State of a running HAProxy.
 #[derive(Clone, Debug)]
@@ -31,22 +31,22 @@ pub struct CheckedServer {
 
 /// Returns a time by which the HAProxy at `socket` had finished reading its configuration.
 pub(super) async fn config_loaded_by(socket: &Path) -> Result<SystemTime, String> {
-    let haproxy = HaProxy { socket: socket.to_owned(), backends: [].into() };
-    let seconds = haproxy.info_field("Uptime_sec: ").await?;
+    let haproxy = HaProxyClient { socket: socket.to_owned(), backends: [].into() };
+    let seconds = haproxy.info_number("Uptime_sec: ").await?;
     // HAProxy subtracts whole seconds, which can give one too many.
     Ok(SystemTime::now() - Duration::from_secs(seconds.saturating_sub(1).into()))
 }
 
 impl HealthSnapshot {
     pub async fn read(socket: &Path) -> Result<Self, String> {
-        let haproxy = HaProxy { socket: socket.to_owned(), backends: [].into() };
+        let haproxy = HaProxyClient { socket: socket.to_owned(), backends: [].into() };
         // If the pid is the same before and after, the statistics come from that process.
         let pid_before = haproxy.pid().await?;
         let responses = haproxy.read().await?;
         if haproxy.pid().await? != pid_before {
             return Err("HAProxy is reloading".to_owned());
         }
-        let addresses = haproxy_stats::addresses(&responses.states);
+        let addresses = haproxy_stats::addresses(&responses.servers_state);
         let server = |(backend, name, server_status): (String, ServerName, BackendServer)| {
             let address = addresses.get(&(backend.clone(), name.clone())).copied();
             CheckedServer { backend, name, address, status: server_status }

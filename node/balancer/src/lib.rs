@@ -37,7 +37,7 @@ use baton_rollout::cluster::suspension::ClosureReport;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-pub use haproxy::{HaProxy, main_backend};
+pub use haproxy::{HaProxyClient, main_backend};
 use haproxy_config::update::ServerListUpdate;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

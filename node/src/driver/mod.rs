@@ -59,7 +59,7 @@ use crate::state_db::STATE_FILE;
 use baton_balancer as balancer;
 use baton_balancer::BalancerObservation;
 use baton_balancer::nginx::NginxController;
-use baton_balancer::{HaProxy, haproxy, state_file};
+use baton_balancer::{HaProxyClient, haproxy, state_file};
 use baton_host::config::{BalancerConfig, Config};
 use baton_host::store::Store;
 use baton_host::{clock, keys, memory};
@@ -254,7 +254,8 @@ fn watch_balancer(
     poll_now: Arc<Notify>,
 ) -> std::io::Result<mpsc::Receiver<BalancerObservation>> {
     let (sample_tx, samples) = mpsc::channel(BALANCER_SAMPLES_MAX);
-    let haproxy = HaProxy { socket: config.haproxy.clone(), backends: config.backends.clone() };
+    let haproxy =
+        HaProxyClient { socket: config.haproxy.clone(), backends: config.backends.clone() };
     for group in haproxy.backends.keys().filter(|_| init == InitSystem::Systemd) {
         let file = state_file::path(&haproxy.socket, group);
         if let Err(error) = state_file::create_at_boot(&file, group) {

@@ -39,7 +39,7 @@ pub struct Arguments {
     #[arg(long, hide = true)]
     token: Option<String>,
     #[command(flatten)]
-    keys: ConfigFlags,
+    config_flags: ConfigFlags,
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
@@ -47,22 +47,23 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         crate::terminal::output::print_line(&Config::example());
         return Ok(Exit::Done);
     }
-    let Arguments { config, token, keys, .. } = arguments;
+    let Arguments { config, token, config_flags: keys, .. } = arguments;
     if token.is_some() {
         eprint_line(
             "warning: other users of this machine can see a token in arguments: use --token-file",
         );
     }
     let globals = globals.clone();
-    let load = move || {
+    let read_config = move || {
         load_config(&globals, config.clone(), |key| {
             if key == "token" { token.clone() } else { keys.get(key) }
         })
     };
-    let config = load()?;
+    let config = read_config()?;
     logging::start(config.monitoring.log_format);
     let result =
-        baton_node::daemon::run(config, Arc::new(move || load().map_err(|it| it.message))).await;
+        baton_node::daemon::run(config, Arc::new(move || read_config().map_err(|it| it.message)))
+            .await;
     if let Err(
         error @ DaemonError::Node(NodeError::RestartAfterRestore | NodeError::RestartForReload),
     ) = &result
@@ -82,8 +83,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     result.map_err(|error| CommandError {
         message: error.to_string(),
         exit: match error {
-            // This exit code stops the service manager from restarting the daemon until an admin
-            // has acted.
+            // `Exit::Paused` means that a person must act. It stops the service manager from
+            // restarting the daemon.
             DaemonError::Node(
                 NodeError::NoMesh
                 | NodeError::NoTokenFile(_)

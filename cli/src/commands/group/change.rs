@@ -20,7 +20,7 @@ use baton_rollout::cluster::policy::PolicyChange;
 use super::options::DocumentOptions;
 use super::submit::AppliedChange;
 use crate::laptop::relay::{self, RelayInput, RelayedCommand};
-use crate::options::domain::DomainMerge;
+use crate::options::domain::ListMerge;
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::ProvisionOptions;
 use crate::provision::snippets;
@@ -92,12 +92,12 @@ impl GroupChange {
             }
             ChangeSource::File(document) => after.clone_from(document),
         }
-        self.options.edit(
+        self.options.apply_to(
             &mut after,
             if matches!(self.source, ChangeSource::Create) {
-                DomainMerge::Add
+                ListMerge::Add
             } else {
-                DomainMerge::Replace
+                ListMerge::Replace
             },
         )?;
         Ok(after)

@@ -1,4 +1,5 @@
-//! The options of `group create` and `group set`, and how they edit the document of a group.
+//! The options of `group create` and `group set`, and how they edit a group's configuration
+//! ([`GroupDocument`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::external_balancer::IpNetwork;
 
 use super::builder::NO_BUILDER;
-use crate::options::domain::{DomainMerge, DomainOptions};
+use crate::options::domain::{DomainOptions, ListMerge};
 use crate::options::external_balancer::ExternalBalancerOptions;
 use crate::options::value::parse_item;
 use crate::provision::servers;
@@ -26,7 +27,7 @@ pub struct DocumentOptions {
     #[arg(long, alias = "server", value_name = "SERVER", value_delimiter = ',', value_parser = parse_item::<NodeName>)]
     pub servers: Vec<NodeName>,
     /// Server of the mesh whose nginx or HAProxy sends users to the group; separate several by commas. `group create` adds them, and `group set` takes all others out. With none, the group does without a balancer that it has lost.
-    #[arg(long = "balancer", alias = "balancers", value_name = "SERVER", value_delimiter = ',', value_parser = or_none::<NodeName>)]
+    #[arg(long = "balancer", alias = "balancers", value_name = "SERVER", value_delimiter = ',', value_parser = parse_or_none::<NodeName>)]
     balancers: Vec<OrNone<NodeName>>,
     /// Programs that run the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
     #[arg(long, ignore_case = true, value_parser = servers::kind_parser())]
@@ -38,7 +39,7 @@ pub struct DocumentOptions {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
     /// Port on which a new release starts beside the old one, or none.
-    #[arg(long, value_name = "PORT", value_parser = or_none::<u16>)]
+    #[arg(long, value_name = "PORT", value_parser = parse_or_none::<u16>)]
     second_port: Option<OrNone<u16>>,
     /// Further paths in the service's directory that outlast a release, and that it may write to, such as uploads. In a container, they lie in the image's WORKDIR, unless they begin with a slash.
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
@@ -47,7 +48,7 @@ pub struct DocumentOptions {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     separate_files: Option<bool>,
     /// Further SQLite files or directories in the container whose data a deployment may discard, such as /app/cache.db; none revokes all.
-    #[arg(long, value_name = "PATH", value_delimiter = ',', value_parser = or_none::<String>)]
+    #[arg(long, value_name = "PATH", value_delimiter = ',', value_parser = parse_or_none::<String>)]
     disposable: Vec<OrNone<String>>,
     /// Value of the placeholder ${NAME} in baton.toml; may be given more than once. For secrets: baton env.
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = parse_var)]
@@ -58,15 +59,15 @@ pub struct DocumentOptions {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     pub default_server: Option<bool>,
     #[command(flatten)]
-    pub outer: ExternalBalancerOptions,
+    pub external_balancer: ExternalBalancerOptions,
     /// How long nginx waits for the service during a request, or none for the default of 1h.
-    #[arg(long, value_name = "TIME", value_parser = or_none::<ConfigDuration>)]
+    #[arg(long, value_name = "TIME", value_parser = parse_or_none::<ConfigDuration>)]
     request_timeout: Option<OrNone<ConfigDuration>>,
     /// Size of the largest upload, such as 500MB, or none for the default of 100MB.
-    #[arg(long, value_name = "SIZE", value_parser = or_none::<ByteSize>)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_or_none::<ByteSize>)]
     max_upload: Option<OrNone<ByteSize>>,
     /// Networks of a CDN whose X-Forwarded-For names the client, separated by commas, or none. They replace the earlier ones.
-    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = or_none::<IpNetwork>)]
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_or_none::<IpNetwork>)]
     cdn: Vec<OrNone<IpNetwork>>,
 }
 
@@ -74,7 +75,7 @@ pub struct DocumentOptions {
 #[derive(Clone, Debug)]
 struct OrNone<T>(Option<T>);
 
-fn or_none<T: ConfigValue>(text: &str) -> Result<OrNone<T>, String> {
+fn parse_or_none<T: ConfigValue>(text: &str) -> Result<OrNone<T>, String> {
     T::parse_or_none(text).map(OrNone)
 }
 
@@ -88,8 +89,8 @@ fn parse_var(text: &str) -> Result<(String, String), String> {
 }
 
 impl DocumentOptions {
-    /// Returns the options for `group apply`: only the site's files, which a document cannot
-    /// contain.
+    /// Returns the options for `group apply`: only `site`, which names the files that a
+    /// [`GroupDocument`] cannot contain.
     pub fn for_apply(site: DomainOptions) -> Self {
         Self { site, ..Self::default() }
     }
@@ -99,7 +100,7 @@ impl DocumentOptions {
     }
 
     /// Whether `--balancer none` was given.
-    pub fn forgets_balancers(&self) -> bool {
+    pub fn is_balancer_none(&self) -> bool {
         self.balancers.iter().any(|name| name.0.is_none())
     }
 
@@ -120,13 +121,13 @@ impl DocumentOptions {
             !self.cdn.is_empty(),
         ];
         is_given.contains(&true)
-            || self.outer.is_any_set()
+            || self.external_balancer.is_any_set()
             || self.site.is_any_set()
             || self.site.files.lines.is_given()
     }
 
     /// Whether these options set ports or paths.
-    pub fn affects_layout(&self) -> bool {
+    pub fn affects_ports_or_paths(&self) -> bool {
         self.port.is_some()
             || self.second_port.is_some()
             || !self.persist.is_empty()
@@ -138,15 +139,16 @@ impl DocumentOptions {
         self.vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect_map()
     }
 
-    /// Applies these options to `document`. `merge` says whether lists are extended or replaced.
-    pub fn edit(
+    /// Applies these options to `document`. `merge` says whether the given servers, balancers and
+    /// domains extend the current ones or replace them.
+    pub fn apply_to(
         &self,
         document: &mut GroupDocument,
-        merge: DomainMerge,
+        merge: ListMerge,
     ) -> Result<(), CommandError> {
-        document.servers.retain(|_| merge == DomainMerge::Add || self.servers.is_empty());
+        document.servers.retain(|_| merge == ListMerge::Add || self.servers.is_empty());
         document.servers.extend(self.servers.iter().cloned());
-        document.balancers.retain(|_| merge == DomainMerge::Add || self.balancers.is_empty());
+        document.balancers.retain(|_| merge == ListMerge::Add || self.balancers.is_empty());
         document.balancers.extend(self.balancers());
         if let Some(builder) = &self.builder {
             document.builder = (builder != NO_BUILDER)
@@ -155,9 +157,10 @@ impl DocumentOptions {
                 .map_err(CommandError::refused)?;
         }
         (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
-        let external_balancer = self.outer.apply_to(document.external_balancer().as_ref())?;
-        // Behind an external balancer, nginx needs two ports of the service. The second defaults to
-        // the next port.
+        let external_balancer =
+            self.external_balancer.apply_to(document.external_balancer().as_ref())?;
+        // Behind an external balancer, nginx needs two ports of the service. When the group first
+        // gets one, the second port defaults to `port + 1`.
         if external_balancer.is_some() && document.behind.is_empty() {
             document.second_port =
                 document.second_port.or(document.port.and_then(|port| port.checked_add(1)));
@@ -167,7 +170,7 @@ impl DocumentOptions {
             self.second_port.as_ref().map_or(document.second_port, |port| port.0);
         document.persist.extend(self.persist.iter().map(|path| normalize_persist_path(path)));
         document.separate_files = self.separate_files.unwrap_or(document.separate_files);
-        // `--disposable none` clears the list.
+        // `--disposable none`, without any path beside it, clears the list.
         document
             .disposable
             .retain(|_| self.disposable.is_empty() || !without_none(&self.disposable).is_empty());
@@ -176,11 +179,12 @@ impl DocumentOptions {
             (document.domains, document.own_certificate) =
                 (domains.names, domains.has_own_certificate);
         }
-        let can_be_default = document.domains.is_empty()
+        let can_be_default_server = document.domains.is_empty()
             && document.behind.is_empty()
             && !document.balancers.is_empty();
         let site = &mut document.site;
-        site.default_server = self.default_server.unwrap_or(site.default_server && can_be_default);
+        site.default_server =
+            self.default_server.unwrap_or(site.default_server && can_be_default_server);
         site.request_timeout =
             self.request_timeout.as_ref().map_or(site.request_timeout, |time| time.0);
         site.max_upload = self.max_upload.as_ref().map_or(site.max_upload, |size| size.0);

@@ -189,7 +189,7 @@ impl GroupChange {
         // command on a server that cannot log in to the others.
         let must_reprovision = globals.laptop.is_some()
             || self.options.kind.is_some()
-            || self.options.outer.is_any_set()
+            || self.options.external_balancer.is_any_set()
             || self.options.site.is_any_set()
             || blueprint.snippets.is_some();
         roles.retain(|name, _| must_reprovision || !preview.prepared.contains(name));
@@ -332,7 +332,7 @@ impl GroupChange {
             role.serves &= needs_provisioning
                 || options.servers.contains(name)
                 || options.kind.is_some()
-                || options.outer.is_any_set()
+                || options.external_balancer.is_any_set()
                 || (has_snippets && has_nginx);
             role.has_domains &= needs_provisioning
                 || options.balancers().contains(name)

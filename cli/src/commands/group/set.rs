@@ -204,7 +204,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
             });
             warn_about_past_windows(globals, &policy);
             // If vars change too, that step prints the same warnings.
-            if change.options.affects_layout() && vars.is_empty() {
+            if change.options.affects_ports_or_paths() && vars.is_empty() {
                 warn_of_effects(globals, group).await;
             }
             print_layout_hints(globals, change, &proposal).await?;
@@ -214,7 +214,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
                         globals,
                         group,
                         &policy,
-                        previously_serving.filter(|_| change.options.affects_layout()),
+                        previously_serving.filter(|_| change.options.affects_ports_or_paths()),
                     )
                     .await
                 }

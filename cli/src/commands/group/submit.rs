@@ -78,7 +78,7 @@ impl GroupChange {
             }
         };
         let (ChangeProposal { before, after, preview, .. }, mut messages) = (&proposal, Vec::new());
-        if options.forgets_balancers() {
+        if options.is_balancer_none() {
             client.forget_balancers(group, &AdminRequest { person: user_name() }).await?;
         }
         let layout = |document: &GroupDocument| {
@@ -159,7 +159,7 @@ impl GroupChange {
         if !awaited_servers.is_empty() {
             messages.insert(0, await_serving(globals, group, &awaited_servers).await?);
         }
-        if self.is_file() || options.affects_layout() || options.affects_servers() {
+        if self.is_file() || options.affects_ports_or_paths() || options.affects_servers() {
             messages.extend(restarts::restart_servers(globals, &proposal).await?);
         }
         if !balancers_to_set_up.is_empty() {
@@ -256,7 +256,7 @@ impl GroupChange {
             ));
         }
         if let Some(external_balancer) = after.external_balancer().filter(|_| {
-            self.options.outer.is_any_set()
+            self.options.external_balancer.is_any_set()
                 || before.external_balancer() != after.external_balancer()
         }) {
             let when = if is_in_service && before.behind.is_empty() {
@@ -267,7 +267,7 @@ impl GroupChange {
             hints.push(format!("{when}: {}", setup_instructions(&external_balancer)));
         }
         if matches!(self.source, ChangeSource::Create)
-            && self.options.forgets_balancers()
+            && self.options.is_balancer_none()
             && !before.balancers.is_empty()
         {
             hints.push(format!("{group} keeps {}. To take a balancer out, name the others: baton group set {group} --balancer SERVER", join_names(&before.balancers)));

@@ -56,8 +56,9 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Returns whether `--server` was given. The command can reach that server over ssh.
-    pub fn names_server(&self) -> bool {
+    /// Returns whether `--server` was given. If so, the command needs no local daemon, because it
+    /// can reach that server over ssh.
+    pub fn has_server_option(&self) -> bool {
         self.on.is_some()
     }
 
@@ -78,8 +79,8 @@ impl Arguments {
         }
     }
 
-    /// Returns the shell command that prints a server's local log. For a plain request, it uses
-    /// only options that every released version of baton understands.
+    /// Returns the shell command that prints a server's local log. If [`Self::is_plain_tail`]
+    /// holds, it uses only options that every released version of baton understands.
     fn local_log_command(&self, format: OutputFormat) -> String {
         let options = [
             self.group.group.as_ref().map(|it| format!("--group={it}")),
@@ -113,10 +114,10 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             if !relay::is_relayed()
                 && !is_readable_through_mesh(globals, host, &arguments).await =>
         {
-            let server = SshSession::connect_unattended(host.as_str())?;
+            let ssh_session = SshSession::connect_unattended(host.as_str())?;
             return relay::wait(
-                &server,
-                server.start(&arguments.local_log_command(globals.output), Input::Empty)?,
+                &ssh_session,
+                ssh_session.start(&arguments.local_log_command(globals.output), Input::Empty)?,
             )
             .await
             .map(Exit::from_status);
@@ -125,11 +126,12 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         requested_server => requested_server.clone(),
     };
     let group = arguments.group.clone().resolve(&client).await?;
-    // A plain request that is typed on a server shows only that server's log.
+    // A plain tail that is run directly on a server (not relayed from a laptop, and without
+    // `--remote`) shows only that server's log.
     if arguments.is_plain_tail()
         && server.is_none()
         && !relay::is_relayed()
-        && globals.outside.is_none()
+        && globals.remote_client.is_none()
     {
         let lines = client.logs(&group, &LogTailQuery { lines: arguments.query().lines }).await?;
         return Ok(show_plain(globals, &group, &lines, "this server"));
@@ -169,9 +171,9 @@ async fn run_from_laptop(
             return RelayedCommand::from_command_line()?.run(&entry_server).await;
         }
     }
-    let server = SshSession::open(laptop.login_for(host))?;
-    let child = server.start(&arguments.local_log_command(globals.output), Input::Empty)?;
-    relay::wait(&server, child).await.map(Exit::from_status)
+    let ssh_session = SshSession::open(laptop.login_for(host))?;
+    let child = ssh_session.start(&arguments.local_log_command(globals.output), Input::Empty)?;
+    relay::wait(&ssh_session, child).await.map(Exit::from_status)
 }
 
 /// Returns whether the log of `host` can be read through the mesh. If `host` is a member and that
@@ -185,11 +187,13 @@ async fn is_readable_through_mesh(
     if !client.nodes().await.is_ok_and(|nodes| nodes.iter().any(|it| it.name == host)) {
         return false;
     }
+    // If the group cannot be resolved, skip ssh: the caller resolves it again and reports the
+    // error.
     let Ok(group) = arguments.group.clone().resolve(&client).await else { return true };
     let response =
         client.output(&group, &host, &OutputQuery { lines: Some(0), ..Default::default() }).await;
     response
-        .inspect_err(|failed| eprint_line(&format!("trying ssh, because {}", failed.message)))
+        .inspect_err(|error| eprint_line(&format!("trying ssh, because {}", error.message)))
         .is_ok()
 }
 
@@ -204,15 +208,21 @@ fn show_plain(
         false => lines.join("\n"),
     });
     if globals.output == OutputFormat::Text {
-        advice(globals, group, &lines.join("\n")).iter().for_each(|it| eprint_line(it));
+        troubleshooting_hint(globals, group, &lines.join("\n"))
+            .iter()
+            .for_each(|it| eprint_line(it));
     }
     Exit::Done
 }
 
-/// Returns a hint on where else to find the errors, or on how to fix an error in `output`.
-fn advice(globals: &GlobalOptions, group: &GroupName, output: &str) -> Option<String> {
+/// Returns a hint on where else to find the errors, or on how to fix an error in `log_text`.
+fn troubleshooting_hint(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    log_text: &str,
+) -> Option<String> {
     let settings = local_config(&globals.data_dir).and_then(|mut it| it.groups.remove(group));
-    let hint = read_only_hint(output, group, settings.as_ref());
+    let hint = read_only_hint(log_text, group, settings.as_ref());
     match definition::current_spec(&globals.data_dir, group) {
         _ if settings.is_some_and(|it| it.site == Some(SiteKind::Php)) => hint,
         Some(spec) if spec.is_files_only && !spec.workers.is_empty() => hint.or(Some(

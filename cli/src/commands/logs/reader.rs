@@ -109,8 +109,8 @@ impl LogReader {
         }
     }
 
-    /// Returns the servers whose logs are read. Also refreshes `auxiliary_servers`, or with `--remote` the
-    /// pass.
+    /// Returns the servers whose logs are read. Also refreshes `auxiliary_servers`, or with
+    /// `--remote` the pass.
     async fn list_servers(&mut self) -> Result<Vec<String>, CommandError> {
         if let Some(server) = &self.only_server {
             return Ok(vec![server.clone()]);

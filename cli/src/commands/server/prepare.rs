@@ -11,7 +11,7 @@ use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_rollout::cluster::settings::definition::GroupKind;
 use serde_json::json;
 
-use crate::options::domain::{DomainMerge, DomainOptions};
+use crate::options::domain::{DomainOptions, ListMerge};
 use crate::options::external_balancer::ExternalBalancerOptions;
 use crate::options::global::GlobalOptions;
 use crate::provision::removal;
@@ -158,7 +158,7 @@ pub async fn run(
         true => Some(outer.apply_to(granted_balancer.as_ref())?),
         false => None,
     };
-    let domains = site.apply_to(&granted_domains, DomainMerge::Replace)?;
+    let domains = site.apply_to(&granted_domains, ListMerge::Replace)?;
     role.serves |= kind.is_some() || external_balancer.is_some();
     role.has_domains |= domains.is_some();
     (settings.port, settings.kind) = (port.or(settings.port), kind.or(settings.kind));

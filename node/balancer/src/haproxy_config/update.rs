@@ -12,7 +12,7 @@ use super::installation::HaProxyInstallation;
 use super::managed_upstream::ManagedUpstream;
 use super::trial::{RELOAD_TIMEOUT, ReloadOutcome, ReloadTrial};
 use super::{BackendEdit, HaProxyRequest, resolver, server_list, settings};
-use crate::haproxy::HaProxy;
+use crate::haproxy::HaProxyClient;
 use crate::haproxy_checks::{HealthSnapshot, config_loaded_by};
 use crate::state_file::{self, NextPorts, PendingChanges};
 use baton_api::client::ApiClient;
@@ -45,8 +45,10 @@ impl ServerListUpdate<'_> {
         let view = BalancerView { servers: server_list::to_servers(new_list), ..view };
         let new_text = self.edit_file(&haproxy, &old_text, &view, new_list).await?;
         let health_before = HealthSnapshot::read(&view.socket).await?;
-        let states =
-            HaProxy { socket: view.socket.clone(), backends: [].into() }.read().await?.states;
+        let states = HaProxyClient { socket: view.socket.clone(), backends: [].into() }
+            .read()
+            .await?
+            .servers_state;
         let check_duration =
             settings::check_duration(&haproxy.full_text(&new_text), &self.managed.backend);
         self.managed.unverified_edit = Some([old_text, new_text.clone()]);

@@ -1,5 +1,6 @@
-//! Reads pages from the log files of shims, which have no timestamps. A cursor holds the inode and
-//! the read offset of each current file.
+//! Reads pages from the log files that shims (the processes that supervise a service) write. Their
+//! lines have no timestamps, so a cursor holds the inode and the read offset of each directory's
+//! current log file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,10 +15,12 @@ use baton_api::output::OutputPage;
 /// Inode of a file, and the number of bytes already read.
 type FilePosition = (u64, u64);
 
+/// Returns the lines after the query's cursor or, without a cursor, the last lines of each
+/// directory's log.
 pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Result<OutputPage> {
-    let after_cursor = page.query.after.as_deref();
+    let cursor = page.query.after.as_deref();
     let mut positions: BTreeMap<String, FilePosition> =
-        after_cursor.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+        cursor.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
     let files = Vec::from_iter(
         directories
             .iter()
@@ -27,7 +30,7 @@ pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Re
         let source = directory.file_name().unwrap_or_default().to_string_lossy();
         let (metadata, position) =
             (file.metadata()?, positions.entry(source.to_string()).or_default());
-        if after_cursor.is_some() {
+        if cursor.is_some() {
             read_new_lines(directory, file, position, &source, &mut page)?;
             continue;
         }
@@ -43,8 +46,8 @@ pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Re
             page.push_if_matching(None, &source, line.as_bytes());
         }
     }
-    let partial = after_cursor.is_some() && (page.has_enough_lines() || page.is_full());
-    if after_cursor.is_none() {
+    let partial = cursor.is_some() && (page.has_enough_lines() || page.is_full());
+    if cursor.is_none() {
         page.lines.reverse();
     }
     Ok(OutputPage {
@@ -69,17 +72,17 @@ fn read_new_lines(
             .ok()
             .filter(|file| file.metadata().is_ok_and(|it| it.ino() == position.0));
         if let Some(rotated_file) = rotated_file
-            && !read_from(rotated_file, &mut position.1, source, page)?
+            && !read_complete_lines(rotated_file, &mut position.1, source, page)?
         {
             return Ok(());
         }
         *position = (inode, 0);
     }
-    read_from(current_file, &mut position.1, source, page).map(drop)
+    read_complete_lines(current_file, &mut position.1, source, page).map(drop)
 }
 
 /// Adds the complete lines from `offset` on. Returns whether the page had room for all of them.
-fn read_from(
+fn read_complete_lines(
     mut file: File,
     offset: &mut u64,
     source: &str,
@@ -90,6 +93,7 @@ fn read_from(
     while !page.has_enough_lines() && !page.is_full() {
         let mut line = Vec::new();
         let bytes = (&mut file).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
+        // The last line has no newline yet: leave it for the next read.
         if line.pop_if(|it| *it == b'\n').is_none() && bytes < LINE_BYTES_MAX {
             return Ok(true);
         }

@@ -12,7 +12,7 @@ use baton_rollout::slot::{ServerName, Slot};
 use baton_api::health::{BalancerFault, BalancerProblem, BalancerWarning};
 use baton_balancer::haproxy_checks::HealthSnapshot;
 use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
-use baton_balancer::{HaProxy, main_backend};
+use baton_balancer::{HaProxyClient, main_backend};
 use baton_host::config::{BalancerKind, Config};
 
 /// Weight that each server line must have. The agent-check responds with a percentage of it.
@@ -21,7 +21,7 @@ const REQUIRED_WEIGHT: u32 = 100;
 /// Returns the balancer's problems for each of these groups. HAProxy is inspected directly, and
 /// nginx is evaluated from the node's last `samples`.
 pub(super) async fn problems(
-    haproxy: &HaProxy,
+    haproxy: &HaProxyClient,
     groups: &BTreeMap<GroupName, BTreeSet<ServerName>>,
     mut samples: BTreeMap<GroupName, BalancerReading>,
     config: &Config,
@@ -92,7 +92,7 @@ fn add_ports(list: &ServerList, faults: &mut [BalancerFault]) {
 }
 
 /// Adds the address that HAProxy uses to each fault about an unreachable agent.
-async fn add_addresses(haproxy: &HaProxy, group: &GroupName, faults: &mut [BalancerFault]) {
+async fn add_addresses(haproxy: &HaProxyClient, group: &GroupName, faults: &mut [BalancerFault]) {
     let Ok(checks) = HealthSnapshot::read(&haproxy.socket).await else { return };
     let backend = haproxy.backends.get(group).map(|it| main_backend(it));
     for fault in faults {

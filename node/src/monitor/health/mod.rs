@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::MonitorState;
 use crate::driver::ScrubHandle;
 use baton_api::health::{DifferingFile, NodeHealth, ServiceProblem, follower_unit};
-use baton_balancer::HaProxy;
+use baton_balancer::HaProxyClient;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
 use baton_host::config::Config;
@@ -79,7 +79,7 @@ pub(crate) struct SelfCheck {
     targets: Vec<DialTarget>,
     /// All groups of the mesh, because a node may follow a source for any of them.
     all_groups: Vec<GroupName>,
-    haproxy: HaProxy,
+    haproxy: HaProxyClient,
     samples: BTreeMap<GroupName, BalancerReading>,
     /// Groups whose service runs in a systemd unit that an admin wrote.
     adopted_groups: Vec<GroupName>,
@@ -164,7 +164,7 @@ impl SelfCheck {
             all_groups: cluster.groups().keys().cloned().collect(),
             adopted_groups: adopted.map(|(name, _)| name.clone()).collect(),
             samples: node.agent().report(now).balancers,
-            haproxy: HaProxy {
+            haproxy: HaProxyClient {
                 socket: config.balancer.haproxy.clone(),
                 backends: backends.clone(),
             },

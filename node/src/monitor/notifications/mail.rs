@@ -13,7 +13,7 @@ use rustls::pki_types::CertificateDer;
 
 use super::failure::{DeliveryError, DeliveryErrorKind};
 use super::message::NotificationMessage;
-use baton_api::http_client::{root_cause, trusted_certificates};
+use baton_api::http_client::{describe_root_cause, trusted_certificates};
 use baton_host::config::EmailConfig;
 
 /// A message with its envelope and credentials.
@@ -30,7 +30,8 @@ impl Mail {
             // A relay that recognizes its clients by their address offers no login, so try without
             // one. A server that requires a login will reject the message.
             Err(error)
-                if error.is_client() && root_cause(&error).contains("authentication mechanism") =>
+                if error.is_client()
+                    && describe_root_cause(&error).contains("authentication mechanism") =>
             {
                 self.attempt(server).await
             }
@@ -66,7 +67,10 @@ pub(super) async fn send(
         && !can_connect(server.clone()).await
         && can_connect(server.clone().tls(Tls::None)).await
     {
-        tracing::warn!(error = root_cause(error), "STARTTLS fails, so the mail is not encrypted");
+        tracing::warn!(
+            error = describe_root_cause(error),
+            "STARTTLS fails, so the mail is not encrypted"
+        );
         result = mail.deliver(server.tls(Tls::None)).await;
     }
     result.map_err(|error| {
@@ -78,7 +82,7 @@ pub(super) async fn send(
             (false, None) if !error.is_client() => DeliveryErrorKind::Unreachable,
             (false, _) => DeliveryErrorKind::Failed,
         };
-        DeliveryError { reason: format!("the mail server: {}", root_cause(&error)), kind }
+        DeliveryError { reason: format!("the mail server: {}", describe_root_cause(&error)), kind }
     })
 }
 
@@ -140,5 +144,5 @@ fn tls_parameters(host: &str, is_verified: bool) -> Result<TlsParameters, String
         .fold(builder, |builder, it| builder.add_root_certificate(it))
         .dangerous_accept_invalid_certs(!is_verified)
         .build_rustls()
-        .map_err(|error| root_cause(&error))
+        .map_err(|error| describe_root_cause(&error))
 }

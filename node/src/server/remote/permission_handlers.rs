@@ -1,5 +1,5 @@
-//! Remote endpoints that need an extra permission: builds, commands for a key's own rollouts, and
-//! logs.
+//! Remote endpoints that need a permission beyond deploying: to build, to control rollouts, or to
+//! read logs.
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
@@ -40,9 +40,10 @@ pub(super) async fn past_rollouts(
     rollouts::past_rollouts(State(node), Path(group)).await
 }
 
-/// Drafts an operator command for the client to sign. The mesh checks the permission once the
-/// command is signed.
-pub(super) async fn draft(
+/// Returns an unsigned command that controls the group's active rollout, for the client to sign.
+/// Here the client only needs the right to deploy to the group. The mesh checks the permission for
+/// the command once it is signed.
+pub(super) async fn draft_rollout_command(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,
     Path(group): Path<String>,
@@ -81,7 +82,7 @@ pub(super) async fn log_page(
         .map(Json)
 }
 
-pub(super) async fn builder(
+pub(super) async fn find_builder(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,
     Path(group): Path<String>,

@@ -73,10 +73,10 @@ pub(super) fn all() -> RecordingRouter<NodeHandle> {
         .add(routes::rollout(), rollout)
         .add(routes::sites(), sites)
         .add(routes::past_rollouts(), permission_handlers::past_rollouts)
-        .add(routes::draft_steering(), permission_handlers::draft)
+        .add(routes::draft_steering(), permission_handlers::draft_rollout_command)
         .add(routes::log_sources(), permission_handlers::log_sources)
         .add(routes::output_from_outside(), permission_handlers::log_page)
-        .add(routes::builder(), permission_handlers::builder)
+        .add(routes::builder(), permission_handlers::find_builder)
         .add(routes::call_builder(), permission_handlers::call_builder)
 }
 

@@ -1,8 +1,9 @@
-//! Computes a group's server list for the balancer on this node (rule Listing of `docs/safety.md`).
+//! Computes a group's server list for the balancer on this node (see the rule "Listing" in
+//! `docs/safety.md`).
 //!
 //! A member gets into the list only if it was admitted to the group, uses the group's ports, and
 //! has proved its key, that is, authenticated at its address. Changes are batched, because each one
-//! costs a reload.
+//! costs a reload of the balancer.
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -29,7 +30,7 @@ const DEBOUNCE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3600));
 
-/// Member of the group that may belong in the server list, as the log describes it.
+/// Member of the group that may belong in the server list, according to the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListCandidate {
     pub node: NodeId,
@@ -41,10 +42,11 @@ pub struct ListCandidate {
     pub address: Option<NodeAddress>,
     /// Ports that the member has announced.
     pub ports: Ports,
-    /// Whether an operator or a token has named this group for the member.
+    /// Whether an operator or a join token has admitted the member to this group.
     pub is_admitted: bool,
-    /// Whether the service has been ready. A balancer sends to a new server before its first check.
-    pub has_served: bool,
+    /// Whether the member's service has ever been ready. A new member is not listed before that,
+    /// because a balancer sends requests to a new server before its first health check.
+    pub has_been_ready: bool,
 }
 
 /// Server in the balancer.
@@ -64,25 +66,27 @@ pub type ServerList = BTreeMap<NodeName, ServerListEntry>;
 /// Reason why a member cannot be added to the list, or its entry cannot be updated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServerListBlocker {
-    /// The member has joined the group by its own configuration alone.
+    /// The member joined the group only through its own config file; no operator or join token
+    /// admitted it.
     NotAdmitted,
-    /// The member announces a port that no server had when an admin handed the list over to this
-    /// node.
+    /// The member announces ports that are not among the [`allowed_ports`].
     OtherPort,
     /// The member has not proved its key at its address.
     Unproven,
 }
 
 impl ListCandidate {
-    /// Returns the members of a group; `None` if there is no such group. A server of `list` counts
-    /// for as long as it is in the mesh: after `baton unadopt`, it has left the group and still
-    /// serves.
+    /// Returns the candidates of a group, or `None` if there is no such group.
+    ///
+    /// Besides the members, these are the servers in `list` that have left the group but not the
+    /// mesh, unless they were dismissed: after `baton unadopt`, such a server still serves
+    /// requests.
     pub fn all_in_group(
         cluster: &ClusterState,
-        name: &GroupName,
+        group_name: &GroupName,
         list: &ServerList,
     ) -> Option<Vec<Self>> {
-        let group = cluster.groups().get(name)?;
+        let group = cluster.groups().get(group_name)?;
         let is_former_member = |entry: &&ServerListEntry| {
             !group.members.contains_key(&entry.node)
                 && !cluster.has_left(entry.node)
@@ -97,7 +101,7 @@ impl ListCandidate {
                 address: None,
                 ports: entry.ports,
                 is_admitted: false,
-                has_served: true,
+                has_been_ready: true,
             })
         });
         let members = group.members.iter().filter_map(|(node, membership)| {
@@ -107,7 +111,8 @@ impl ListCandidate {
                 name: member.name.clone(),
                 announced_addresses: member.addresses.clone(),
                 address: None,
-                // A shared socket is one server to the balancer.
+                // If both releases share one socket, the balancer sees a single server, so keep
+                // `side_by_side` only if it is a second port.
                 ports: Ports {
                     side_by_side: membership
                         .ports
@@ -115,8 +120,8 @@ impl ListCandidate {
                         .filter(|_| membership.ports.has_second_port()),
                     ..membership.ports
                 },
-                is_admitted: member.is_admitted_to(name),
-                has_served: membership.state != MemberState::New,
+                is_admitted: member.is_admitted_to(group_name),
+                has_been_ready: membership.state != MemberState::New,
             })
         });
         let with_address = |candidate: Self| Self {
@@ -129,7 +134,7 @@ impl ListCandidate {
         Some(members.chain(former_members).map(with_address).collect())
     }
 
-    /// Returns the index in `announced` of the address that `list` has for the member.
+    /// Returns the index in `announced_addresses` of the address that `list` has for the member.
     pub fn listed_address_index(&self, list: &ServerList) -> Option<usize> {
         let entry = self.entry_in(list)?;
         self.announced_addresses.iter().position(|it| host_of(it.as_str()) == entry.host)
@@ -149,25 +154,29 @@ impl ListCandidate {
         })
     }
 
-    /// Returns the member's entry in a list. Another server may have had its name before.
+    /// Returns the member's entry in `list`, ignoring an entry of an earlier server with the same
+    /// name.
     pub fn entry_in<'a>(&self, list: &'a ServerList) -> Option<&'a ServerListEntry> {
         list.get(&self.name).filter(|entry| entry.node == self.node)
     }
 }
 
-/// Returns the host of an address, with the brackets of IPv6.
+/// Returns the host part of `host:port`. An IPv6 host keeps its brackets.
 pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Returns the ports with which a server may be listed: those that `--apply` found, and those of a
-/// group definition that names this `balancer`. An nginx that serves only its local server uses
-/// that server's ports.
+/// Returns the port combinations with which a server may be listed. They are built from the ports
+/// that the servers had when an admin handed the list over to baton with `--apply`, those in
+/// `list`, and those of the group's definition if it names this `balancer`.
+///
+/// Behind an external balancer, nginx serves only its local server, so only that server's ports are
+/// allowed.
 pub fn allowed_ports(
     cluster: &ClusterState,
     balancer: NodeId,
     group: &GroupName,
-    (list, ports): (&ServerList, &[Ports]),
+    (list, handover_ports): (&ServerList, &[Ports]),
 ) -> Vec<Ports> {
     if let Some(local_member) = cluster
         .groups()
@@ -179,9 +188,11 @@ pub fn allowed_ports(
     }
     let definition = cluster.groups().get(group).and_then(|it| it.settings.definition.as_ref());
     let layout = definition.filter(|it| it.balancers.contains(&balancer)).map(|it| &it.layout);
-    // The slots of a server change one after the other.
-    let known_ports =
-        Vec::from_iter(ports.iter().copied().chain(list.values().map(|entry| entry.ports)));
+    // A server's two slots change their ports one at a time, so allow every mix of old and new
+    // ports.
+    let known_ports = Vec::from_iter(
+        handover_ports.iter().copied().chain(list.values().map(|entry| entry.ports)),
+    );
     let first_slot_ports = known_ports
         .iter()
         .map(|it| it.service)
@@ -191,7 +202,7 @@ pub fn allowed_ports(
     let second_slot_ports =
         second_slot_ports.chain([None, layout.and_then(|it| it.second_port)]).collect_set();
     let mut allowed = Vec::new();
-    for agent_check in ports.iter().map(|it| it.agent_check).collect_set() {
+    for agent_check in handover_ports.iter().map(|it| it.agent_check).collect_set() {
         for service in &first_slot_ports {
             allowed.extend(second_slot_ports.iter().map(|second| Ports {
                 service: *service,
@@ -203,26 +214,25 @@ pub fn allowed_ports(
     allowed
 }
 
-/// Returns the next list, and the members that are kept out of it or at their old address. `ports`
-/// are the group's allowed ports. `proven_ips` has the address at which each member has just proved
-/// its key.
+/// Returns the next list, and the reason for each member that is kept out of it or keeps its old
+/// entry. `proven_ips` has the address at which each member has just proved its key.
 pub fn next_list(
-    (list, ports): (&ServerList, &[Ports]),
+    (list, allowed_ports): (&ServerList, &[Ports]),
     members: &[ListCandidate],
     proven_ips: &BTreeMap<NodeId, IpAddr>,
 ) -> (ServerList, BTreeMap<NodeName, ServerListBlocker>) {
     let (mut new_list, mut blockers) = (ServerList::new(), BTreeMap::new());
     for member in members
         .iter()
-        .filter(|candidate| candidate.has_served || candidate.entry_in(list).is_some())
+        .filter(|candidate| candidate.has_been_ready || candidate.entry_in(list).is_some())
     {
         let (old_entry, ip) = (member.entry_in(list), proven_ips.get(&member.node).copied());
-        let is_same =
+        let is_unchanged =
             |old: &ServerListEntry| Some(&*old.host) == member.host() && old.ports == member.ports;
         let blocker = match old_entry {
-            Some(old) if is_same(old) && ip.is_none() => None,
+            Some(old) if is_unchanged(old) && ip.is_none() => None,
             None if !member.is_admitted => Some(ServerListBlocker::NotAdmitted),
-            _ if !ports.contains(&member.ports) => Some(ServerListBlocker::OtherPort),
+            _ if !allowed_ports.contains(&member.ports) => Some(ServerListBlocker::OtherPort),
             _ => ip.is_none().then_some(ServerListBlocker::Unproven),
         };
         blockers.extend(blocker.map(|it| (member.name.clone(), it)));
@@ -256,7 +266,7 @@ struct PendingChange {
     list: ServerList,
     first_seen: Instant,
     due_at: Instant,
-    retries: Backoff,
+    retry_backoff: Backoff,
 }
 
 impl ListDebouncer {
@@ -273,7 +283,7 @@ impl ListDebouncer {
                     list: next.clone(),
                     first_seen,
                     due_at: due,
-                    retries: RETRY_BACKOFF,
+                    retry_backoff: RETRY_BACKOFF,
                 })
             }
         };
@@ -283,7 +293,7 @@ impl ListDebouncer {
     /// Records that the change has failed, or was undone.
     pub fn record_failure(&mut self, now: Instant) {
         if let Some(pending) = &mut self.0 {
-            pending.due_at = now.after(pending.retries.fail());
+            pending.due_at = now.after(pending.retry_backoff.fail());
         }
     }
 }
@@ -294,15 +304,15 @@ mod tests {
 
     const PORTS: Ports = Ports { service: Some(8000), agent_check: Some(7401), side_by_side: None };
 
-    fn member(number: u8, at: u8) -> ListCandidate {
+    fn member(number: u8, last_octet: u8) -> ListCandidate {
         ListCandidate {
             node: NodeId([number; 32]),
             name: format!("web{number}").parse().unwrap(),
             announced_addresses: Vec::new(),
-            address: Some(format!("10.0.0.{at}:7400").parse().unwrap()),
+            address: Some(format!("10.0.0.{last_octet}:7400").parse().unwrap()),
             ports: PORTS,
             is_admitted: true,
-            has_served: true,
+            has_been_ready: true,
         }
     }
 
@@ -356,7 +366,7 @@ mod tests {
                 vec![ServerListBlocker::OtherPort],
             ),
             (new.clone(), false, vec![ServerListBlocker::Unproven]),
-            (ListCandidate { has_served: false, ..new }, true, vec![]),
+            (ListCandidate { has_been_ready: false, ..new }, true, vec![]),
         ] {
             assert_eq!(next(&[&old[..], &[new]].concat(), proves), (list(&old), blockers));
         }
@@ -381,14 +391,21 @@ mod tests {
 
     #[test]
     fn changes_are_batched_and_a_failed_one_waits() {
-        let (mut batch, at) =
+        let (mut debouncer, at) =
             (ListDebouncer::default(), |seconds| Instant::ZERO.after(Duration::from_secs(seconds)));
-        let of = |count: u8| list(&Vec::from_iter((1..=count).map(|it| member(it, it))));
-        let due = (0..20).find(|second| batch.is_due(at(*second), &of(1), &of(2 + *second as u8)));
+        let list_of = |count: u8| list(&Vec::from_iter((1..=count).map(|it| member(it, it))));
+        let due = (0..20)
+            .find(|second| debouncer.is_due(at(*second), &list_of(1), &list_of(2 + *second as u8)));
         assert_eq!(due, Some(DEBOUNCE_DELAY_MAX.as_secs()));
-        batch.record_failure(at(10));
-        assert_eq!((10..99).find(|it| batch.is_due(at(*it), &of(1), &of(12))), Some(40));
-        assert!(!batch.is_due(at(50), &of(12), &of(12)));
-        assert_eq!((50..99).find(|it| batch.is_due(at(*it), &of(12), &of(3))), Some(52));
+        debouncer.record_failure(at(10));
+        assert_eq!(
+            (10..99).find(|it| debouncer.is_due(at(*it), &list_of(1), &list_of(12))),
+            Some(40)
+        );
+        assert!(!debouncer.is_due(at(50), &list_of(12), &list_of(12)));
+        assert_eq!(
+            (50..99).find(|it| debouncer.is_due(at(*it), &list_of(12), &list_of(3))),
+            Some(52)
+        );
     }
 }

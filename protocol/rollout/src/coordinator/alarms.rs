@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::health_reports::HealthReports;
 use super::request_errors::comparison::to_periods;
 use super::request_errors::history::{REPLACED_SETTINGS, RequestHistory, second};
-use super::request_errors::statistics::{Assessment, Certainty, ComparisonBaseline, assess};
+use super::request_errors::sequential_test::{Assessment, Certainty, ComparisonBaseline, assess};
 use super::request_errors::symptom::Symptom;
 use super::routes::judgment::{BrokenRoute, RouteComparison};
 use crate::agent::request_counts::RequestCount;

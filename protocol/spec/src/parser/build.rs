@@ -131,7 +131,7 @@ impl RawBuild {
         });
         let timeout = parse_nonzero_duration("build.timeout", timeout, BUILD_TIMEOUT)?;
         if timeout > DURATION_MAX {
-            return Err(SpecError::TooLong("build.timeout"));
+            return Err(SpecError::DurationTooLong("build.timeout"));
         }
         let build_error = |problem| Err(SpecError::Build(problem));
         let recipe = match dockerfile {

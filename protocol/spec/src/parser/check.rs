@@ -50,14 +50,16 @@ impl ServiceSpec {
             .chain(worker_timeouts)
             .find(|(_, duration)| *duration > DURATION_MAX)
         {
-            return Err(SpecError::TooLong(key));
+            return Err(SpecError::DurationTooLong(key));
         }
         match &self.ready.probe {
             ReadinessProbe::Http(address) => check_http(address, self.ready.http_options.has_tls),
             _ if self.ready.http_options != HttpProbeOptions::default() => {
                 Err(HttpProbeError::NotHttp.into())
             }
-            ReadinessProbe::Nothing(()) if !self.is_files_only => Err(SpecError::OneProbe),
+            ReadinessProbe::Nothing(()) if !self.is_files_only => {
+                Err(SpecError::NotExactlyOneProbe)
+            }
             ReadinessProbe::Tcp(_)
             | ReadinessProbe::Grpc(_)
             | ReadinessProbe::Command(_)
@@ -101,7 +103,7 @@ impl ServiceSpec {
             } else if command.first().is_none_or(String::is_empty) {
                 "command: name a program, such as [\"bin/report\"]"
             } else if title.timeout > DURATION_MAX {
-                return Err(SpecError::TooLong("job.timeout"));
+                return Err(SpecError::DurationTooLong("job.timeout"));
             } else {
                 continue;
             };
@@ -148,7 +150,8 @@ impl ServiceSpec {
         ];
         let conflicting_section =
             sections.into_iter().find(|(_, is_given)| self.is_files_only && *is_given);
-        conflicting_section.map_or(Ok(()), |(section, _)| Err(SpecError::NoProcess(section)))
+        conflicting_section
+            .map_or(Ok(()), |(section, _)| Err(SpecError::SectionNeedsProcess(section)))
     }
 
     fn check_container(&self) -> Result<(), ContainerError> {

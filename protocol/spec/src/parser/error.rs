@@ -21,7 +21,7 @@ pub enum SpecError {
     UnknownKey(Box<UnknownKey>),
     /// `service` is not a valid name.
     #[error("service: {0}")]
-    Service(IdError),
+    InvalidServiceName(IdError),
     /// A value is not a duration.
     #[error("{key}: {error}")]
     Duration {
@@ -31,10 +31,10 @@ pub enum SpecError {
     },
     /// A duration is zero but must not be.
     #[error("{0}: must be longer than 0")]
-    Zero(&'static str),
+    ZeroDuration(&'static str),
     /// A duration is too long for a timer.
     #[error("{0}: must be at most 365d")]
-    TooLong(&'static str),
+    DurationTooLong(&'static str),
     /// `run.command` is empty.
     #[error("run.command: name a program, such as [\"bin/web\", \"--port\", \"8080\"]")]
     NoCommand,
@@ -47,12 +47,12 @@ pub enum SpecError {
     #[error(
         "ready: give exactly one of http, tcp, grpc and command, by which the service proves that it is ready"
     )]
-    OneProbe,
+    NotExactlyOneProbe,
     #[error(transparent)]
     HttpProbe(#[from] HttpProbeError),
     /// A files-only release has a section that needs a process.
     #[error("[files] is for releases without a process of their own: remove it, or {0}")]
-    NoProcess(&'static str),
+    SectionNeedsProcess(&'static str),
     /// The value of a key is invalid. `wanted` describes a valid one.
     #[error("{key}: \"{value}\" is not {wanted}")]
     InvalidValue { key: &'static str, value: String, wanted: &'static str },
@@ -101,7 +101,7 @@ pub enum SpecError {
         "build.output: \"{0}\" is not a directory inside the repository, such as dist. To release all files, remove this line"
     )]
     BuildOutput(String),
-    /// A path in `assets` is not one inside the release.
+    /// A path in `assets` is not a directory inside the release.
     #[error("assets: \"{0}\" is not a directory inside the release, such as public/assets")]
     Assets(String),
     /// A path in `writable` is invalid.
@@ -114,16 +114,17 @@ pub enum SpecError {
     #[error(
         "worker {0}: each worker needs a name of its own, and a command such as [\"bin/jobs\"]"
     )]
-    Worker(WorkerName),
+    InvalidWorker(WorkerName),
     #[error("{0} workers: at most {WORKERS_MAX} are allowed in one release")]
     TooManyWorkers(usize),
     #[error(transparent)]
     Container(#[from] ContainerError),
-    /// A key of `[container]` would give rights on the server.
+    /// A key of `[container]` would grant privileges on the server, so only the server's
+    /// `node.toml` may set it.
     #[error(
         "container.{0}: each server decides this itself, in [groups.NAME.container] of its node.toml"
     )]
-    ServerKey(&'static str),
+    ServerOnlySetting(&'static str),
     /// A `${name}` is malformed or has no value.
     #[error(transparent)]
     Template(#[from] TemplateError),

@@ -281,8 +281,11 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     check_keys(&text.parse().map_err(toml_error)?)?;
     values::check_env_numbers(text)?;
     let mut raw: RawFile = toml::from_str(text).map_err(toml_error)?;
-    let service =
-        raw.service.take().map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
+    let service = raw
+        .service
+        .take()
+        .map(|name| name.parse().map_err(SpecError::InvalidServiceName))
+        .transpose()?;
     let runtime = RuntimeSpec::from_table(core::mem::take(&mut raw.runtime))?;
     if raw.container.is_some() && !runtime.tools.is_empty() {
         return Err(SpecError::Runtime(
@@ -322,7 +325,7 @@ impl RawFile {
 fn check_keys(file: &toml::Table) -> Result<(), SpecError> {
     let is_given = |key: &&str| file.get("container").is_some_and(|it| it.get(key).is_some());
     if let Some(key) = SERVER_KEYS.into_iter().find(is_given) {
-        return Err(SpecError::ServerKey(key));
+        return Err(SpecError::ServerOnlySetting(key));
     }
     for (section, known_keys) in SECTIONS {
         let tables = match file.get(section) {
@@ -392,7 +395,7 @@ fn parse_workers(
         if run.command.first().is_none_or(String::is_empty)
             || workers.insert(name.clone(), run).is_some()
         {
-            return Err(SpecError::Worker(name));
+            return Err(SpecError::InvalidWorker(name));
         }
     }
     Ok(workers)
@@ -515,7 +518,7 @@ fn parse_ready(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecErr
         (None, None, None, None) if raw.pages.is_some() || !raw.intended.0.is_empty() => {
             ReadinessProbe::Nothing(())
         }
-        _ => return Err(SpecError::OneProbe),
+        _ => return Err(SpecError::NotExactlyOneProbe),
     };
     Ok(Readiness {
         probe,
@@ -556,5 +559,5 @@ fn parse_nonzero_duration(
     default: Duration,
 ) -> Result<Duration, SpecError> {
     let parsed = parse_duration(key, text, default)?;
-    if parsed.is_zero() { Err(SpecError::Zero(key)) } else { Ok(parsed) }
+    if parsed.is_zero() { Err(SpecError::ZeroDuration(key)) } else { Ok(parsed) }
 }

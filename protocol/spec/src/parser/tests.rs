@@ -236,8 +236,8 @@ fn build_needs_a_command_and_an_output_inside_the_repository() {
         assert_eq!(output(bad), Err(SpecError::BuildOutput(bad.to_owned())));
     }
     assert_eq!(parsed("timeout = '2h'").timeout.as_secs(), 7200);
-    assert_eq!(build("timeout = '0s'"), Err(SpecError::Zero("build.timeout")));
-    assert_eq!(build("timeout = '366d'"), Err(SpecError::TooLong("build.timeout")));
+    assert_eq!(build("timeout = '0s'"), Err(SpecError::ZeroDuration("build.timeout")));
+    assert_eq!(build("timeout = '366d'"), Err(SpecError::DurationTooLong("build.timeout")));
     assert_eq!(parse("[build]\ncommand = []"), Err(SpecError::NoBuildCommand));
     let message = parse_error("[build]\ncommand = ['make']\noutptu = 'dist'");
     assert!(message.contains("did you mean \"build.output\"?"), "{message}");
@@ -248,7 +248,7 @@ fn files_need_no_probe_and_have_no_process() {
     let spec = parse("[files]").unwrap().spec.unwrap();
     assert!(spec.is_files_only && !spec.needs_custom_unit());
     assert_eq!(spec.ready.probe, ReadinessProbe::Nothing(()));
-    assert_eq!(parse(&format!("[files]\n{MINIMAL}")), Err(SpecError::NoProcess("[run]")));
+    assert_eq!(parse(&format!("[files]\n{MINIMAL}")), Err(SpecError::SectionNeedsProcess("[run]")));
 }
 
 /// A mesh at the lowest level must accept every release that uses no newer key.
@@ -306,8 +306,11 @@ fn invalid_definition_is_rejected_with_the_offending_key() {
     let without_run = parse("[ready]\ntcp = 'a:1'\n").unwrap().spec.unwrap();
     assert!(without_run.needs_custom_unit());
     assert_eq!(parse(&MINIMAL.replace("'bin/web'", "")), Err(SpecError::NoCommand));
-    assert_eq!(parse(&format!("{MINIMAL}command = ['x']")), Err(SpecError::OneProbe));
-    assert_eq!(parse(&format!("{MINIMAL}interval = '0s'")), Err(SpecError::Zero("ready.interval")));
+    assert_eq!(parse(&format!("{MINIMAL}command = ['x']")), Err(SpecError::NotExactlyOneProbe));
+    assert_eq!(
+        parse(&format!("{MINIMAL}interval = '0s'")),
+        Err(SpecError::ZeroDuration("ready.interval"))
+    );
     assert!(parse_error(&format!("{MINIMAL}timeout = '2'")).starts_with("ready.timeout: \"2\""));
     assert!(parse_error(&MINIMAL.replace("127.0.0.1:80", "localhost")).contains("host:port"));
     assert!(parse_error(&MINIMAL.replace("bin/web", "${")).contains("needs a name"));

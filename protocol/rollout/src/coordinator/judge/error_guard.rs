@@ -17,7 +17,7 @@ use crate::coordinator::request_errors::baseline::baseline_requests;
 use crate::coordinator::request_errors::comparison::{ComparisonResult, ReleaseComparison};
 use crate::coordinator::request_errors::history::{RequestHistory, Second, second};
 use crate::coordinator::request_errors::hold::{HoldStatus, HoldTimers};
-use crate::coordinator::request_errors::statistics::Certainty;
+use crate::coordinator::request_errors::sequential_test::Certainty;
 use crate::coordinator::routes::judgment::StreakAssessment;
 use baton_base::id::ReleaseId;
 use baton_base::level::Level;

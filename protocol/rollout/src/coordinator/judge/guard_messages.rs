@@ -7,7 +7,7 @@ use crate::cluster::observations::{RouteCoverage, UNSERVED_ROUTES_MAX};
 use crate::coordinator::request_errors::comparison::ComparisonResult;
 use crate::coordinator::request_errors::history::second;
 use crate::coordinator::request_errors::hold::SUSPICION_TIMEOUT_SECONDS;
-use crate::coordinator::request_errors::statistics::Certainty;
+use crate::coordinator::request_errors::sequential_test::Certainty;
 use baton_base::level::Level;
 
 impl RolloutEvaluation<'_> {

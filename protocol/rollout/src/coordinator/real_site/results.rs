@@ -5,7 +5,7 @@ use crate::agent::visit::comparison::SiteComparison;
 use crate::agent::visit::real_site::ServingRelease;
 use crate::agent::visit::{FRONT_PAGE, VisitResponse, VisitResult};
 use crate::coordinator::request_errors::history::Second;
-use crate::coordinator::request_errors::statistics::Certainty;
+use crate::coordinator::request_errors::sequential_test::Certainty;
 use crate::coordinator::routes::judgment::{
     CERTAIN_ALONE_STREAK_MIN, SUSPECT_STREAK_MIN, StreakAssessment,
 };

@@ -1,7 +1,7 @@
 //! Computes the baseline of a service: its normal requests, without any incident that has ended.
 
 use super::history::{RequestSeries, Second};
-use super::statistics::{CERTAIN_SCORE, is_material_difference};
+use super::sequential_test::{CERTAIN_SCORE, is_material_difference};
 use super::symptom::Symptom;
 use crate::agent::request_counts::RequestCount;
 

@@ -10,7 +10,7 @@ use super::baseline::{baseline_requests, recovery_second};
 use super::exact_test;
 use super::history::{RequestHistory, RequestSeries, Second};
 use super::hold::DOUBT_HOLD_SECONDS;
-use super::statistics::{
+use super::sequential_test::{
     Assessment, Certainty, ComparisonBaseline, RequestPeriod, assess, has_enough_requests,
     is_material_difference,
 };

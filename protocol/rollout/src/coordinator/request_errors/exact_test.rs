@@ -4,7 +4,7 @@
 //! The sequential test looks only at the failures, and needs 18 of them on two servers. This test
 //! also weighs the successes, and needs 7.
 
-use super::statistics::{Assessment, Certainty, RequestPeriod};
+use super::sequential_test::{Assessment, Certainty, RequestPeriod};
 use crate::agent::request_counts::RequestCount;
 
 /// Number of the latest requests that are examined. The sequential test handles larger numbers.

@@ -6,7 +6,7 @@
 
 use super::comparison::ComparisonResult;
 use super::history::Second;
-use super::statistics::Certainty;
+use super::sequential_test::Certainty;
 
 /// How long a doubt holds a rollout. A new instance is warm by then.
 pub const DOUBT_HOLD_SECONDS: u64 = 30;

@@ -4,7 +4,8 @@
 //! - [`history`]: the requests of each instance in the last minutes
 //! - [`timeline`]: the requests of each release in the last rollout
 //! - [`baseline`]: the baseline against which a release is compared
-//! - [`statistics`], `exact_test`: tests of whether one failure rate is clearly worse than another
+//! - [`sequential_test`], `exact_test`: tests of whether one failure rate is clearly worse than
+//!   another
 //! - [`symptom`]: what counts as a failure besides a 5xx status
 //! - `exemptions`: error responses that do not count as failures
 //! - [`comparison`]: which requests are compared
@@ -16,7 +17,7 @@ mod exact_test;
 mod exemptions;
 pub mod history;
 pub mod hold;
-pub mod statistics;
+pub mod sequential_test;
 pub mod symptom;
 #[cfg(test)]
 mod tests;

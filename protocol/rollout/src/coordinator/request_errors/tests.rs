@@ -9,7 +9,7 @@ use super::baseline::baseline_requests;
 use super::comparison::{ComparisonResult, ReleaseComparison};
 use super::history::{CounterId, RequestHistory};
 use super::hold::{HoldStatus, HoldTimers};
-use super::statistics::Certainty;
+use super::sequential_test::Certainty;
 use crate::agent::balancer::BackendServer;
 use crate::agent::report::{ServiceCondition, ServiceReport};
 use crate::agent::request_counts::{Details, RequestCount};

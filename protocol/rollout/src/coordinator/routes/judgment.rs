@@ -6,7 +6,7 @@
 use super::history::{KNOWN_SUCCESSES_MIN, RouteEntry, RouteHistory};
 use super::streak::{RequestTally, RouteRecord, RouteSample};
 use crate::coordinator::request_errors::history::{RequestHistory, Second};
-use crate::coordinator::request_errors::statistics::Certainty;
+use crate::coordinator::request_errors::sequential_test::Certainty;
 use crate::coordinator::request_errors::symptom::Symptom;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};

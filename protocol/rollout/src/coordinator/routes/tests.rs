@@ -4,7 +4,7 @@ use super::judgment::RouteComparison;
 use crate::agent::request_counts::RequestCount;
 use crate::agent::routes::{RequestOutcome, RouteCount};
 use crate::coordinator::request_errors::history::RequestHistory;
-use crate::coordinator::request_errors::statistics::Certainty::{
+use crate::coordinator::request_errors::sequential_test::Certainty::{
     self, Alike, Doubtful, Suspect, Worse,
 };
 use baton_base::id::{NodeId, ReleaseId};
