@@ -84,8 +84,10 @@ impl DesiredDomains {
             group.lists_balancer(local_id) && node_state.agent().has_current_log()
         })?;
         let (definition, state) = (group.settings.definition.as_ref()?, &group.balancers);
-        let other_ids =
-            definition.balancers.iter().filter(|it| **it != local_id && !state.off.contains(it));
+        let other_ids = definition
+            .balancers
+            .iter()
+            .filter(|balancer| **balancer != local_id && !state.off.contains(balancer));
         Some(Self {
             domains: definition.domains.clone()?,
             requested_at: state.check_requested_at,

@@ -87,8 +87,9 @@ impl Reloader {
                         .get(name)
                         .is_some_and(|it| it.members.contains_key(&node.id()))
                 };
-                let definitions =
-                    node.definitions(now, |it| current_sources.has_node_toml_section(it))?;
+                let definitions = node.definitions(now, |group_name| {
+                    current_sources.has_node_toml_section(group_name)
+                })?;
                 Some((
                     current_sources.adjust_for_node(definitions, is_member),
                     node.has_moving_slots(),

@@ -150,7 +150,8 @@ fn select_releases(
     releases: &[ArchivedRelease],
     confirm_args: &[String],
 ) -> Result<BTreeSet<ReleaseId>, String> {
-    let is_named_by_id = |it: &ArchivedRelease| confirm_args.contains(&it.id.to_string());
+    let is_named_by_id =
+        |archived: &ArchivedRelease| confirm_args.contains(&archived.id.to_string());
     let mut chosen = BTreeSet::new();
     for name in confirm_args {
         let is_match = |release: &&ArchivedRelease| match name.as_str() {

@@ -89,7 +89,7 @@ pub async fn finish_setup(
         if let Ok(view) = fetch_group(globals, group).await {
             certificates = view.front.certificates;
         }
-        certificates.retain(|it| awaited_balancers.contains(&&it.balancer));
+        certificates.retain(|certificate| awaited_balancers.contains(&&certificate.balancer));
         if certificates.iter().all(|it| it.is_current) || Instant::now() >= deadline {
             break;
         }

@@ -151,7 +151,7 @@ impl World {
             Fault::PortTaken { host } => self
                 .hosts
                 .get_mut(host)
-                .map(|it| it.service.port = PortOwner::TakenAtNextStart)
+                .map(|simulated| simulated.service.port = PortOwner::TakenAtNextStart)
                 .is_some()
                 .into(),
             Fault::DatabaseDown { wait } => {

@@ -344,8 +344,10 @@ impl World {
         if !self.addresses.get(&bootstrap_name).is_some_and(is_alive)
             && let Some(host) = (0..self.hosts.len()).rfind(is_alive)
         {
-            if let Some(owner) =
-                self.hosts.iter().position(|it| it.config.addresses.contains(&bootstrap_name))
+            if let Some(owner) = self
+                .hosts
+                .iter()
+                .position(|member| member.config.addresses.contains(&bootstrap_name))
             {
                 self.readdress(owner);
             }

@@ -98,7 +98,7 @@ pub(super) fn has_unjustified_permit(world: &World, group: &Group) -> bool {
         && !is_rolling_back(cluster)
         && group
             .limit(cluster.level())
-            .is_ok_and(|it| (it as usize) < group.counted_members().count())
+            .is_ok_and(|cap| (cap as usize) < group.counted_members().count())
         && cluster
             .permits()
             .values()

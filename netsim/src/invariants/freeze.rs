@@ -25,8 +25,9 @@ pub(super) fn check(
     else {
         return Ok(());
     };
-    let Some(rollout) =
-        group_after.active_rollout().filter(|it| !group_before.completed.contains(&it.release))
+    let Some(rollout) = group_after
+        .active_rollout()
+        .filter(|rollout| !group_before.completed.contains(&rollout.release))
     else {
         return Ok(());
     };

@@ -214,7 +214,9 @@ fn leaves_for_dead_release(world: &World, group: &Group) -> bool {
         && load.is_some_and(|load| load.breaks == BrokenPart::Everything && !load.is_late)
         && has_reached_all_servers
         && active_release_is(world, group, ReleaseBehavior::Errs)
-        && group.active_rollout().is_some_and(|it| !it.is_rolling_back() && !it.skips_error_guard)
+        && group
+            .active_rollout()
+            .is_some_and(|rollout| !rollout.is_rolling_back() && !rollout.skips_error_guard)
 }
 
 /// Whether the group has completed a release that breaks this part of the site.

@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn portions_are_long_runs_of_new_chunks_and_use_at_most_a_quarter_of_free_space() {
-        let cuts = Vec::from_iter((0..30).map(|it| (u64::from(it), ChunkRef::from_bytes(&[it]))));
+        let cuts =
+            Vec::from_iter((0..30).map(|byte| (u64::from(byte), ChunkRef::from_bytes(&[byte]))));
         let mut known = BTreeSet::from([cuts[11].1.hash]);
         assert_eq!(new_chunk_runs(&mut known, &cuts), [&cuts[12..]]);
         assert!(new_chunk_runs(&mut known, &cuts).is_empty());

@@ -38,7 +38,7 @@ fn rejection_message(paths: &[PathBuf], system: &ServerPlatform) -> String {
 fn each_server_gets_the_package_for_its_platform() {
     let directory = tempfile::tempdir().unwrap();
     let processors = [Architecture::X86_64, Architecture::Arm64];
-    processors.iter().for_each(|it| _ = write_packages(directory.path(), *it));
+    processors.iter().for_each(|processor| _ = write_packages(directory.path(), *processor));
     std::fs::write(directory.path().join("SHA256SUMS"), "").unwrap();
     let offer = PackageSet::load(&[directory.path().to_owned()]).unwrap();
     for processor in processors {

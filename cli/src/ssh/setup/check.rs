@@ -58,7 +58,7 @@ impl ServerSetup {
         for (host_name, hosts) in clashing_hosts {
             for host in hosts {
                 host.name = name_from_destination(&host.login.host)
-                    .filter(|it| !assigned_names.contains(&it.to_string()));
+                    .filter(|name| !assigned_names.contains(&name.to_string()));
                 match &host.name {
                     Some(name) => assigned_names.push(name.to_string()),
                     None => failures.push(format!("{}: another server has its host name, {host_name}. Give it its own, there: hostnamectl set-hostname NAME", host.login.host)),

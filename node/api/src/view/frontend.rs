@@ -85,7 +85,7 @@ impl FrontendView {
                     problem,
                     urgency,
                     is_current: report
-                        .is_some_and(|it| it.responds_to >= balancers.check_requested_at),
+                        .is_some_and(|latest| latest.responds_to >= balancers.check_requested_at),
                 }
             }));
             certificates

@@ -176,7 +176,7 @@ impl RolloutPlan {
     /// Adjusts the plan to the release's traits, which are not in the replicated log.
     #[must_use]
     pub fn for_release(mut self, traits: Option<ReleaseTraits>) -> Self {
-        if traits.is_some_and(|it| it.is_files_only || it.has_balancer_delay) {
+        if traits.is_some_and(|traits| traits.is_files_only || traits.has_balancer_delay) {
             self.warnings.retain(|it| !legacy_text::is_missing_balancer(it));
         }
         match traits.map(|it| it.is_files_only) {

@@ -63,8 +63,9 @@ impl ReloadTrial<'_> {
                     .filter_map(|(server, checked)| self.warning(server, checked))
                     .collect();
                 // With a server-state file, a server stays up until `fall` checks have failed.
-                let is_falling =
-                    servers.iter().any(|(_, it)| it.status.gets_requests && it.status.fails_check);
+                let is_falling = servers
+                    .iter()
+                    .any(|(_, server)| server.status.gets_requests && server.status.fails_check);
                 if loaded_at.get_or_insert_with(Instant::now).elapsed() > check_duration
                     && !is_falling
                 {

@@ -194,7 +194,9 @@ impl LocalBalancer for NginxController {
     async fn poll(&mut self) -> Vec<BalancerObservation> {
         join_all(self.groups.iter_mut().map(|it| it.probe_servers(&self.data_dir))).await;
         let connection_counts = self.count_connections();
-        self.groups.iter_mut().for_each(|it| it.count_requests(connection_counts.as_ref()));
+        self.groups
+            .iter_mut()
+            .for_each(|nginx_group| nginx_group.count_requests(connection_counts.as_ref()));
         let old_workers = match &self.failure {
             Some((at, reason)) if at.elapsed() < RETRY_DELAY => Err(reason.clone()),
             _ => {

@@ -340,7 +340,10 @@ impl GroupFiles<'_> {
              map $http_upgrade ${prefix}_upgrade {{ default ''; {protocols} upgrade; }}\n\
              map $http_host ${prefix}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );
-        text.extend(self.external_balancer().map(|it| external_balancer::http_lines(&prefix, it)));
+        text.extend(
+            self.external_balancer()
+                .map(|external| external_balancer::http_lines(&prefix, external)),
+        );
         text.extend(template.map(|template| template.http_lines()));
         if self.layout.logging.is_in_http {
             text += &self.access_log_line();

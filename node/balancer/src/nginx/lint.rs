@@ -71,7 +71,7 @@ fn with_headers(block: &Block<'_>, new_headers: &[(&str, &str)]) -> String {
     };
     let repeated = custom_headers(block)
         .into_iter()
-        .filter(|it| !new_headers.is_empty() && !is_in_block(it))
+        .filter(|custom_header| !new_headers.is_empty() && !is_in_block(custom_header))
         .map(Directive::text);
     let new_lines =
         new_headers.iter().map(|(name, value)| format!("proxy_set_header {name} {value};"));
@@ -433,7 +433,9 @@ impl<'a> ConfigLinter<'a> {
             );
         };
         let mut logs = source.children_named("access_log").filter(|it| !is_managed(it.file));
-        let cause = logs.find(|it| !has_log_off(source) || it.word(1) == "off").unwrap_or(source);
+        let cause = logs
+            .find(|access_log| !has_log_off(source) || access_log.word(1) == "off")
+            .unwrap_or(source);
         let fix = match (source.word(0), has_log_off(source)) {
             ("http", _) => DirectiveEdit::Add(final_block.site(), line),
             // `off` would turn off baton's log, too.

@@ -71,8 +71,9 @@ impl LogPlacement {
 
     /// Whether baton's log gets a request that ends in `block`.
     pub(super) fn covers(&self, block: &Block<'_>, paths: &GroupPaths) -> bool {
-        self.logging_block(block, paths)
-            .is_some_and(|it| self.has_baton_log(it, paths) && !has_log_off(it))
+        self.logging_block(block, paths).is_some_and(|log_block| {
+            self.has_baton_log(log_block, paths) && !has_log_off(log_block)
+        })
     }
 
     fn has_baton_log(&self, block: &Directive<'_>, paths: &GroupPaths) -> bool {

@@ -104,7 +104,7 @@ pub(super) fn plan(
                 .and_then(|it| it.find('\n'))
                 .map_or(old_text.len(), |at| line.span.end + at + 1);
             let [before, after] = [start..line.span.start, line.span.end..end]
-                .map(|it| old_text.get(it).unwrap_or_default().trim());
+                .map(|range| old_text.get(range).unwrap_or_default().trim());
             let is_alone_on_line =
                 before.is_empty() && (after.is_empty() || after.starts_with('#'));
             text.replace_range(if is_alone_on_line { start..end } else { line.span.clone() }, "");

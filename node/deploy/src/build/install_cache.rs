@@ -253,7 +253,11 @@ fn missing_entries(
     let has_intact_parent = |path: &OsString| {
         Path::new(path).parent().is_some_and(|it| intact_set.contains(it.as_os_str()))
     };
-    states.keys().filter(|it| !intact_set.contains(*it) && has_intact_parent(it)).cloned().collect()
+    states
+        .keys()
+        .filter(|path| !intact_set.contains(*path) && has_intact_parent(path))
+        .cloned()
+        .collect()
 }
 
 /// Walks `movable_root` below `directory`, if it exists, on several threads. `visit` returns its

@@ -514,7 +514,7 @@ impl Parser<'_> {
             |reason| ConfigError::Value { at: self.location(value), key: key.to_owned(), reason };
         self.string_table(key, value)?
             .into_iter()
-            .map(|it| parse_credential(it).map_err(invalid_value))
+            .map(|credential| parse_credential(credential).map_err(invalid_value))
             .collect()
     }
 

@@ -215,8 +215,9 @@ impl Store {
     ) -> Result<Option<Vec<u64>>, StoreError> {
         let mut portion_index = lock_ignoring_poison(&self.portions.index);
         let matching_offsets = |portion_file: &PortionFile| {
-            let written = dedup::offsets(chunks)
-                .filter(|(chunk_offset, it)| portion_file.written.get(chunk_offset) == Some(it));
+            let written = dedup::offsets(chunks).filter(|(chunk_offset, chunk)| {
+                portion_file.written.get(chunk_offset) == Some(chunk)
+            });
             Vec::from_iter(written.map(|(chunk_offset, _)| chunk_offset))
         };
         let candidates =

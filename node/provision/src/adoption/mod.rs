@@ -146,7 +146,7 @@ fn is_adopted(options: &AdoptOptions) -> Result<bool, CommandError> {
         return Err(CommandError::refused(text));
     }
     if let Some(missing_unit) =
-        options.together.iter().find(|it| is_fully_adopted && !together.contains(it))
+        options.together.iter().find(|unit| is_fully_adopted && !together.contains(unit))
     {
         return Err(CommandError::refused(format!(
             "{name} was adopted without {missing_unit}. In {}, write together = {:?}, and run: baton config reload",

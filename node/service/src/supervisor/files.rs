@@ -74,7 +74,9 @@ impl<S: Supervisor> FilesSupervisor<S> {
             return (!self.launcher.load(release).ok()?.kind.has_process()).then_some(release);
         }
         let is_linked_by_group = directory.is_link() && self.launcher.has_run(&self.launcher.group);
-        directory.current_release().filter(|it| is_linked_by_group && directory.is_serving(*it))
+        directory
+            .current_release()
+            .filter(|release| is_linked_by_group && directory.is_serving(*release))
     }
 
     /// Applies a changed owner or mode of the directory to its persistent files.

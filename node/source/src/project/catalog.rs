@@ -228,7 +228,9 @@ impl FrameworkCatalog {
             Vec::from_iter(rule.cli_names().iter().map(|name| normalize(name)))
         };
         let matching_rules = Vec::from_iter(
-            self.frameworks.iter().filter(|it| normalized_names(it).contains(&normalize(input))),
+            self.frameworks
+                .iter()
+                .filter(|framework| normalized_names(framework).contains(&normalize(input))),
         );
         if !matching_rules.is_empty() {
             return Ok(matching_rules);

@@ -108,7 +108,7 @@ impl Project {
     }
 
     pub(super) fn has_manifest(&self, directory: &str) -> bool {
-        MANIFESTS.iter().any(|it| self.directory.join(directory).join(it).exists())
+        MANIFESTS.iter().any(|manifest| self.directory.join(directory).join(manifest).exists())
     }
 
     /// Returns whether a build would find this source of a `COPY`. For a glob, only its directory

@@ -231,7 +231,7 @@ impl ServiceProposal {
         let default_patterns = ALWAYS_EXCLUDED
             .map(str::to_owned)
             .into_iter()
-            .filter(|it| !self.merged.released_patterns.contains(it));
+            .filter(|pattern| !self.merged.released_patterns.contains(pattern));
         // A pattern that is anchored at the source root would match something else in the output
         // directory.
         let framework_patterns = self

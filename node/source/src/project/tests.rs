@@ -45,7 +45,10 @@ fn each_entry_has_valid_patterns_and_uses_entries_that_exist() {
     fn check(rule: &FrameworkRule, all: &FrameworkCatalog) {
         for condition in &rule.when {
             if let Condition::Search(search) = condition {
-                search.has.iter().for_each(|it| _ = detection::multiline_regex(it).unwrap());
+                search
+                    .has
+                    .iter()
+                    .for_each(|pattern| _ = detection::multiline_regex(pattern).unwrap());
             }
         }
         assert!(rule.uses.iter().all(|it| all.shared.contains_key(it)), "{:?}", rule.uses);

@@ -151,9 +151,9 @@ impl GossipNeighbor {
         if our_digest == their_digest {
             return false;
         }
-        let repeated_mismatch = self
-            .last_mismatch
-            .filter(|it| (it.our_digest, it.their_digest) == (our_digest, their_digest));
+        let repeated_mismatch = self.last_mismatch.filter(|mismatch| {
+            (mismatch.our_digest, mismatch.their_digest) == (our_digest, their_digest)
+        });
         if repeated_mismatch.is_some_and(|it| now < it.not_before) {
             return false;
         }

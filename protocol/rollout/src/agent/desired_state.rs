@@ -230,8 +230,11 @@ fn is_last_server(cluster: &ClusterState, group: &Group, node: NodeId) -> bool {
 /// permit of an aborted rollout keeps its rule, so that an abort cannot put a failed instance into
 /// service.
 fn visit_rule(cluster: &ClusterState, group: &Group, permit_held: Option<&Permit>) -> VisitRule {
-    let rollout =
-        group.rollouts.iter().next_back().filter(|it| permit_held.is_some() || !it.phase.is_over());
+    let rollout = group
+        .rollouts
+        .iter()
+        .next_back()
+        .filter(|rollout| permit_held.is_some() || !rollout.phase.is_over());
     match rollout {
         _ if cluster.level() < Level::FIFTH || group.is_rolling_back() => VisitRule::Off,
         // A page request would reach the database that an admin is working on.

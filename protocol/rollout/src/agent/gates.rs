@@ -140,7 +140,7 @@ impl GateMonitor {
         round: Round,
     ) -> Option<GateMeasurement> {
         let mut progress = self.progress.iter_mut();
-        let is_due = |it: &GateProgress| it.measuring.is_none() && it.due_at <= now;
+        let is_due = |gate: &GateProgress| gate.measuring.is_none() && gate.due_at <= now;
         let ((gate, group), due_gate) = progress.find(|(_, it)| is_due(it))?;
         self.last_number += 1;
         let number = self.last_number;

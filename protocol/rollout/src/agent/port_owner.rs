@@ -163,7 +163,7 @@ pub fn foreign_listener<'a>(
     foreign_listeners
         .into_iter()
         .find(competes)
-        .and_then(|it| Some((it.address, it.foreign_process.as_ref()?)))
+        .and_then(|listener| Some((listener.address, listener.foreign_process.as_ref()?)))
 }
 
 #[cfg(test)]

@@ -399,12 +399,12 @@ mod tests {
         assert_eq!(due, Some(DEBOUNCE_DELAY_MAX.as_secs()));
         debouncer.record_failure(at(10));
         assert_eq!(
-            (10..99).find(|it| debouncer.is_due(at(*it), &list_of(1), &list_of(12))),
+            (10..99).find(|second| debouncer.is_due(at(*second), &list_of(1), &list_of(12))),
             Some(40)
         );
         assert!(!debouncer.is_due(at(50), &list_of(12), &list_of(12)));
         assert_eq!(
-            (50..99).find(|it| debouncer.is_due(at(*it), &list_of(12), &list_of(3))),
+            (50..99).find(|second| debouncer.is_due(at(*second), &list_of(12), &list_of(3))),
             Some(52)
         );
     }

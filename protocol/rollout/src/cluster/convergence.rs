@@ -92,7 +92,7 @@ impl ClusterState {
         if let Some(step) = begun_permit.and_then(|it| it.step()) {
             return rollback_target
                 .or(group.stable)
-                .filter(|it| *it == step.release && !step.only_prepares);
+                .filter(|release| *release == step.release && !step.only_prepares);
         }
         match member.state {
             MemberState::New => group.installable_release(),

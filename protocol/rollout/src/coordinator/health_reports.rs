@@ -259,7 +259,7 @@ impl HealthReports {
         release: ReleaseId,
     ) -> bool {
         self.service(now, cluster, group, node)
-            .is_some_and(|it| it.files.file_switch_target == Some(release))
+            .is_some_and(|report| report.files.file_switch_target == Some(release))
     }
 
     /// Whether `node` is proven available: by its own report, and by the balancers if any node

@@ -235,8 +235,8 @@ impl HealthReports {
                 let updated_report = service
                     .zip(group.unsettled_rollout())
                     .and_then(|((it, _), rollout)| with_settings_as_release(it, rollout));
-                let service =
-                    service.map(|(it, ports)| (updated_report.as_ref().unwrap_or(it), ports));
+                let service = service
+                    .map(|(reported, ports)| (updated_report.as_ref().unwrap_or(reported), ports));
                 history.record_sample(second(now), id, server, service, |counted_release| {
                     let matching_rollout = group
                         .unsettled_rollout()

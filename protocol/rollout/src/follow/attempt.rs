@@ -83,7 +83,7 @@ impl Attempt {
     }
 
     pub fn choose_release(&self, releases: &[KnownRelease]) -> ReleaseChoice {
-        let is_completed = |it: &&KnownRelease| self.completed_versions.contains(&it.version);
+        let is_completed = |known: &&KnownRelease| self.completed_versions.contains(&known.version);
         // A build for staging may have staging's variables baked into its files. This group then
         // needs its own build.
         let usable = || releases.iter().filter(|it| !it.has_different_variables);

@@ -249,7 +249,9 @@ impl Follower {
     /// push, and no rollout has followed that move yet.
     fn has_moved_back(&self, target: &FollowTarget, past: &[RolloutSummary]) -> bool {
         let is_unanswered = |change: &SourceChange| {
-            !past.iter().any(|it| it.id > change.preceding_rollout && it.is_for(target))
+            !past
+                .iter()
+                .any(|rollout| rollout.id > change.preceding_rollout && rollout.is_for(target))
         };
         self.source_change.as_ref().is_some_and(is_unanswered) && target.was_superseded(past)
     }

@@ -193,7 +193,7 @@ fn tasks_keep_their_order_and_need_unique_names() {
     let all = [MINIMAL, &task("migrate", ""), &task("clean", "when = 'after'")].concat();
     let spec = parse(&all).unwrap().spec.unwrap();
     let titles: Vec<_> =
-        spec.tasks.iter().map(|it| (it.summary.name.as_str(), it.summary.when)).collect();
+        spec.tasks.iter().map(|task| (task.summary.name.as_str(), task.summary.when)).collect();
     assert_eq!(titles, [("migrate", TaskTime::Before), ("clean", TaskTime::After)]);
     let filled = fill(&spec, &[("port".to_owned(), "81".to_owned())].into()).unwrap();
     assert_eq!(filled.tasks[0].command, ["./m", "81"]);

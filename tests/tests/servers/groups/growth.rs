@@ -92,13 +92,13 @@ fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
     command(ENV_GUIDE, "baton env set STRIPE_KEY")
         .run_with_input(&lab, TRICKY_VALUE)
         .assert_code(0);
-    webs().for_each(|it| assert_eq!(env_value(it, "STRIPE_KEY"), TRICKY_VALUE));
+    webs().for_each(|server| assert_eq!(env_value(server, "STRIPE_KEY"), TRICKY_VALUE));
     let failed = command(ENV_GUIDE, "baton env set STRIPE_KEY")
         .run_with_input(&lab, "fatal s3cr3t")
         .assert_code(3)
         .stdout;
     assert!(failed.contains("cannot use ${STRIPE_KEY}"), "{failed}");
-    webs().for_each(|it| assert_eq!(env_value(it, "STRIPE_KEY"), TRICKY_VALUE));
+    webs().for_each(|server| assert_eq!(env_value(server, "STRIPE_KEY"), TRICKY_VALUE));
     assert_none_failed(users);
 
     // This one passes the probe.
@@ -109,7 +109,7 @@ fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
         .stdout;
     assert!(failed.contains("with the new settings has failed"), "{failed}");
     users.finish();
-    webs().for_each(|it| assert_eq!(env_value(it, "STRIPE_KEY"), TRICKY_VALUE));
+    webs().for_each(|server| assert_eq!(env_value(server, "STRIPE_KEY"), TRICKY_VALUE));
 
     let api = "api() { curl -s --unix-socket /var/lib/baton/baton.sock baton/v1/$1; }";
     let mut wrong = Vec::new();

@@ -299,7 +299,7 @@ fn procfile(project: &Project) -> Option<Declarations> {
             for (name, line) in text.lines().filter_map(|it| it.split_once(':')) {
                 command_args(&line.into())
                     .into_iter()
-                    .for_each(|it| declarations.add_process(name.trim(), it));
+                    .for_each(|command| declarations.add_process(name.trim(), command));
             }
         }
     }

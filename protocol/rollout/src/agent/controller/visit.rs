@@ -396,7 +396,7 @@ impl ServiceController {
         let mut broken_resources =
             result.resources.iter().filter(|it| it.response.is_broken()).peekable();
         let needs_more_time = broken_resources.peek().is_some()
-            && broken_resources.all(|it| it.response == VisitResponse::Status(503));
+            && broken_resources.all(|resource| resource.response == VisitResponse::Status(503));
         let grace_period = match instance.spec(context.release_manager) {
             Some(spec) if spec.is_files_only => FILES_GRACE_PERIOD,
             Some(spec) if needs_more_time => spec.ready.deadline.max(GRACE_PERIOD),

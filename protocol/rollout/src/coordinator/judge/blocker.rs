@@ -367,7 +367,7 @@ impl<'a> RolloutEvaluation<'a> {
         let fetch_error = self
             .reports
             .fresh_report(self.now, self.cluster, node)
-            .and_then(|it| it.fetch_errors.get(&self.rollout.release));
+            .and_then(|report| report.fetch_errors.get(&self.rollout.release));
         let description = description
             + &fetch_error
                 .map(|error| format!(", and cannot fetch the release ({error})"))

@@ -210,7 +210,8 @@ impl<'a> RolloutEvaluation<'a> {
     fn can_all_switch_files_to(self, release: ReleaseId) -> bool {
         let mut services =
             self.group.counted_members().filter_map(|node| self.service(node)).peekable();
-        services.peek().is_some() && services.all(|it| it.files.file_switch_target == Some(release))
+        services.peek().is_some()
+            && services.all(|report| report.files.file_switch_target == Some(release))
     }
 
     /// Whether the reports cannot tell yet if the release only switches files. Either a new leader

@@ -134,7 +134,7 @@ fn successes_end_a_suspicion_and_waiting_does_not() {
         compare_quiet_site(
             seconds,
             1,
-            |it| failed_of(if it == 0 { 9 } else { 0 }, 10),
+            |second| failed_of(if second == 0 { 9 } else { 0 }, 10),
             failed_of(0, 10),
         )
     };
