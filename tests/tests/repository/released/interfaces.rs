@@ -66,9 +66,11 @@ impl CurrentInterfaces {
             }
             "baton.toml" => is_known(service::parse(&with_wrong_value(name)).err()),
             "exit" => EXITS.contains(&format!("    {name},\n")),
-            "output" => [format!("\"{name}\":"), format!(" {name}: ")]
-                .iter()
-                .any(|it| self.keys.contains(it)),
+            "output" => {
+                [format!("\"{name}\":"), format!(" {name}: "), format!("rename = \"{name}\"")]
+                    .iter()
+                    .any(|it| self.keys.contains(it))
+            }
             "route" => self.api["paths"][parts(' ').1][parts(' ').0].is_object(),
             "field" => mentions(schema(parts('.').0), &|node| {
                 node["properties"].get(parts('.').1).is_some()
@@ -104,10 +106,11 @@ fn mentions(schema: &Value, fits: &dyn Fn(&Value) -> bool) -> bool {
 fn current_interfaces() -> CurrentInterfaces {
     let sources = ["cli/src", "node/src/monitor/rules"]
         .map(|dir| format!("{}/../{dir}", env!("CARGO_MANIFEST_DIR")));
-    let keys =
-        run(Command::new("grep").args(["-rhE", r#""\w+":|^    (pub\S* )?\w+: "#]).args(sources))
-            .assert_code(0)
-            .stdout;
+    let keys = run(Command::new("grep")
+        .args(["-rhE", r#""\w+":|serde\(rename = |^    (pub\S* )?\w+: "#])
+        .args(sources))
+    .assert_code(0)
+    .stdout;
     CurrentInterfaces { api: serde_json::from_str(API).unwrap(), keys, helps: BTreeMap::new() }
 }
 
