@@ -147,7 +147,7 @@ fn open_netlink_socket() -> io::Result<std::fs::File> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn netlink() -> io::Result<std::fs::File> {
+fn open_netlink_socket() -> io::Result<std::fs::File> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
