@@ -10,6 +10,10 @@ use baton_tests::lab::{Lab, LabImage, LabServer};
 use baton_tests::package::debian_package;
 use baton_tests::skip::skip;
 
+/// The lab cannot reach Debian's mirrors, and apt would wait minutes for them.
+const EMPTY_REPOSITORY: &str = "mkdir /srv/repository && touch /srv/repository/Packages && rm -f /etc/apt/sources.list.d/* \
+    && echo 'deb [trusted=yes] file:/srv/repository ./' >/etc/apt/sources.list";
+
 const README: &str = include_str!("../../../integrations/ansible/README.md");
 
 /// Script that runs a command where the collection is installed.
@@ -81,6 +85,7 @@ fn playbooks_deploy_and_their_second_run_changes_nothing() {
 
     let before = ["web1", "web2"].map(|name| (name, lab[name].boot_id()));
     for (name, _) in before {
+        lab[name].shell(EMPTY_REPOSITORY).assert_code(0);
         lab[name].shell("touch /run/reboot-required").assert_code(0);
     }
     controller.run_playbook(&["maintenance.yml"]);
