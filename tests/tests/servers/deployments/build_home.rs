@@ -75,6 +75,17 @@ fn admin_files_and_mounts_in_the_build_home_survive_cache_clearing() {
 
     assert_contains_all(&run_on_laptop(&lab, "baton group remove web --yes", 0), &["web/.npmrc"]);
     has_all();
-    web.output(&format!("test ! -e {HOME}/.m2/repository && dpkg --purge baton"));
+    web.output(&format!("test ! -e {HOME}/.m2/repository"));
+
+    // A home without mounts, with a key that the admin has given to the user of the builds.
+    web.output(
+        "cd /var/cache/baton && install -d -o nobody blog blog/.npm && mkdir blog/.ssh \
+         && for file in .npm/index .ssh/key; do install -o nobody /dev/null blog/$file; done",
+    );
+    web.output("dpkg --purge baton");
     has_all();
+    assert_eq!(
+        web.output("cd /var/cache/baton/blog && find . -mindepth 1"),
+        "./.ssh\n./.ssh/key\n"
+    );
 }
