@@ -66,12 +66,8 @@ impl Outage {
             let ready_count = services.iter().filter(|(_, it)| passes_probe(it)).count();
             !is_complete || (!self.partly_failing.is_empty() && 2 * ready_count < services.len())
         } else {
-            // A restarting server has no probe that could fail. In a group of two, that must not
-            // take the other server out of the balancers.
-            let is_restarting = |service: &ServiceReport| {
-                matches!(service.condition, ServiceCondition::Moving { .. })
-                    && service.failure_extent.is_none()
-            };
+            // A restarting server has no probe that could fail. If all the others fail, the failure
+            // is shared all the same, so that the release of the restarting server is not blamed.
             let (server_count, restarting_count) = (
                 group.counted_members().count(),
                 services.iter().filter(|(_, it)| is_restarting(it)).count(),
@@ -105,6 +101,10 @@ impl Outage {
     pub fn keeps_failing_servers(&self) -> bool {
         self.is_shared || self.is_last_resort
     }
+}
+
+pub(super) fn is_restarting(service: &ServiceReport) -> bool {
+    matches!(service.condition, ServiceCondition::Moving { .. }) && service.failure_extent.is_none()
 }
 
 pub(super) fn passes_probe(service: &ServiceReport) -> bool {

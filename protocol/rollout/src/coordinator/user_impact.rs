@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::health_reports::HealthReports;
-use super::outage::{Outage, passes_probe};
+use super::outage::{Outage, is_restarting, passes_probe};
 use super::request_errors::history::{CounterId, RequestHistory, second};
 use super::traffic::server_name;
 use crate::agent::balancer::{BackendServer, BalancerStatus, InstanceTraffic};
@@ -269,6 +269,9 @@ impl HealthReports {
                 && self.has_waited_for_reports(now)
                 && !group.members.keys().any(|node| self.is_serving(now, cluster, name, *node))
                 && !mutant::active(Mutant::LastServerLeaves);
+            if mutant::active(Mutant::MovingServerCounted) {
+                outage.is_last_resort &= !services.iter().any(|(_, it)| is_restarting(it));
+            }
             self.outages.insert(name.clone(), outage);
         }
     }

@@ -75,6 +75,19 @@ impl TestLeader {
 }
 
 #[test]
+fn failure_of_one_of_two_servers_is_shared_only_while_the_other_restarts() {
+    let is_shared = |other: ServiceCondition| {
+        let mut leader = TestLeader::at_seventh_level(2);
+        leader.make_slow(1);
+        leader.set_service(2, other, leader.stable_release());
+        leader.advance_with_checks(5);
+        leader.coordinator.reports().outage(&leader.mesh.group).unwrap().is_shared
+    };
+    assert!(is_shared(ServiceCondition::Moving { step: "probing".into() }));
+    assert!(!is_shared(ServiceCondition::Absent));
+}
+
+#[test]
 fn slow_server_stays_in_the_balancer_only_while_the_other_is_unreachable() {
     let mut leader = TestLeader::at_seventh_level(2);
     leader.mesh.complete();
