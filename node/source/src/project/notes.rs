@@ -34,7 +34,7 @@ impl ServiceProposal {
             .collect()
     }
 
-    fn lacks_health_check(&self) -> bool {
+    fn is_health_check_missing(&self) -> bool {
         self.merged.probe.is_none() && !self.merged.grpc && self.merged.statuses.is_empty()
     }
 
@@ -46,7 +46,7 @@ impl ServiceProposal {
     /// Returns what the files do not reveal. Each text completes the sentence "baton does not
     /// know".
     pub fn unknown(&self) -> Vec<String> {
-        let health_check_note = self.lacks_health_check().then(|| NO_HEALTH_CHECK.to_owned());
+        let health_check_note = self.is_health_check_missing().then(|| NO_HEALTH_CHECK.to_owned());
         self.merged
             .unknown_about_command
             .iter()
@@ -117,7 +117,8 @@ impl ServiceProposal {
         let mut lines =
             Vec::from_iter(self.standard_assumptions().iter().map(|it| format!("Assumed: {it}.")));
         lines.extend(
-            self.lacks_health_check().then(|| format!("baton does not know {NO_HEALTH_CHECK}.")),
+            self.is_health_check_missing()
+                .then(|| format!("baton does not know {NO_HEALTH_CHECK}.")),
         );
         let names = self.sorted_variables();
         let names = Vec::from_iter(
