@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use baton_base::disk::WriteToken;
 use baton_base::id::NodeId;
+use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::{ObjectId, TransferEvent};
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
@@ -71,7 +72,7 @@ pub(crate) enum DaemonEvent {
     UploadFailed {
         to: NodeId,
         object: ObjectId,
-        index: u32,
+        chunks: ChunkSet,
     },
     ChunkArrived {
         from: Host,
@@ -81,8 +82,7 @@ pub(crate) enum DaemonEvent {
     ChunkWritten {
         daemon_run: u64,
         from: NodeId,
-        object: ObjectId,
-        index: u32,
+        transfer: Transfer,
     },
     /// The runtime reports an event of the service.
     Service {
@@ -120,14 +120,14 @@ impl World {
                 self.is_current_run(host, daemon_run).then_some(Input::Store(*event))
             }
             DaemonEvent::Uploaded { to, transfer } => Some(self.finish_upload(host, to, transfer)),
-            DaemonEvent::UploadFailed { to, object, index } => {
-                Some(Input::Transfer(TransferEvent::UploadFailed { to, object, index }))
+            DaemonEvent::UploadFailed { to, object, chunks } => {
+                Some(Input::Transfer(TransferEvent::UploadFailed { to, object, chunks }))
             }
             DaemonEvent::ChunkArrived { from, transfer } => {
                 self.receive_chunk(from, host, transfer)
             }
-            DaemonEvent::ChunkWritten { daemon_run, from, object, index } => {
-                self.write_chunk(host, daemon_run, from, object, index)
+            DaemonEvent::ChunkWritten { daemon_run, from, transfer } => {
+                self.write_chunk(host, daemon_run, from, transfer)
             }
             DaemonEvent::SiteVisited { daemon_run, visit } => {
                 self.is_current_run(host, daemon_run).then(|| Input::SiteVisited(group(), *visit))

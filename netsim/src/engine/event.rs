@@ -1,6 +1,7 @@
 //! Events of the simulation.
 
 use baton_base::id::{PermitId, ReleaseId};
+use baton_mesh::chunk::ChunkSet;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::ObjectId;
 use baton_protocol::node::{Operation, OperationError, OperationResponse};
@@ -52,7 +53,7 @@ pub(crate) enum Event {
         from: Host,
         to: Host,
         object: ObjectId,
-        index: u32,
+        chunks: ChunkSet,
     },
     /// The process of a service changes its state. The process outlives its daemon.
     Service {

@@ -28,11 +28,11 @@ impl World {
             }
             Output::Admit(_) | Output::Query { .. } | Output::QueryResponse { .. } => {}
             Output::Send { to, frame } => self.send(host, to, frame),
-            Output::Transfer(TransferCommand::Upload { to, object, index }) => {
-                self.upload(host, to, object, index)
+            Output::Transfer(TransferCommand::Upload { to, object, chunks, compression }) => {
+                self.upload(host, to, object, chunks, compression)
             }
-            Output::Transfer(TransferCommand::CancelUpload { to, object, index }) => {
-                self.cancel_upload(host, to, object, index);
+            Output::Transfer(TransferCommand::CancelUpload { to, object, chunks }) => {
+                self.cancel_upload(host, to, object, chunks);
             }
             Output::Persist(batch) => self.persist(host, batch),
             Output::Store(command) => {

@@ -219,8 +219,8 @@ impl World {
             Event::AdvanceTransfers { version } if self.bulk.is_current(version) => {
                 self.advance_transfers()
             }
-            Event::CorruptChunkArrives { conn, from, to, object, index } => {
-                self.deliver_corrupt_chunk(conn, [from, to], object, index);
+            Event::CorruptChunkArrives { conn, from, to, object, chunks } => {
+                self.deliver_corrupt_chunk(conn, [from, to], object, chunks);
             }
             Event::HookEnded { host, slot, daemon_run, hook } => {
                 self.hook_ended(host, slot, daemon_run, hook)

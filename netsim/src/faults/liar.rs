@@ -6,6 +6,7 @@ use core::time::Duration;
 use baton_base::codec;
 use baton_base::id::NodeId;
 use baton_base::rng::Rng;
+use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::{Bitmap, ObjectId, SwarmMessage};
 use baton_protocol::node::Operation;
 use baton_protocol::wire::Message;
@@ -109,6 +110,7 @@ fn claim_all_chunks(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
         object,
         is_origin: origin,
         wants_response: answer,
+        unit,
         ..
     })) = codec::decode(frame)
     else {
@@ -121,6 +123,7 @@ fn claim_all_chunks(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
         have,
         is_origin: origin,
         wants_response: answer,
+        unit,
     })))
 }
 
@@ -276,7 +279,7 @@ impl World {
         };
         if behavior == LiarBehavior::Corrupts {
             for index in indexes {
-                self.send_corrupt_chunk(liar, from, object, index);
+                self.send_corrupt_chunk(liar, from, object, ChunkSet::single(index));
             }
         }
         true
@@ -288,10 +291,10 @@ impl World {
         liar: Host,
         to: Host,
         object: ObjectId,
-        index: u32,
+        chunks: ChunkSet,
     ) -> bool {
         match self.hosts[liar].liar.as_ref().map(|liar| liar.behavior) {
-            Some(LiarBehavior::Corrupts) => self.send_corrupt_chunk(liar, to, object, index),
+            Some(LiarBehavior::Corrupts) => self.send_corrupt_chunk(liar, to, object, chunks),
             Some(LiarBehavior::Stalls) => {}
             _ => return false,
         }
@@ -300,15 +303,18 @@ impl World {
         let to = self.hosts[to].config.node;
         self.schedule_in(
             STALLED_UPLOAD_DELAY,
-            Event::Daemon(liar, DaemonEvent::UploadFailed { to, object, index }),
+            Event::Daemon(liar, DaemonEvent::UploadFailed { to, object, chunks }),
         );
         true
     }
 
-    fn send_corrupt_chunk(&mut self, liar: Host, to: Host, object: ObjectId, index: u32) {
+    fn send_corrupt_chunk(&mut self, liar: Host, to: Host, object: ObjectId, chunks: ChunkSet) {
         let Some(conn) = self.net.between(liar, to) else { return };
         let delay = self.net.delay(&mut self.rng, liar, to);
-        self.schedule_in(delay, Event::CorruptChunkArrives { conn, from: liar, to, object, index });
+        self.schedule_in(
+            delay,
+            Event::CorruptChunkArrives { conn, from: liar, to, object, chunks },
+        );
     }
 }
 

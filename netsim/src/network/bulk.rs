@@ -6,6 +6,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use baton_base::time::Instant;
+use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::ObjectId;
 
 use crate::engine::event::Host;
@@ -18,14 +19,15 @@ pub(crate) const LINK_BYTES_PER_MS: u64 = 20_000;
 pub(crate) struct Transfer {
     pub(crate) conn: ConnId,
     pub(crate) object: ObjectId,
-    pub(crate) index: u32,
+    pub(crate) chunks: ChunkSet,
+    pub(crate) wire_bytes: u32,
     /// Data still to be sent, in thousandths of a byte.
     remaining: u64,
 }
 
 impl Transfer {
-    pub(crate) fn new(conn: ConnId, object: ObjectId, index: u32, bytes: u32) -> Self {
-        Self { conn, object, index, remaining: u64::from(bytes) * 1000 }
+    pub(crate) fn new(conn: ConnId, object: ObjectId, chunks: ChunkSet, bytes: u32) -> Self {
+        Self { conn, object, chunks, wire_bytes: bytes, remaining: u64::from(bytes) * 1000 }
     }
 }
 
@@ -75,9 +77,9 @@ impl BulkTransfers {
         self.queues.entry((from, to)).or_default().queue.push_back(transfer);
     }
 
-    pub(crate) fn cancel(&mut self, from: Host, to: Host, object: ObjectId, index: u32) {
+    pub(crate) fn cancel(&mut self, from: Host, to: Host, object: ObjectId, chunks: ChunkSet) {
         if let Some(pair) = self.queues.get_mut(&(from, to)) {
-            pair.queue.retain(|it| (it.object, it.index) != (object, index));
+            pair.queue.retain(|it| (it.object, it.chunks) != (object, chunks));
         }
     }
 

@@ -3,9 +3,11 @@
 use core::time::Duration;
 
 use baton_base::id::NodeId;
+use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
+use baton_mesh::chunk::ChunkSet;
 use baton_mesh::membership::{ConnectionEvent, NodeAddress};
-use baton_mesh::swarm::{ObjectId, ReleasePart, TransferEvent};
+use baton_mesh::swarm::{CompressionPolicy, ObjectId, ReleasePart, TransferEvent};
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
 
@@ -145,32 +147,55 @@ impl World {
 
     // --- chunks ----------------------------------------------------------------------------------
 
-    pub(crate) fn upload(&mut self, from: Host, node: NodeId, object: ObjectId, index: u32) {
+    pub(crate) fn upload(
+        &mut self,
+        from: Host,
+        node: NodeId,
+        object: ObjectId,
+        chunks: ChunkSet,
+        compression: CompressionPolicy,
+    ) {
         let Some(to) = self.host_by_node.get(&node).copied() else { return };
-        if self.sabotage_upload(from, to, object, index) {
+        if self.sabotage_upload(from, to, object, chunks) {
             return;
         }
-        let chunks = self.catalog.get(&object.release).map(|release| release.chunks(object.part));
-        let chunk = chunks
-            .or_else(|| self.portions.get(&object.release))
-            .and_then(|it| it.get(index as usize));
-        let chunk = chunk.filter(|_| self.hosts[from].store.has(object, index)).copied();
-        let Some((conn, chunk)) = self.net.between(from, to).zip(chunk) else {
+        let is_readable = self.hosts[to].config.level >= Level::SEVENTH
+            || (compression == CompressionPolicy::Off && chunks.mask() == 1);
+        assert!(is_readable, "host {from} sends a frame of level 7 to the older host {to}");
+        let list = self.catalog.get(&object.release).map(|release| release.chunks(object.part));
+        let list = list.or_else(|| self.portions.get(&object.release));
+        let sizes = list.map(|list| chunks.iter().filter_map(|index| list.get(index as usize)));
+        let bytes = sizes.map(|chunks| chunks.map(|chunk| chunk.len).sum());
+        let bytes = bytes.filter(|_| self.intact_chunks(from, object, chunks).is_some());
+        let Some((conn, bytes)) = self.net.between(from, to).zip(bytes) else {
             let delay = Duration::from_millis(1);
             return self.schedule_in(
                 delay,
-                Event::Daemon(from, DaemonEvent::UploadFailed { to: node, object, index }),
+                Event::Daemon(from, DaemonEvent::UploadFailed { to: node, object, chunks }),
             );
         };
         self.advance_transfers(); // transfers in progress have had their old share until now
-        self.bulk.push(from, to, Transfer::new(conn, object, index, chunk.len));
+        self.bulk.push(from, to, Transfer::new(conn, object, chunks, bytes));
         self.advance_transfers();
     }
 
-    pub(crate) fn cancel_upload(&mut self, from: Host, to: NodeId, object: ObjectId, index: u32) {
+    /// Returns those of the chunks that a host can read.
+    fn intact_chunks(&self, host: Host, object: ObjectId, chunks: ChunkSet) -> Option<ChunkSet> {
+        ChunkSet::from_indexes(
+            chunks.iter().filter(|index| self.hosts[host].store.has(object, *index)),
+        )
+    }
+
+    pub(crate) fn cancel_upload(
+        &mut self,
+        from: Host,
+        to: NodeId,
+        object: ObjectId,
+        chunks: ChunkSet,
+    ) {
         let Some(to) = self.host_by_node.get(&to).copied() else { return };
         self.advance_transfers();
-        self.bulk.cancel(from, to, object, index);
+        self.bulk.cancel(from, to, object, chunks);
         self.advance_transfers();
     }
 
@@ -190,19 +215,21 @@ impl World {
     }
 
     /// Handles a chunk that has left its sender. Returns the input for the sender.
-    pub(crate) fn finish_upload(&mut self, from: Host, to: Host, transfer: Transfer) -> Input {
-        let Transfer { conn, object, index, .. } = transfer;
+    pub(crate) fn finish_upload(&mut self, from: Host, to: Host, mut transfer: Transfer) -> Input {
+        let Transfer { conn, object, chunks, wire_bytes, .. } = transfer;
         let is_open = self.net.between(from, to) == Some(conn);
         let node = self.hosts[to].config.node;
-        if !is_open || !self.hosts[from].store.has(object, index) {
-            return Input::Transfer(TransferEvent::UploadFailed { to: node, object, index });
-        }
+        let Some(intact_chunks) = self.intact_chunks(from, object, chunks).filter(|_| is_open)
+        else {
+            return Input::Transfer(TransferEvent::UploadFailed { to: node, object, chunks });
+        };
+        transfer.chunks = intact_chunks;
         if object.part == ReleasePart::Content {
-            self.meter.record_chunk(from, to);
+            chunks.iter().for_each(|_| self.meter.record_chunk(from, to));
         }
         let delay = self.net.delay(&mut self.rng, from, to);
         self.schedule_in(delay, Event::Daemon(to, DaemonEvent::ChunkArrived { from, transfer }));
-        Input::Transfer(TransferEvent::Uploaded { to: node, object, index })
+        Input::Transfer(TransferEvent::Uploaded { to: node, object, chunks, wire_bytes })
     }
 
     /// Handles a chunk that has reached its receiver. Returns the input for the receiver, if any.
@@ -212,7 +239,7 @@ impl World {
         to: Host,
         transfer: Transfer,
     ) -> Option<Input> {
-        let Transfer { conn, object, index, .. } = transfer;
+        let Transfer { conn, object, chunks, .. } = transfer;
         if self.net.between(from, to) != Some(conn) || self.hosts[to].daemon.is_none() {
             return None;
         }
@@ -220,13 +247,13 @@ impl World {
         self.trace.record_step(self.now, 6, &[from as u8, to as u8]);
         let corrupt_permille = self.hosts[to].garbled_permille;
         if corrupt_permille > 0 && self.rng.chance(corrupt_permille, 1000) {
-            return Some(Input::Transfer(TransferEvent::Corrupt { from: node, object, index }));
+            return Some(Input::Transfer(TransferEvent::Corrupt { from: node, object, chunks }));
         }
         let (daemon_run, delay) =
             (self.hosts[to].daemon_run, self.random_up_to(Duration::from_millis(20)));
         self.schedule_in(
             delay,
-            Event::Daemon(to, DaemonEvent::ChunkWritten { daemon_run, from: node, object, index }),
+            Event::Daemon(to, DaemonEvent::ChunkWritten { daemon_run, from: node, transfer }),
         );
         None
     }
@@ -237,9 +264,9 @@ impl World {
         host: Host,
         daemon_run: u64,
         from: NodeId,
-        object: ObjectId,
-        index: u32,
+        transfer: Transfer,
     ) -> Option<Input> {
+        let Transfer { object, chunks, wire_bytes, .. } = transfer;
         let machine = &mut self.hosts[host];
         if machine.daemon_run != daemon_run {
             return None;
@@ -251,8 +278,11 @@ impl World {
         if self.portions.contains_key(&object.release) {
             self.tally.record("chunk before its release");
         }
-        let verified = TransferEvent::Verified { from, object, index };
-        machine.store.put(object, index).then_some(Input::Transfer(verified))
+        let verified = TransferEvent::Verified { from, object, chunks, wire_bytes };
+        chunks
+            .iter()
+            .all(|index| machine.store.put(object, index))
+            .then_some(Input::Transfer(verified))
     }
 
     pub(crate) fn deliver_corrupt_chunk(
@@ -260,12 +290,12 @@ impl World {
         conn: ConnId,
         ends: [Host; 2],
         object: ObjectId,
-        index: u32,
+        chunks: ChunkSet,
     ) {
         let [from, to] = ends;
         if self.net.between(from, to) == Some(conn) {
             let from = self.hosts[from].config.node;
-            self.feed(to, Input::Transfer(TransferEvent::Corrupt { from, object, index }));
+            self.feed(to, Input::Transfer(TransferEvent::Corrupt { from, object, chunks }));
         }
     }
 

@@ -1,49 +1,88 @@
-//! Wire format of one chunk. The fuzzer includes this file directly, so it must not use anything
-//! else in this crate.
+//! Wire format of the chunks of one upload. The fuzzer includes this file directly, so it must not
+//! use anything else in this crate.
+//!
+//! ```text
+//! length: u32 | release id | kind: u8 | first chunk: u32 | mask of chunks: u128 | payload
+//! ```
+//! Numbers are little-endian. Bit 0 of the kind is set for content, and clear for the manifest. A
+//! single plain chunk has no other bit and no mask. That is the only form below level 7.
 
 use std::sync::Arc;
 
 use baton_base::id::ReleaseId;
+use baton_mesh::chunk::ChunkSet;
+use baton_mesh::compression::Encoding;
+use baton_mesh::swarm::{ObjectId, ReleasePart};
 
-/// Bytes of a bulk frame before the chunk: the release ID, the part (0 for the manifest, 1 for the
-/// content), and the index.
+/// Bytes that every frame has after its length: the release id, the kind, and the first chunk.
 pub(super) const BULK_HEADER_BYTES: usize = 32 + 1 + 4;
+pub(super) const MASK_BYTES: usize = size_of::<u128>();
 
-/// Chunk as sent over the network.
+/// Bits of the kind.
+const IS_CONTENT: u8 = 1;
+const HAS_MASK: u8 = 2;
+const IS_ZSTD: u8 = 4;
+
+/// Chunks as sent over the network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BulkFrame {
-    pub release: ReleaseId,
-    /// Whether the chunk is a piece of the manifest.
-    pub is_manifest_piece: bool,
-    /// Index of the chunk within the manifest or the content.
-    pub index: u32,
-    /// Shared between the frames to several receivers.
-    pub bytes: Arc<Vec<u8>>,
+    pub object: ObjectId,
+    pub chunks: ChunkSet,
+    pub encoding: Encoding,
+    /// The chunks one after the other, in this encoding. Shared between the frames to several
+    /// receivers.
+    pub payload: Arc<Vec<u8>>,
 }
 
 impl BulkFrame {
-    /// Decodes the header that follows the length of a frame; `None` if it is too short.
-    pub(super) fn decode(header: &[u8], bytes: Vec<u8>) -> Option<Self> {
+    /// Returns the number of bytes between the fixed part of a header and the payload.
+    pub(super) fn mask_len(header: &[u8]) -> usize {
+        let has_mask = header.get(32).is_some_and(|kind| kind & HAS_MASK != 0);
+        if has_mask { MASK_BYTES } else { 0 }
+    }
+
+    /// Decodes the header that follows the length of a frame, with its mask; `None` if it is
+    /// invalid.
+    pub(super) fn decode(header: &[u8], payload: Vec<u8>) -> Option<Self> {
         let (release, rest) = header.split_first_chunk::<32>()?;
-        let (part, rest) = rest.split_first()?;
-        let (index, _) = rest.split_first_chunk::<4>()?;
-        let (release, bytes) = (ReleaseId(*release), Arc::new(bytes));
+        let (kind, rest) = rest.split_first()?;
+        let (first, mask) = rest.split_first_chunk::<4>()?;
+        let read_mask = || Some(u128::from_le_bytes(mask.try_into().ok()?));
+        let (encoding, mask) = match kind & !IS_CONTENT {
+            0 => (Encoding::Plain, 1),
+            HAS_MASK => (Encoding::Plain, read_mask()?),
+            bits if bits == HAS_MASK | IS_ZSTD => (Encoding::Zstd, read_mask()?),
+            _ => return None,
+        };
+        let part =
+            if kind & IS_CONTENT == 0 { ReleasePart::Manifest } else { ReleasePart::Content };
         Some(Self {
-            release,
-            is_manifest_piece: *part == 0,
-            index: u32::from_le_bytes(*index),
-            bytes,
+            object: ObjectId { release: ReleaseId(*release), part },
+            chunks: ChunkSet::from_mask(u32::from_le_bytes(*first), mask)?,
+            encoding,
+            payload: Arc::new(payload),
         })
     }
 
-    /// Returns the bytes before the chunk, beginning with the length of the frame.
+    /// Returns the bytes before the payload, beginning with the length of the frame.
     pub(super) fn header(&self) -> Vec<u8> {
-        let length = BULK_HEADER_BYTES + self.bytes.len();
+        let (encoding_bits, mask_len) = match (self.encoding, self.chunks.mask()) {
+            (Encoding::Plain, 1) => (0, 0),
+            (Encoding::Plain, _) => (HAS_MASK, MASK_BYTES),
+            (Encoding::Zstd, _) => (HAS_MASK | IS_ZSTD, MASK_BYTES),
+        };
+        let length = BULK_HEADER_BYTES + mask_len + self.payload.len();
         let mut header = u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes().to_vec();
-        header.extend_from_slice(&self.release.0);
-        header.push(u8::from(!self.is_manifest_piece));
-        header.extend_from_slice(&self.index.to_le_bytes());
+        header.extend_from_slice(&self.object.release.0);
+        header.push(encoding_bits | u8::from(self.object.part == ReleasePart::Content));
+        header.extend_from_slice(&self.chunks.first().to_le_bytes());
+        header.extend(self.chunks.mask().to_le_bytes().iter().take(mask_len));
         header
+    }
+
+    /// Returns the size of the payload.
+    pub fn wire_bytes(&self) -> u32 {
+        u32::try_from(self.payload.len()).unwrap_or(u32::MAX)
     }
 }
 
@@ -53,15 +92,19 @@ mod tests {
 
     #[test]
     fn bulk_header_encoding_is_stable() {
-        let frame = BulkFrame {
-            release: ReleaseId([7; 32]),
-            is_manifest_piece: false,
-            index: 300,
-            bytes: vec![1; 10].into(),
-        };
-        let header = frame.header();
-        let golden = format!("2f000000{}012c010000", "07".repeat(32));
-        assert_eq!(data_encoding::HEXLOWER.encode(&header), golden);
-        assert_eq!(BulkFrame::decode(&header[4..], frame.bytes.to_vec()), Some(frame));
+        let object = ObjectId { release: ReleaseId([7; 32]), part: ReleasePart::Content };
+        let (release, zeros) = ("07".repeat(32), "00".repeat(15));
+        for (indexes, encoding, golden) in [
+            (&[300][..], Encoding::Plain, format!("2f000000{release}012c010000")),
+            (&[300, 302], Encoding::Plain, format!("3f000000{release}032c01000005{zeros}")),
+            (&[300], Encoding::Zstd, format!("3f000000{release}072c01000001{zeros}")),
+        ] {
+            let chunks = ChunkSet::from_indexes(indexes.iter().copied()).unwrap();
+            let frame = BulkFrame { object, chunks, encoding, payload: vec![1; 10].into() };
+            let header = frame.header();
+            assert_eq!(data_encoding::HEXLOWER.encode(&header), golden);
+            assert_eq!(4 + BULK_HEADER_BYTES + BulkFrame::mask_len(&header[4..]), header.len());
+            assert_eq!(BulkFrame::decode(&header[4..], frame.payload.to_vec()), Some(frame));
+        }
     }
 }

@@ -101,6 +101,7 @@ pub enum NetEvent {
         to: NodeId,
         /// Sender's number for the chunk.
         ticket: u64,
+        wire_bytes: u32,
     },
     /// A chunk was canceled before it was sent.
     BulkDropped {

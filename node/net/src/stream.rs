@@ -19,7 +19,7 @@ use libp2p::swarm::Stream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::bulk_frame::BULK_HEADER_BYTES;
+use super::bulk_frame::{BULK_HEADER_BYTES, MASK_BYTES};
 use super::event_loop::EventChannels;
 use super::{BulkEvent, BulkFrame, NetEvent};
 
@@ -40,9 +40,9 @@ const UNPROVEN_FRAMES_MAX: u32 = 8;
 /// admitted.
 const UNPROVEN_FRAME_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of a chunk that are written together with its header, so that both fill exactly two TLS
+/// A header is written together with the start of its payload, so that both fill exactly two TLS
 /// records.
-const FIRST_WRITE_BYTES: usize = 2 * 16 * 1024 - 4 - BULK_HEADER_BYTES;
+const FIRST_WRITE_BYTES: usize = 2 * 16 * 1024;
 
 /// Small queued chunks are combined into one write until it has this size.
 const WRITE_BATCH_BYTES: usize = 64 * 1024;
@@ -268,13 +268,14 @@ async fn read_bulk(
 ) -> io::Result<()> {
     admission.wait_until_admitted().await?;
     loop {
-        let length = read_length(&mut stream, CHUNK_BYTES_MAX + BULK_HEADER_BYTES).await?;
-        let length = length.checked_sub(BULK_HEADER_BYTES).ok_or(io::ErrorKind::InvalidData)?;
-        let mut header = [0; BULK_HEADER_BYTES];
-        stream.read_exact(&mut header).await?;
-        let bytes = read_body(&mut stream, length).await?;
-        let frame = BulkFrame::decode(&header, bytes).ok_or(io::ErrorKind::InvalidData)?;
-        let permit = reserve_queue_bytes(frame.bytes.len(), &channels.bulk_free_bytes).await?;
+        let length =
+            read_length(&mut stream, CHUNK_BYTES_MAX + BULK_HEADER_BYTES + MASK_BYTES).await?;
+        let mut header = read_body(&mut stream, BULK_HEADER_BYTES).await?;
+        header.extend(read_body(&mut stream, BulkFrame::mask_len(&header)).await?);
+        let length = length.checked_sub(header.len()).ok_or(io::ErrorKind::InvalidData)?;
+        let payload = read_body(&mut stream, length).await?;
+        let frame = BulkFrame::decode(&header, payload).ok_or(io::ErrorKind::InvalidData)?;
+        let permit = reserve_queue_bytes(length, &channels.bulk_free_bytes).await?;
         let _ = channels.bulk.send(BulkEvent { from, frame, queue_permit: permit }).await;
     }
 }
@@ -297,10 +298,12 @@ async fn write_bulk(
             }
             // Written alone, the header would take a packet of its own and wake the receiver
             // needlessly.
-            let (head, tail) = frame.bytes.split_at(frame.bytes.len().min(FIRST_WRITE_BYTES));
-            buffer.extend_from_slice(&frame.header());
+            let (header, payload) = (frame.header(), &frame.payload);
+            let (head, tail) =
+                payload.split_at(payload.len().min(FIRST_WRITE_BYTES - header.len()));
+            buffer.extend_from_slice(&header);
             buffer.extend_from_slice(head);
-            tickets.push(ticket);
+            tickets.push((ticket, frame.wire_bytes()));
             if !tail.is_empty() {
                 stream.write_all(&std::mem::take(&mut buffer)).await?;
                 stream.write_all(tail).await?;
@@ -310,8 +313,8 @@ async fn write_bulk(
         }
         stream.write_all(&buffer).await?;
         stream.flush().await?;
-        for ticket in tickets {
-            let _ = events.send(NetEvent::BulkSent { to, ticket }).await;
+        for (ticket, wire_bytes) in tickets {
+            let _ = events.send(NetEvent::BulkSent { to, ticket, wire_bytes }).await;
         }
     }
     Ok(())

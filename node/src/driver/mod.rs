@@ -15,8 +15,8 @@ mod identity;
 mod local_addresses;
 mod network;
 mod pack_progress;
+mod payload_cache;
 mod pending_queries;
-mod recent_chunks;
 mod requests;
 mod scrub;
 mod seeding;
@@ -44,7 +44,7 @@ use baton_base::id::{GroupName, LogIndex};
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::membership::{ConnectionCommand, NodeAddress, Roster};
-use baton_mesh::swarm::{TransferCommand, TransferEvent};
+use baton_mesh::swarm::TransferCommand;
 use baton_mesh::trust::credential::Signer;
 use baton_protocol::node::{Input, Node, Output};
 use baton_rollout::agent::releases::{CheckScope, StoreCommand, StoreEvent};
@@ -75,6 +75,7 @@ use baton_service::shim::client::ShimCommand;
 use address_watch::AddressHistory;
 use handle::DriverRequest;
 use pack_progress::PackTracker;
+use payload_cache::PayloadCache;
 use pending_queries::PendingQueries;
 use requests::PendingOperations;
 use startup::StartedNode;
@@ -173,11 +174,13 @@ pub async fn start(
         balancer: Arc::new(config.balancer.clone()),
     };
     let Net { handle: net, events, bulk } = net;
+    let (engines, payloads) =
+        (ContainerEngines::from_config(&config), Arc::<PayloadCache>::default());
     let (store_commands, store_results) =
-        storage::start(Arc::clone(&store), ContainerEngines::from_config(&config), bulk)?;
+        storage::start(Arc::clone(&store), engines, bulk, Arc::clone(&payloads))?;
     let (service_tx, service_events) = mpsc::channel(SERVICE_EVENTS_MAX);
     let (gate_tx, gate_results) = mpsc::channel(GATE_RESULTS_MAX);
-    let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
+    let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone(), payloads);
     let poll_now = Arc::new(Notify::new());
     let samples =
         watch_balancer(&config.balancer, &config.data_dir, init_system, Arc::clone(&poll_now))
@@ -540,11 +543,11 @@ impl Driver {
             }
             Output::Admit(node) => self.resources.net.admit(node),
             Output::Send { to, frame } => self.resources.net.send_control(to, frame),
-            Output::Transfer(TransferCommand::Upload { to, object, index }) => {
-                self.uploads.start(Upload { to, object, index });
+            Output::Transfer(TransferCommand::Upload { to, object, chunks, compression }) => {
+                self.uploads.start(Upload { to, object, chunks }, compression);
             }
-            Output::Transfer(TransferCommand::CancelUpload { to, object, index }) => {
-                self.uploads.cancel(Upload { to, object, index });
+            Output::Transfer(TransferCommand::CancelUpload { to, object, chunks }) => {
+                self.uploads.cancel(Upload { to, object, chunks });
             }
             Output::Persist(batch) => drop(self.batches.send(batch)),
             Output::Store(command) => drop(self.store_commands.send(command)),
@@ -576,12 +579,7 @@ impl Driver {
     fn handle_store_result(&mut self, result: StoreResult) {
         match result {
             StoreResult::Event(event) => self.feed(Input::Store(event)),
-            StoreResult::Corrupt { from, object, index } => {
-                self.feed(Input::Transfer(TransferEvent::Corrupt { from, object, index }));
-            }
-            StoreResult::ChunkWritten { from, object, index } => {
-                self.feed(Input::Transfer(TransferEvent::Verified { from, object, index }));
-            }
+            StoreResult::Transfer(event) => self.feed(Input::Transfer(event)),
         }
     }
 }

@@ -38,9 +38,9 @@ impl Driver {
                 }
             }
             NetEvent::Control { from, bytes, .. } => Input::Control { from, frame: bytes },
-            NetEvent::BulkSent { ticket, .. } => match self.uploads.finish(ticket) {
-                Some(Upload { to, object, index }) => {
-                    Input::Transfer(TransferEvent::Uploaded { to, object, index })
+            NetEvent::BulkSent { ticket, wire_bytes, .. } => match self.uploads.finish(ticket) {
+                Some(Upload { to, object, chunks }) => {
+                    Input::Transfer(TransferEvent::Uploaded { to, object, chunks, wire_bytes })
                 }
                 None => return,
             },
@@ -50,8 +50,8 @@ impl Driver {
     }
 
     pub(super) fn handle_upload_failure(&mut self, ticket: u64) {
-        if let Some(Upload { to, object, index }) = self.uploads.finish(ticket) {
-            self.feed(Input::Transfer(TransferEvent::UploadFailed { to, object, index }));
+        if let Some(Upload { to, object, chunks }) = self.uploads.finish(ticket) {
+            self.feed(Input::Transfer(TransferEvent::UploadFailed { to, object, chunks }));
         }
     }
 

@@ -5,13 +5,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use baton_base::id::{NodeId, ReleaseId};
-use baton_mesh::swarm::{ObjectId, ReleasePart};
+use baton_base::id::ReleaseId;
+use baton_base::limits::CHUNK_BYTES_MAX;
+use baton_mesh::compression::Encoding;
+use baton_mesh::swarm::{ObjectId, ReleasePart, TransferEvent};
 use baton_release::manifest::Manifest;
 use baton_release::portion::{PortionCommand, PortionEvent};
 use baton_rollout::agent::releases::{CheckScope, ManifestContents, StoreCommand, StoreEvent};
 use tokio::sync::mpsc;
 
+use super::payload_cache::PayloadCache;
 use baton_files::error::StoreError;
 use baton_host::store::{BeginOutcome, Store};
 use baton_net::{BulkEvent, BulkFrame};
@@ -21,24 +24,15 @@ use baton_service::container::ContainerEngines;
 /// slows the network.
 const RESULTS_MAX: usize = 256;
 
-/// Queued chunks are written up to this many bytes before the loop is woken with their results.
-const WRITE_BATCH_BYTES: usize = 512 * 1024;
+/// Number of queued frames that are written before the loop is woken with their results.
+const WRITE_BATCH_FRAMES: usize = 8;
 
 #[derive(Debug)]
 pub(super) enum StoreResult {
     /// A command is done.
     Event(StoreEvent),
-    ChunkWritten {
-        from: NodeId,
-        object: ObjectId,
-        index: u32,
-    },
-    /// A chunk does not match its hash.
-    Corrupt {
-        from: NodeId,
-        object: ObjectId,
-        index: u32,
-    },
+    /// Chunks were written, or are corrupt.
+    Transfer(TransferEvent),
 }
 
 enum StoreJob {
@@ -52,6 +46,7 @@ pub(super) fn start(
     store: Arc<Store>,
     engines: ContainerEngines,
     mut chunks: mpsc::Receiver<BulkEvent>,
+    payloads: Arc<PayloadCache>,
 ) -> std::io::Result<(mpsc::UnboundedSender<StoreCommand>, mpsc::Receiver<StoreResult>)> {
     // Each release has at most one command in progress, which bounds the queue. The loop must never
     // wait for the store, because the store may be waiting for the loop.
@@ -65,7 +60,7 @@ pub(super) fn start(
                 StoreJob::Command(command) => {
                     Vec::from_iter(apply(&store, &engines, &check_tx, command))
                 }
-                StoreJob::Chunk(chunk) => write_batch(&store, chunk, &mut chunks),
+                StoreJob::Chunk(chunk) => write_batch(&store, &payloads, chunk, &mut chunks),
             };
             if results.into_iter().any(|result| result_tx.blocking_send(result).is_err()) {
                 return;
@@ -227,41 +222,62 @@ fn prepare(
 /// Writes `first` and some of the chunks queued behind it.
 fn write_batch(
     store: &Store,
+    payloads: &PayloadCache,
     first: BulkEvent,
     chunks: &mut mpsc::Receiver<BulkEvent>,
 ) -> Vec<StoreResult> {
-    let (mut next, mut bytes, mut results) = (Some(first), 0, Vec::new());
-    while let Some(chunk) = next.take() {
-        bytes += chunk.frame.bytes.len();
-        results.extend(write_chunk(store, chunk));
-        if bytes < WRITE_BATCH_BYTES && results.len() < RESULTS_MAX {
-            next = chunks.try_recv().ok();
-        }
-    }
-    results
+    let queued = std::iter::from_fn(|| chunks.try_recv().ok());
+    let batch = std::iter::once(first).chain(queued).take(WRITE_BATCH_FRAMES);
+    batch.filter_map(|event| receive(store, payloads, event)).collect()
 }
 
-fn write_chunk(store: &Store, chunk: BulkEvent) -> Option<StoreResult> {
-    // The chunk keeps its share of the queue's capacity until it is written.
-    let BulkEvent { from, frame, queue_permit: _queue_permit } = chunk;
-    let BulkFrame { release, is_manifest_piece: manifest, index, bytes } = frame;
-    let part = if manifest { ReleasePart::Manifest } else { ReleasePart::Content };
-    let object = ObjectId { release, part };
-    let write_result = match part {
-        ReleasePart::Manifest => store.write_manifest_piece(release, index, &bytes),
-        ReleasePart::Content => store.write_chunk(release, index, &bytes),
-    };
-    match write_result {
-        Ok(_) => Some(StoreResult::ChunkWritten { from, object, index }),
-        Err(StoreError::ChunkHashMismatch { .. }) => {
-            Some(StoreResult::Corrupt { from, object, index })
+/// Decodes a frame and writes its chunks. The store, and not the sender, says how many bytes it may
+/// decode to.
+fn write_frame(store: &Store, frame: &BulkFrame) -> Result<(), StoreError> {
+    let ObjectId { release, part } = frame.object;
+    let corrupt_error = || StoreError::ChunkHashMismatch { release, index: frame.chunks.first() };
+    let lens = store.chunk_lens(frame.object, frame.chunks)?;
+    let plain_len = lens.iter().map(|len| *len as usize).sum();
+    if plain_len > CHUNK_BYTES_MAX {
+        return Err(corrupt_error());
+    }
+    let plain = frame.encoding.decode(&frame.payload, plain_len).map_err(|_| corrupt_error())?;
+    let mut rest = &plain[..];
+    for (index, len) in frame.chunks.iter().zip(lens) {
+        let bytes = rest.split_off(..len as usize).ok_or_else(corrupt_error)?;
+        match part {
+            ReleasePart::Manifest => store.write_manifest_piece(release, index, bytes)?,
+            ReleasePart::Content => store.write_chunk(release, index, bytes)?,
+        };
+    }
+    Ok(())
+}
+
+fn receive(store: &Store, payloads: &PayloadCache, event: BulkEvent) -> Option<StoreResult> {
+    // The frame keeps its share of the queue's capacity until it is written.
+    let BulkEvent { from, frame, queue_permit: _queue_permit } = event;
+    let (object, chunks, wire_bytes) = (frame.object, frame.chunks, frame.wire_bytes());
+    match write_frame(store, &frame) {
+        Ok(()) => {
+            if frame.encoding == Encoding::Zstd {
+                payloads.add_compressed((object, chunks), &frame.payload);
+            }
+            Some(StoreResult::Transfer(TransferEvent::Verified {
+                object,
+                chunks,
+                wire_bytes,
+                from,
+            }))
+        }
+        Err(StoreError::ChunkHashMismatch { .. } | StoreError::NoChunk { .. }) => {
+            Some(StoreResult::Transfer(TransferEvent::Corrupt { object, chunks, from }))
         }
         // The release was dropped, so nobody waits for it.
         Err(StoreError::Unknown(_) | StoreError::NoManifest(_)) => None,
         // A full disk gets no special handling here: many chunks fail at once, and the next attempt
         // finds out how much space is missing.
         Err(error) => {
-            let reason = error.to_string();
+            let (release, reason) = (object.release, error.to_string());
             Some(StoreResult::Event(StoreEvent::Failed { release, reason }))
         }
     }
@@ -281,17 +297,21 @@ pub(super) fn read_chunk(
 
 #[cfg(test)]
 mod tests {
-    use baton_base::id::Sequence;
+    use baton_base::id::{NodeId, Sequence};
+    use baton_mesh::chunk::ChunkSet;
+    use baton_mesh::compression::compress;
+    use tempfile::TempDir;
     use tokio::sync::Semaphore;
 
     use super::*;
     use baton_host::store::PackRequest;
 
-    /// Without a receipt the sender would send the chunk again, until the release is deleted.
-    #[test]
-    fn chunk_of_a_staged_release_gets_a_receipt() {
+    /// Returns a store with a release of two files: a thousand times `a`, and as many `b`.
+    fn staged_release() -> (Store, ReleaseId, TempDir) {
         let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        std::fs::write(source.path().join("data"), "some bytes").unwrap();
+        for name in ["a", "b"] {
+            std::fs::write(source.path().join(name), name.repeat(1000)).unwrap();
+        }
         let store = Store::open(data.path()).unwrap();
         let request = PackRequest {
             source: source.path().to_owned(),
@@ -305,24 +325,57 @@ mod tests {
             known_releases: Vec::new(),
         };
         let release = store.pack(&request, &|_| {}).unwrap().id;
-        let from = NodeId([1; 32]);
-        for part in [ReleasePart::Manifest, ReleasePart::Content] {
-            let manifest = part == ReleasePart::Manifest;
-            let bytes = read_chunk(&store, ObjectId { release, part }, 0).unwrap();
-            let event = |bytes: Vec<u8>| BulkEvent {
-                from,
-                frame: BulkFrame {
-                    release,
-                    is_manifest_piece: manifest,
-                    index: 0,
-                    bytes: bytes.into(),
-                },
-                queue_permit: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
-            };
-            let good = write_chunk(&store, event(bytes));
-            assert!(matches!(good, Some(StoreResult::ChunkWritten { index: 0, .. })), "{good:?}");
-            let bad = write_chunk(&store, event(b"others".to_vec()));
-            assert!(matches!(bad, Some(StoreResult::Corrupt { .. })), "{bad:?}");
+        (store, release, data)
+    }
+
+    /// Returns whether the frame is verified. Otherwise it must count as corrupt.
+    fn is_verified(store: &Store, payloads: &PayloadCache, frame: BulkFrame) -> bool {
+        let queue_permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        match receive(store, payloads, BulkEvent { from: NodeId([1; 32]), frame, queue_permit }) {
+            Some(StoreResult::Transfer(TransferEvent::Verified { .. })) => true,
+            Some(StoreResult::Transfer(TransferEvent::Corrupt { .. })) => false,
+            other => panic!("{other:?}"),
         }
+    }
+
+    /// Without a receipt the sender would send the chunk again, until the release is deleted.
+    #[test]
+    fn chunk_of_a_staged_release_gets_a_receipt() {
+        let ((store, release, _data), payloads) = (staged_release(), PayloadCache::default());
+        for part in [ReleasePart::Manifest, ReleasePart::Content] {
+            let (object, chunks) = (ObjectId { release, part }, ChunkSet::single(0));
+            let frame = |bytes: Vec<u8>| BulkFrame {
+                object,
+                chunks,
+                encoding: Encoding::Plain,
+                payload: bytes.into(),
+            };
+            assert!(is_verified(&store, &payloads, frame(read_chunk(&store, object, 0).unwrap())));
+            assert!(!is_verified(&store, &payloads, frame(b"others".to_vec())));
+        }
+    }
+
+    #[test]
+    fn frame_that_decodes_to_more_or_other_bytes_is_corrupt_and_is_not_forwarded() {
+        let ((store, release, _data), payloads) = (staged_release(), PayloadCache::default());
+        let object = ObjectId { release, part: ReleasePart::Content };
+        let frame = |indexes: [u32; 2], a_count: usize, b_count: usize| BulkFrame {
+            object,
+            chunks: ChunkSet::from_indexes(indexes).unwrap(),
+            encoding: Encoding::Zstd,
+            payload: compress(("a".repeat(a_count) + &"b".repeat(b_count)).as_bytes())
+                .unwrap()
+                .into(),
+        };
+        for bad in
+            [frame([0, 1], 1000, 20_000_000), frame([0, 1], 1001, 999), frame([0, 2], 1000, 1000)]
+        {
+            let key = (object, bad.chunks);
+            assert!(!is_verified(&store, &payloads, bad));
+            assert_eq!(payloads.compressed(key), None);
+        }
+        let good = frame([0, 1], 1000, 1000);
+        assert!(is_verified(&store, &payloads, good.clone()));
+        assert_eq!(payloads.compressed((object, good.chunks)), Some(Some(good.payload)));
     }
 }

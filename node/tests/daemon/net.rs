@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use baton_base::id::{NodeId, ReleaseId};
+use baton_mesh::chunk::ChunkSet;
+use baton_mesh::compression::Encoding;
+use baton_mesh::swarm::{ObjectId, ReleasePart};
 use baton_mesh::trust::key::SecretKey;
 use baton_net::{BulkFrame, CONNECTED_ALREADY, DEFAULT_OPEN_TIMEOUT, Net, NetConfig, NetEvent};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -101,10 +104,10 @@ async fn control_frames_arrive_while_bulk_transfer_is_stalled() {
     let bytes = vec![7; 1 << 20];
     for ticket in 0..32 {
         let frame = BulkFrame {
-            release: ReleaseId([3; 32]),
-            is_manifest_piece: false,
-            index: 5,
-            bytes: bytes.clone().into(),
+            object: ObjectId { release: ReleaseId([3; 32]), part: ReleasePart::Content },
+            chunks: ChunkSet::single(5),
+            encoding: Encoding::Plain,
+            payload: bytes.clone().into(),
         };
         assert!(a.net.handle.send_bulk(b.id, ticket, frame));
     }
@@ -115,7 +118,10 @@ async fn control_frames_arrive_while_bulk_transfer_is_stalled() {
     );
     for _ in 0..32 {
         let chunk = timeout(EVENT_TIMEOUT, b.net.bulk.recv()).await.unwrap().unwrap();
-        assert_eq!((chunk.from, chunk.frame.index, chunk.frame.bytes.len()), (a.id, 5, 1 << 20));
+        assert_eq!(
+            (chunk.from, chunk.frame.chunks.first(), chunk.frame.payload.len()),
+            (a.id, 5, 1 << 20)
+        );
     }
 }
 
@@ -249,10 +255,10 @@ async fn receive_queues_are_limited_by_bytes() {
     }
     for ticket in 0..4 {
         let frame = BulkFrame {
-            release: ReleaseId([3; 32]),
-            is_manifest_piece: false,
-            index: 0,
-            bytes: vec![0; 16 << 20].into(),
+            object: ObjectId { release: ReleaseId([3; 32]), part: ReleasePart::Content },
+            chunks: ChunkSet::single(0),
+            encoding: Encoding::Plain,
+            payload: vec![0; 16 << 20].into(),
         };
         assert!(a.net.handle.send_bulk(b.id, ticket, frame));
     }

@@ -27,8 +27,8 @@ impl Level {
     /// From this level on, a repeated operator command follows its rollout, and a single deployment
     /// can allow downtime.
     pub const SIXTH: Self = Self(6);
-    /// From this level on, a new server waits while only one other server has the files of its
-    /// group.
+    /// From this level on, releases travel compressed, and a new server waits while only one other
+    /// server has the files of its group.
     pub const SEVENTH: Self = Self(7);
     /// Highest level that this binary understands.
     pub const HIGHEST: Self = Self::SEVENTH;
@@ -69,7 +69,7 @@ impl Level {
 }
 
 /// User-visible features, each with the level that introduces it.
-const FEATURES: [(Level, &str); 26] = [
+const FEATURES: [(Level, &str); 27] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -123,6 +123,7 @@ const FEATURES: [(Level, &str); 26] = [
         "a new key for a CI system builds, steers its own rollouts, and can have --promote, --logs and --dockerfile",
     ),
     (Level::SEVENTH, "a second server gets no users until it shares the files of persist"),
+    (Level::SEVENTH, "releases travel compressed between servers"),
 ];
 
 impl Default for Level {

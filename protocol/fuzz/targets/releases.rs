@@ -10,6 +10,7 @@ mod check_request;
 
 use baton_base::codec;
 use baton_base::id::{GroupName, MeshId};
+use baton_mesh::compression;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::KnownCredentials;
 use baton_release::header::Header;
@@ -22,9 +23,23 @@ fuzz_target!(|data: &[u8]| {
         let _ = (manifest.chunk_locations(), manifest.chunk_indexes(), manifest.size_bytes());
         assert_eq!(Manifest::decode(&manifest.encode()).as_ref(), Ok(&manifest));
     }
-    let (header, bytes) = data.split_at(data.len().min(bulk_frame::BULK_HEADER_BYTES));
-    if let Some(frame) = bulk_frame::BulkFrame::decode(header, bytes.to_vec()) {
-        assert_eq!(frame.header().len() + frame.bytes.len(), size_of::<u32>() + data.len());
+    let header_len = bulk_frame::BULK_HEADER_BYTES + bulk_frame::BulkFrame::mask_len(data);
+    let (header, payload) = data.split_at(data.len().min(header_len));
+    if let Some(frame) = bulk_frame::BulkFrame::decode(header, payload.to_vec()) {
+        let decoded_again = bulk_frame::BulkFrame::decode(&frame.header()[4..], payload.to_vec());
+        assert_eq!(decoded_again.as_ref(), Some(&frame));
+        let plain_len = frame.chunks.first() as usize % (256 * 1024);
+        if let Ok(plain) = frame.encoding.decode(&frame.payload, plain_len) {
+            assert!(plain.len() == plain_len && frame.wire_bytes() as usize <= plain_len);
+        }
+    }
+    // Random input rarely is a zstd frame, so valid frames with one changed byte are decoded too.
+    if let (Some(mut compressed), [offset, bits, ..]) = (compression::compress(data), data) {
+        assert_eq!(compression::decompress(&compressed, data.len()).as_deref(), Ok(data));
+        let offset = usize::from(*offset) % compressed.len();
+        compressed[offset] ^= bits;
+        let plain = compression::decompress(&compressed, data.len());
+        assert!(plain.is_err() || plain.is_ok_and(|plain| plain.len() == data.len()));
     }
     let line = String::from_utf8_lossy(data);
     let _ = check_request::requested_group(&line).unwrap_or(&line).parse::<GroupName>();

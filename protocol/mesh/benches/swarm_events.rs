@@ -13,10 +13,10 @@ use std::time::Duration;
 use baton_base::id::{ChunkHash, NodeId, ReleaseId};
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
-use baton_mesh::chunk::ChunkRef;
+use baton_mesh::chunk::{ChunkRef, ChunkSet};
 use baton_mesh::swarm::{
     AnnounceTiming, Bandwidth, Bitmap, Input, ObjectId, Output, ReleasePart, Swarm, SwarmConfig,
-    SwarmMessage, TransferCommand, TransferEvent, WantedObject,
+    SwarmMessage, TransferCommand, TransferEvent, TransferUnit, WantedObject,
 };
 
 const PEERS: u8 = 20;
@@ -67,6 +67,7 @@ fn deliver_interest(swarm: &mut Swarm, have: &Bitmap) {
             have,
             is_origin: false,
             wants_response: false,
+            unit: TransferUnit::Chunk,
         };
         deliver(swarm, Instant::ZERO, peer, message);
     }
@@ -100,7 +101,12 @@ fn receive(chunks: u32) -> Duration {
                 events += 1;
                 swarm.handle(
                     now,
-                    Input::Transfer(TransferEvent::Verified { object: OBJECT, index, from: to }),
+                    Input::Transfer(TransferEvent::Verified {
+                        object: OBJECT,
+                        chunks: ChunkSet::single(index),
+                        wire_bytes: 1,
+                        from: to,
+                    }),
                 );
             }
         }
@@ -118,12 +124,21 @@ fn seed(chunks: u32) -> Duration {
     let started = std::time::Instant::now();
     let (mut now, mut events) = (Instant::ZERO, 0);
     while let Some(output) = swarm.poll_output() {
-        let Output::Transfer(TransferCommand::Upload { to, object, index }) = output else {
+        let Output::Transfer(TransferCommand::Upload { to, object, chunks, .. }) = output else {
             continue;
         };
+        let index = chunks.first();
         now = now.after(Duration::from_millis(5));
         events += 1;
-        swarm.handle(now, Input::Transfer(TransferEvent::Uploaded { to, object, index }));
+        swarm.handle(
+            now,
+            Input::Transfer(TransferEvent::Uploaded {
+                to,
+                object,
+                chunks: ChunkSet::single(index),
+                wire_bytes: 1,
+            }),
+        );
         for peer in 1..=PEERS {
             events += 1;
             let message = SwarmMessage::Have { object, indexes: vec![index], owed: vec![] };

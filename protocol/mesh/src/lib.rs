@@ -7,6 +7,7 @@
 
 pub mod chunk;
 pub mod chunker;
+pub mod compression;
 pub mod consensus;
 #[cfg(test)]
 #[path = "../../golden/check.rs"]

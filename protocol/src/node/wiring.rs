@@ -111,10 +111,10 @@ impl Node {
             had_output = true;
             match output {
                 swarm::Output::Send { to, message } => self.send(to, &Message::Swarm(message)),
-                swarm::Output::Transfer(TransferCommand::Upload { to, object, index })
+                swarm::Output::Transfer(TransferCommand::Upload { to, object, chunks, .. })
                     if !self.may_have_object(to, Some(object)) =>
                 {
-                    let upload_failure = TransferEvent::UploadFailed { to, object, index };
+                    let upload_failure = TransferEvent::UploadFailed { to, object, chunks };
                     self.swarm.handle(now, swarm::Input::Transfer(upload_failure));
                 }
                 swarm::Output::Transfer(command) => {

@@ -71,8 +71,13 @@ fn swarm_messages() -> Vec<(&'static str, Message)> {
     let object = ObjectId { release: RELEASE, part: ReleasePart::Content };
     let mut some = Bitmap::empty(20);
     some.insert(9);
-    let interest =
-        |have| SwarmMessage::Interest { object, have, is_origin: true, wants_response: false };
+    let interest = |have| SwarmMessage::Interest {
+        object,
+        have,
+        is_origin: true,
+        wants_response: false,
+        unit: Default::default(),
+    };
     let indexes = vec![1, 300];
     let all = [
         ("swarm-interest-none", interest(Bitmap::empty(20))),

@@ -67,6 +67,12 @@ pub struct ReleaseTransferView {
     pub bytes_duplicate: u64,
     /// Bytes sent to other nodes.
     pub bytes_sent: u64,
+    /// Bytes of `bytes_received` and `bytes_duplicate` that compression has kept off the wire.
+    #[serde(default)]
+    pub bytes_saved_receiving: u64,
+    /// Bytes of `bytes_sent` that compression has kept off the wire.
+    #[serde(default)]
+    pub bytes_saved_sending: u64,
     /// Whether the release is complete, verified and synced.
     pub staged: bool,
     /// Whether its files are being checked, prepared or synced.
@@ -188,6 +194,8 @@ pub fn transfers(local_node: &Node) -> Vec<ReleaseTransferView> {
             transfer.bytes_have += progress.bytes_have;
             transfer.bytes_duplicate += progress.bytes_duplicate;
             transfer.bytes_sent += progress.bytes_sent;
+            transfer.bytes_saved_receiving += progress.bytes_saved_receiving;
+            transfer.bytes_saved_sending += progress.bytes_saved_sending;
             for (node, bytes) in &progress.bytes_received {
                 transfer.bytes_received += bytes;
                 *transfer.senders.entry(local_node.cluster().node_name(*node)).or_default() +=

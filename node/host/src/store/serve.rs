@@ -5,6 +5,8 @@ use std::fs::File;
 use std::sync::PoisonError;
 
 use baton_base::id::ReleaseId;
+use baton_mesh::chunk::{ChunkRef, ChunkSet};
+use baton_mesh::swarm::{ObjectId, ReleasePart};
 
 use super::file_cache::FileCache;
 use super::layout::MANIFEST;
@@ -35,6 +37,31 @@ impl Store {
             return Err(StoreError::NoChunk { release, index });
         }
         read_intact_chunk(&partial_tree.tree, &self.files, index)
+    }
+
+    /// Returns the lengths of some chunks of an object that is here, or that is being received.
+    ///
+    /// # Errors
+    /// The object is unknown, or does not have one of the chunks.
+    pub fn chunk_lens(&self, object: ObjectId, chunks: ChunkSet) -> Result<Vec<u32>, StoreError> {
+        let release = object.release;
+        let lens = |chunk_at: &dyn Fn(u32) -> Option<ChunkRef>| {
+            let len =
+                |index| Ok(chunk_at(index).ok_or(StoreError::NoChunk { release, index })?.len);
+            chunks.iter().map(len).collect()
+        };
+        if object.part == ReleasePart::Manifest {
+            let pieces = match self.partial(release) {
+                Ok(partial) => partial.header.manifest_pieces.clone(),
+                Err(_) => decode_header(release, &self.header(release)?)?.manifest_pieces,
+            };
+            return lens(&|index| pieces.get(index as usize).copied());
+        }
+        if self.find_portion_chunk(release, 0).is_some() {
+            return lens(&|index| Some(self.find_portion_chunk(release, index)?.chunk));
+        }
+        let manifest = self.manifest(release)?;
+        lens(&|index| manifest.unique_chunks().get(index as usize).copied())
     }
 
     /// Reads and verifies a piece of a release's manifest.

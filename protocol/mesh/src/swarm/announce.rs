@@ -1,7 +1,7 @@
-//! Announces new chunks to the neighbors: at once if a neighbor is waiting, otherwise in batches.
+//! Announces new blocks to the neighbors: at once if a neighbor is waiting, otherwise in batches.
 //!
-//! An announcement to the node that sent the chunk also serves as its acknowledgment (ack). A
-//! promise announces an owed chunk: one that this node will send without a request. A view is the
+//! An announcement to the node that sent the block also serves as its acknowledgment (ack). A
+//! promise announces an owed block: one that this node will send without a request. A view is the
 //! state of one neighbor for one object.
 
 use core::time::Duration;
@@ -21,7 +21,7 @@ pub struct AnnounceTiming {
     /// promise. That matters because each message wakes its receiver, whatever its size.
     pub batch_delay: Duration,
     /// Minimum interval between urgent announcements to one neighbor, which are otherwise sent at
-    /// once or on the next tick. On a fast link this puts several chunks into one message.
+    /// once or on the next tick. On a fast link this puts several blocks into one message.
     pub urgent_gap: Duration,
     /// Announcements are sent at multiples of this interval, to all neighbors together. With zero,
     /// each is sent at its own time.
@@ -47,23 +47,23 @@ impl AnnounceTiming {
     }
 }
 
-/// Minimum interval between announcements to a neighbor that requests chunks.
+/// Minimum interval between announcements to a neighbor that requests blocks.
 const SOON_GAP: Duration = Duration::from_millis(100);
 
-/// Maximum number of chunks in one message: a few KiB, far below the largest control frame.
-const ANNOUNCED_CHUNKS_MAX: usize = 1_024;
+/// Maximum number of blocks in one message: a few KiB, far below the largest control frame.
+const ANNOUNCED_BLOCKS_MAX: usize = 1_024;
 
-/// How soon a chunk is announced to a neighbor.
+/// How soon a block is announced to a neighbor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AnnounceUrgency {
-    /// The neighbor will get the chunk from this node without a request.
+    /// The neighbor will get the block from this node without a request.
     Owed,
     /// The neighbor waits for the announcement: it has more to send, or no other node near it has
-    /// the chunk.
+    /// the block.
     Now,
-    /// The neighbor has requested chunks in the last seconds, and may want this one too.
+    /// The neighbor has requested blocks in the last seconds, and may want this one too.
     Soon,
-    /// The chunk is announced with the next batch.
+    /// The block is announced with the next batch.
     Later,
 }
 
@@ -79,7 +79,7 @@ impl Announcements {
         Self { timing, schedule: BTreeSet::new() }
     }
 
-    /// Adds a chunk to the announcements for a neighbor and schedules them. Returns true if they
+    /// Adds a block to the announcements for a neighbor and schedules them. Returns true if they
     /// are due now.
     pub fn add(
         &mut self,
@@ -94,7 +94,7 @@ impl Announcements {
         } else {
             pending.have.push(index);
         }
-        let is_batch_full = pending.have.len() + pending.owed.len() >= ANNOUNCED_CHUNKS_MAX;
+        let is_batch_full = pending.have.len() + pending.owed.len() >= ANNOUNCED_BLOCKS_MAX;
         let next_time_with_gap = |gap| {
             self.timing
                 .align_to_tick(pending.last_sent_at.map_or(now, |last| now.max(last.after(gap))))
@@ -123,7 +123,7 @@ impl Announcements {
 }
 
 impl Swarm {
-    /// Schedules the announcement of a chunk to one neighbor.
+    /// Schedules the announcement of a block to one neighbor.
     pub(super) fn announce_to(
         &mut self,
         now: Instant,
@@ -139,7 +139,7 @@ impl Swarm {
         }
     }
 
-    /// Sends the pending announcements for a neighbor now, if they acknowledge a chunk that it
+    /// Sends the pending announcements for a neighbor now, if they acknowledge a block that it
     /// sent.
     pub(super) fn send_acks(&mut self, now: Instant, object_id: ObjectId, node: NodeId) {
         let view = self.objects.get(&object_id).and_then(|object| object.views.get(&node));

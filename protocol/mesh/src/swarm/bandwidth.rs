@@ -76,18 +76,28 @@ fn unit_to_bits(unit: &str) -> Option<f64> {
     }
 }
 
-/// Rate limiter: tracks how long the bytes charged so far take at the limit's rate.
+/// Rate limiter: tracks how long the bytes charged so far take at the limit's rate. A transfer is
+/// charged with its plain size when it starts, and what it has saved is refunded when it ends.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Throttle {
     /// Time at which all charged bytes are paid off.
     used_until: Instant,
+    /// Bytes that were charged but did not travel. They pay for the next transfers.
+    refunded_bytes: u64,
 }
 
 impl Throttle {
     pub fn charge(&mut self, now: Instant, bytes: u64, limit: Option<Rate>) {
         let Some(Rate(rate)) = limit else { return };
-        let duration = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        let prepaid_bytes = self.refunded_bytes.min(bytes);
+        self.refunded_bytes -= prepaid_bytes;
+        let duration =
+            Duration::from_micros((bytes - prepaid_bytes).saturating_mul(1_000_000) / rate);
         self.used_until = self.used_until.max(now).after(duration);
+    }
+
+    pub fn refund(&mut self, bytes: u64) {
+        self.refunded_bytes = self.refunded_bytes.saturating_add(bytes);
     }
 
     /// Returns the time from which more bytes may be transferred, or `None` if they may be now.

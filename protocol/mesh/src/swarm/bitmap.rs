@@ -1,4 +1,4 @@
-//! Set of chunk indexes, one bit each, such as the chunks of an object that a node has.
+//! Set of indexes, one bit each, such as the chunks of an object that a node has.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Bitmap, ObjectId, SwarmMessage};
-use crate::chunk::ChunkRef;
+use super::{Bitmap, ObjectId, SwarmMessage, TransferUnit};
+use crate::chunk::{ChunkRef, ChunkSet};
 use baton_base::id::{NodeId, ReleaseId, ZoneName};
 
 /// Object that this node wants, or has and serves.
@@ -23,27 +23,39 @@ pub struct WantedObject {
     pub priority: u8,
 }
 
-/// Result of a chunk transfer, reported by the driver.
+/// Result of a transfer, reported by the driver. `wire_bytes` is the size in which the chunks have
+/// traveled, compressed or not.
 #[derive(Clone, Debug)]
 pub enum TransferEvent {
-    /// A complete chunk with the right hash arrived and was written. The driver can serve it from
-    /// now on. Also reported for chunks that were here already, which count as duplicates.
-    Verified { object: ObjectId, index: u32, from: NodeId },
-    /// A chunk with a wrong hash or length arrived.
-    Corrupt { object: ObjectId, index: u32, from: NodeId },
-    /// The connection has accepted all bytes of a chunk that this node wanted to upload.
-    Uploaded { to: NodeId, object: ObjectId, index: u32 },
+    /// Chunks with the right hashes arrived and were written. The driver can serve them from now
+    /// on. Also reported for chunks that were here already, which count as duplicates.
+    Verified { object: ObjectId, chunks: ChunkSet, wire_bytes: u32, from: NodeId },
+    /// Bytes arrived that do not decode to these chunks.
+    Corrupt { object: ObjectId, chunks: ChunkSet, from: NodeId },
+    /// The connection has accepted all bytes of an upload.
+    Uploaded { to: NodeId, object: ObjectId, chunks: ChunkSet, wire_bytes: u32 },
     /// An upload failed or was canceled.
-    UploadFailed { to: NodeId, object: ObjectId, index: u32 },
+    UploadFailed { to: NodeId, object: ObjectId, chunks: ChunkSet },
 }
 
 /// Request to the driver to start or stop an upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransferCommand {
-    /// Read a chunk and send it on the bulk connection, then report `Uploaded` or `UploadFailed`.
-    Upload { to: NodeId, object: ObjectId, index: u32 },
+    /// Read chunks and send them in one frame on the bulk connection, then report `Uploaded` or
+    /// `UploadFailed`. Chunks that are damaged on the disk are left out.
+    Upload { to: NodeId, object: ObjectId, chunks: ChunkSet, compression: CompressionPolicy },
     /// Cancel an upload if it has not ended. No result needs to be reported afterwards.
-    CancelUpload { to: NodeId, object: ObjectId, index: u32 },
+    CancelUpload { to: NodeId, object: ObjectId, chunks: ChunkSet },
+}
+
+/// Whether an upload is compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CompressionPolicy {
+    /// The receiver may be too old to decode compressed bytes.
+    Off,
+    /// The link is faster than the compressor. Bytes that are compressed already go as they are.
+    ForwardOnly,
+    On,
 }
 
 #[derive(Clone, Debug)]
@@ -61,6 +73,9 @@ pub enum Input {
         /// Number of members, including this one.
         nodes: usize,
     },
+    /// The level of the mesh calls for this unit. A change starts all objects anew, with the chunks
+    /// that are here.
+    Unit(TransferUnit),
     /// A node became a neighbor and its control connection is open. For an existing neighbor,
     /// updates its zone.
     PeerUp { node: NodeId, zone: ZoneName },
@@ -93,7 +108,7 @@ pub enum Misbehavior {
     /// Sent a chunk whose bytes do not match its hash.
     #[error("sent a corrupt chunk")]
     Corrupt,
-    /// Named a chunk index that the object does not have, or sent a bitmap of another length.
+    /// Named a chunk or block that the object does not have, or sent a bitmap of another length.
     #[error("named a chunk that does not exist")]
     OutOfRange,
     /// Sent more requests at once than may be queued.
@@ -104,7 +119,7 @@ pub enum Misbehavior {
     Flood,
 }
 
-/// Transfer progress of an object on this node.
+/// Transfer progress of an object on this node. Sizes are those of the plain bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransferProgress {
     /// Number of chunks that are here.
@@ -121,4 +136,8 @@ pub struct TransferProgress {
     pub bytes_duplicate: u64,
     /// Bytes of completed uploads.
     pub bytes_sent: u64,
+    /// Bytes by which compression has shrunk the chunks that arrived.
+    pub bytes_saved_receiving: u64,
+    /// Bytes by which compression has shrunk the completed uploads.
+    pub bytes_saved_sending: u64,
 }

@@ -1,7 +1,7 @@
 //! Limits how much data is in flight to this node, so that many senders do not fill its queue.
 //!
 //! The budget limits requested data. A credit limits what each neighbor may push without a request.
-//! A chunk counts until it is on the disk, so the limits also adapt to a slow disk.
+//! A block counts until it is on the disk, so the limits also adapt to a slow disk.
 
 use core::time::Duration;
 
@@ -12,12 +12,12 @@ use baton_base::time::Instant;
 const BUDGET_TIME: Duration = Duration::from_millis(500);
 /// Minimum budget in bytes: enough to start on a fast link, and a third of a second at 50 Mbit/s.
 const BUDGET_MIN: u64 = 2 * 1024 * 1024;
-/// Minimum number of chunks in flight, whatever their size. A large chunk arrives slowly, because
+/// Minimum number of blocks in flight, whatever their size. A large block arrives slowly, because
 /// its sender serves others too, so a budget that only follows the rate would keep shrinking. In
-/// `netsim scale` with chunks of 4 MiB, links of 160 Mbit/s and 100 nodes, a release takes 1.6
-/// times the lower bound, and 2.4 times without this minimum. For larger chunks, [`BUDGET_MAX`] is
+/// `netsim scale` with blocks of 4 MiB, links of 160 Mbit/s and 100 nodes, a release takes 1.6
+/// times the lower bound, and 2.4 times without this minimum. For larger blocks, [`BUDGET_MAX`] is
 /// the limit.
-const CHUNKS_MIN: u64 = 16;
+const BLOCKS_MIN: u64 = 16;
 /// Maximum budget in bytes, all of which the connections may hold in memory.
 const BUDGET_MAX: u64 = 64 * 1024 * 1024;
 /// Multiple of the budget that all senders together may push without a request. Few of them send at
@@ -77,7 +77,7 @@ impl FlowControl {
 
     /// Returns whether `bytes` more may be requested.
     pub fn may_request(&self, bytes: u32) -> bool {
-        let budget_min = (u64::from(bytes) * CHUNKS_MIN).min(BUDGET_MAX);
+        let budget_min = (u64::from(bytes) * BLOCKS_MIN).min(BUDGET_MAX);
         let budget = self.budget().max(budget_min);
         self.requested_bytes == 0 || self.requested_bytes + u64::from(bytes) <= budget
     }
@@ -95,8 +95,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_large_chunks_may_be_in_flight_at_any_rate() {
-        let chunks_of = |bytes: u32| {
+    fn several_large_blocks_may_be_in_flight_at_any_rate() {
+        let blocks_of = |bytes: u32| {
             let (mut flow_control, mut count) = (FlowControl::new(), 0);
             while flow_control.may_request(bytes) {
                 flow_control.on_requested(bytes);
@@ -104,7 +104,7 @@ mod tests {
             }
             count
         };
-        assert_eq!([65_536, 4 << 20, 16 << 20].map(chunks_of), [32, 16, 4]);
+        assert_eq!([65_536, 4 << 20, 16 << 20].map(blocks_of), [32, 16, 4]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! or malicious.
 //!
 //! A view is the state of one neighbor for one object. The origin is the node where an object was
-//! published; during its hold-off, it gets no requests. An owed or promised chunk is one that a
+//! published; during its hold-off, it gets no requests. An owed or promised block is one that a
 //! node will send without a request.
 
 use super::event::{Misbehavior, Output, TransferCommand};
@@ -29,14 +29,25 @@ impl Swarm {
             return;
         }
         match message {
-            SwarmMessage::Interest { object, have, is_origin: origin, wants_response: answer } => {
+            // One of the two nodes has not applied the mesh's new level yet. When it does, it sends
+            // its interest again.
+            SwarmMessage::Interest { object, unit, .. } if unit != self.unit => {
+                self.drop_view(now, object, from);
+            }
+            SwarmMessage::Interest {
+                object,
+                have,
+                is_origin: origin,
+                wants_response: answer,
+                ..
+            } => {
                 if origin {
                     self.send_reach(from);
                 }
                 let has_missed_announcements = self.missed_announcements(object, from);
                 let is_new =
                     self.objects.get(&object).is_some_and(|it| !it.views.contains_key(&from));
-                self.on_interest(now, object, from, &have, origin);
+                self.on_interest(now, object, from, have, origin);
                 self.send_interest_if(object, from, answer || has_missed_announcements);
                 if is_new {
                     self.supply_new_zone(now, object, from);
@@ -57,8 +68,8 @@ impl Swarm {
     }
 
     /// Returns whether a neighbor that joins the object now has missed announcements of local
-    /// chunks. A chunk can overtake the first message of its sender, and is then announced only to
-    /// the other neighbors. Without a response, this neighbor would send such chunks again and
+    /// blocks. A block can overtake the first message of its sender, and is then announced only to
+    /// the other neighbors. Without a response, this neighbor would send such blocks again and
     /// again.
     fn missed_announcements(&self, object_id: ObjectId, node: NodeId) -> bool {
         let object =
@@ -71,32 +82,32 @@ impl Swarm {
         now: Instant,
         object_id: ObjectId,
         from: NodeId,
-        have: &Bitmap,
+        chunks: Bitmap,
         origin: bool,
     ) {
         let Some(object) = self.objects.get_mut(&object_id) else { return };
-        if have.len() != object.have.len() {
+        if chunks.len() != object.chunks.len() {
             self.report_misbehavior(from, Misbehavior::OutOfRange);
             return;
         }
-        let is_incomplete = object.is_incomplete();
+        let (have, is_incomplete) = (object.blocks.complete_in(&chunks), object.is_incomplete());
         let view = object.views.entry(from).or_insert_with(|| NeighborView::new(have.len()));
-        view.is_origin = origin;
-        // The origin reveals its chunks for the first time.
+        (view.is_origin, view.chunks) = (origin, chunks);
+        // The origin reveals its blocks for the first time.
         if origin && is_incomplete && view.have.count() == 0 && have.count() > 0 {
             object.origin_hold_off.start(now, from);
         }
-        let lost_chunks: Vec<u32> =
+        let lost_blocks: Vec<u32> =
             view.have.iter().filter(|index| !have.contains(*index)).collect();
-        lost_chunks.into_iter().for_each(|index| object.record_missing(from, index));
+        lost_blocks.into_iter().for_each(|index| object.record_missing(from, index));
         self.update_source_eligibility(object_id, from);
         for index in have.iter() {
-            self.on_neighbor_has_chunk(now, object_id, from, index);
+            self.on_neighbor_has_block(now, object_id, from, index);
         }
         self.end_hold_offs(now, object_id);
     }
 
-    /// Decides whether a neighbor's chunks count as available copies. They do if the neighbor may
+    /// Decides whether a neighbor's blocks count as available copies. They do if the neighbor may
     /// get requests now.
     pub(super) fn update_source_eligibility(&mut self, object_id: ObjectId, node: NodeId) {
         let is_too_far = self.is_in_remote_zone(node) && !self.may_import(object_id);
@@ -125,7 +136,7 @@ impl Swarm {
         }
     }
 
-    /// Sends a neighbor the list of local chunks, if `needed`. The list covers all pending
+    /// Sends a neighbor the list of local blocks, if `needed`. The list covers all pending
     /// announcements, except promises.
     fn send_interest_if(&mut self, object_id: ObjectId, to: NodeId, needed: bool) {
         let Some(object) = self.objects.get(&object_id).filter(|_| needed) else { return };
@@ -139,13 +150,13 @@ impl Swarm {
     }
 
     fn validate_indexes(&mut self, object_id: ObjectId, from: NodeId, indexes: &[u32]) -> bool {
-        let Some(object) = self.objects.get(&object_id) else { return false };
-        let has_view = object.views.contains_key(&from);
+        let object = self.objects.get(&object_id).filter(|object| object.views.contains_key(&from));
+        let Some(object) = object else { return false };
         let all_in_range = indexes.iter().all(|index| *index < object.have.len());
         if !all_in_range {
             self.report_misbehavior(from, Misbehavior::OutOfRange);
         }
-        has_view && all_in_range
+        all_in_range
     }
 
     fn on_have(
@@ -163,10 +174,10 @@ impl Swarm {
         }
         for &index in owed {
             self.on_promise(now, object_id, from, index);
-            self.on_neighbor_has_chunk(now, object_id, from, index);
+            self.on_neighbor_has_block(now, object_id, from, index);
         }
-        have.iter().for_each(|index| self.on_neighbor_has_chunk(now, object_id, from, *index));
-        // The sender may wait for the ack of an earlier chunk before it sends the promised ones.
+        have.iter().for_each(|index| self.on_neighbor_has_block(now, object_id, from, *index));
+        // The sender may wait for the ack of an earlier block before it sends the promised ones.
         if !owed.is_empty() {
             self.send_acks(now, object_id, from);
         }
@@ -175,11 +186,11 @@ impl Swarm {
     fn on_promise(&mut self, now: Instant, object_id: ObjectId, sender: NodeId, index: u32) {
         let Some(object) = self.objects.get_mut(&object_id) else { return };
         if object.views.get(&sender).is_some_and(|view| view.is_eligible_source) {
-            object.missing_chunks.promise(index, sender, now);
+            object.missing_blocks.promise(index, sender, now);
         }
     }
 
-    fn on_neighbor_has_chunk(
+    fn on_neighbor_has_block(
         &mut self,
         now: Instant,
         object_id: ObjectId,
@@ -206,7 +217,7 @@ impl Swarm {
         let Some(object) = self.objects.get_mut(&object_id) else { return };
         let (mut refused_indexes, mut is_queue_full) = (Vec::new(), false);
         for &index in indexes {
-            let serves = object.serves(index);
+            let serves = object.serves(index, from);
             let Some(view) = object.views.get_mut(&from) else { return };
             let in_flight = self.uploads.contains(&(from, object_id, index));
             if in_flight || view.requests.contains(&index) {
@@ -218,7 +229,7 @@ impl Swarm {
             } else {
                 view.requests.push_back(index);
                 object.may_have_work = true;
-                // A node that requests a chunk does not have it, whatever it said before.
+                // A node that requests a block does not have it, whatever it said before.
                 object.record_missing(from, index);
             }
         }
@@ -270,10 +281,10 @@ impl Swarm {
 
     /// Cancels an upload. Returns true if it was in progress.
     pub(super) fn cancel_upload(&mut self, key: UploadKey) -> bool {
-        let (to, object, index) = key;
-        let Some(parts) = self.uploads.end(&key) else { return false };
-        self.free_slot(to, parts);
-        let cancel = TransferCommand::CancelUpload { to, object, index };
+        let (to, object, _) = key;
+        let Some(upload) = self.uploads.end(&key) else { return false };
+        self.free_slot(to, upload.parts);
+        let cancel = TransferCommand::CancelUpload { to, object, chunks: upload.chunks };
         self.outputs.push_back(Output::Transfer(cancel));
         true
     }

@@ -6,6 +6,7 @@
 use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use super::announce::{AnnounceTiming, Announcements};
 use super::bandwidth::{Bandwidth, Throttle};
@@ -15,7 +16,8 @@ use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::ObjectState;
 use super::peer_penalty::PeerPenalties;
 use super::uploads::Uploads;
-use super::{CHUNKS_MAX, OBJECTS_MAX, ObjectId, SwarmMessage};
+use super::{CHUNKS_MAX, OBJECTS_MAX, ObjectId, SwarmMessage, TransferUnit};
+use crate::compression::LinkMonitor;
 use crate::membership::FULL_MESH_MAX;
 use baton_base::assertion;
 use baton_base::backoff::Backoff;
@@ -26,7 +28,7 @@ use baton_base::time::{Instant, earliest};
 
 /// Interval at which rates, credits and suspensions are checked while transfers are in progress.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
-/// Time without new chunks after which a node asks its neighbors again what they have. This
+/// Time without new blocks after which a node asks its neighbors again what they have. This
 /// recovers from any lost message.
 const REFRESH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 /// Maximum number of neighbors: twice those of a full mesh. The membership keeps fewer.
@@ -48,6 +50,8 @@ pub struct Swarm {
     pub(super) zone: ZoneName,
     pub(super) rng: Rng,
     pub(super) mesh_size: usize,
+    pub(super) unit: TransferUnit,
+    pub(super) link_monitor: LinkMonitor,
     pub(super) neighbors: SwarmNeighbors,
     pub(super) objects: BTreeMap<ObjectId, ObjectState>,
     /// Objects by priority, highest first.
@@ -74,6 +78,8 @@ impl Swarm {
             zone: config.zone,
             rng: Rng::new(config.seed),
             mesh_size: 0,
+            unit: TransferUnit::default(),
+            link_monitor: LinkMonitor::default(),
             neighbors: BTreeMap::new(),
             objects: BTreeMap::new(),
             objects_by_priority: Vec::new(),
@@ -97,7 +103,7 @@ impl Swarm {
         self.objects.get(&object).map(|object| &object.progress)
     }
 
-    /// Returns whether an object was seeded here, and some of its chunks have not reached a first
+    /// Returns whether an object was seeded here, and some of its blocks have not reached a first
     /// receiver.
     pub fn is_in_first_pass(&self, object: ObjectId) -> bool {
         self.objects.get(&object).is_some_and(|it| it.first_pass.is_some() && !it.revealed)
@@ -108,7 +114,7 @@ impl Swarm {
         &self.objects_by_priority
     }
 
-    /// Returns the nodes with which this one exchanges chunks.
+    /// Returns the nodes with which this one exchanges blocks.
     pub fn neighbors(&self) -> impl Iterator<Item = NodeId> {
         self.neighbors.keys().copied()
     }
@@ -139,16 +145,42 @@ impl Swarm {
             tracing::debug!(object = %object_id, known, "not taken into the swarm");
             return;
         }
-        let object = ObjectState::new(now, wanted_object, REFRESH_BACKOFF, &mut self.rng);
-        let interest = object.interest(object_id, true);
-        if !object.is_incomplete() {
+        if wanted_object.have.is_full() {
             self.outputs.push_back(Output::Complete { object: object_id });
         }
+        self.start_object(now, wanted_object);
+    }
+
+    fn start_object(&mut self, now: Instant, wanted_object: WantedObject) {
+        let object_id = wanted_object.object;
+        let object =
+            ObjectState::new(now, wanted_object, self.unit, REFRESH_BACKOFF, &mut self.rng);
+        let interest = object.interest(object_id, true);
         self.objects.insert(object_id, object);
         self.objects_by_priority.push(object_id);
         self.sort_objects();
         for to in self.neighbors.keys().copied().collect::<Vec<_>>() {
             self.send(to, interest.clone());
+        }
+    }
+
+    fn set_unit(&mut self, now: Instant, unit: TransferUnit) {
+        if core::mem::replace(&mut self.unit, unit) == unit {
+            return;
+        }
+        for object_id in self.objects_by_priority.clone() {
+            let Some(object) = self.objects.get(&object_id) else { continue };
+            let progress = object.progress.clone();
+            let wanted_object = WantedObject {
+                object: object_id,
+                chunks: Arc::clone(&object.blocks.chunks),
+                have: object.chunks.clone(),
+                is_origin: object.is_origin,
+                priority: object.priority,
+            };
+            self.remove_object(now, object_id);
+            self.start_object(now, wanted_object);
+            self.objects.entry(object_id).and_modify(|object| object.progress = progress);
         }
     }
 
@@ -160,7 +192,7 @@ impl Swarm {
         });
     }
 
-    /// Returns whether chunks of an urgent release are requested. All other releases then wait.
+    /// Returns whether blocks of an urgent release are requested. All other releases then wait.
     pub(super) fn is_fetching_urgently(&self) -> bool {
         let urgent = self
             .objects_by_priority
@@ -187,7 +219,7 @@ impl Swarm {
             return;
         }
         if self.neighbors.len() >= NEIGHBORS_MAX {
-            tracing::warn!(%node, "more neighbors than there are to be: no chunks go there");
+            tracing::warn!(%node, "more neighbors than there are to be: no blocks go there");
             return;
         }
         self.neighbors.insert(node, SwarmNeighbor::new(now, zone, &self.zone));
@@ -213,17 +245,17 @@ impl Swarm {
 
     fn on_transfer_event(&mut self, now: Instant, event: TransferEvent) {
         match event {
-            TransferEvent::Verified { object, index, from } => {
-                self.on_chunk_verified(now, object, index, from);
+            TransferEvent::Verified { object, chunks, wire_bytes, from } => {
+                self.on_chunks_verified(now, object, chunks, wire_bytes, from);
             }
-            TransferEvent::Corrupt { object, index, from } => {
-                self.on_chunk_corrupt(now, object, index, from);
+            TransferEvent::Corrupt { object, chunks, from } => {
+                self.on_chunks_corrupt(now, object, chunks, from);
             }
-            TransferEvent::Uploaded { to, object, index } => {
-                self.on_uploaded(now, to, object, index)
+            TransferEvent::Uploaded { to, object, chunks, wire_bytes } => {
+                self.on_uploaded(now, to, object, chunks, wire_bytes)
             }
-            TransferEvent::UploadFailed { to, object, index } => {
-                self.on_upload_failed(to, object, index);
+            TransferEvent::UploadFailed { to, object, chunks } => {
+                self.on_upload_failed(to, object, chunks);
             }
         }
     }
@@ -303,6 +335,9 @@ impl Swarm {
             object.refresh_at = now.after(object.refresh_backoff.delay());
             interests.push(object.interest(object_id, true));
         }
+        for object_id in interests.iter().filter_map(SwarmMessage::object) {
+            self.request_scattered_blocks(now, object_id);
+        }
         let nodes: Vec<NodeId> = self.neighbors.keys().copied().collect();
         for (message, &to) in
             interests.iter().flat_map(|interest| nodes.iter().map(move |to| (interest, to)))
@@ -352,6 +387,7 @@ impl Machine for Swarm {
                 self.sort_objects();
             }
             Input::MeshSize { nodes } => self.mesh_size = nodes,
+            Input::Unit(unit) => self.set_unit(now, unit),
             Input::PeerUp { node, zone } => self.on_peer_up(now, node, zone),
             Input::PeerDown { node } => self.on_peer_down(now, node),
             Input::Message { from, message } => self.on_message(now, from, message),
@@ -361,7 +397,7 @@ impl Machine for Swarm {
         if self.wake_at.is_some_and(|wake| now >= wake) {
             self.run_timers(now);
         }
-        self.request_chunks(now);
+        self.request_blocks(now);
         self.start_uploads(now);
         self.wake_at = self.next_wake(now);
     }

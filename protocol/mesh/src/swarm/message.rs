@@ -4,7 +4,8 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Bitmap;
+use super::{Bitmap, TransferUnit};
+use baton_base::codec::Field;
 use baton_base::id::ReleaseId;
 
 /// Identifies an object, the unit that the swarm distributes: an ordered list of chunks.
@@ -53,10 +54,13 @@ pub enum SwarmMessage {
         /// Whether the sender requests the receiver's `Interest` in response.
         #[serde(rename = "answer")]
         wants_response: bool,
+        /// How the sender divides the object into the blocks that its other messages name.
+        #[serde(with = "Field::<7>")]
+        unit: TransferUnit,
     },
     /// The sender no longer serves or wants the object.
     Leave { object: ObjectId },
-    /// The sender has more chunks. Also acknowledges those that the receiver sent.
+    /// The sender has more blocks. Also acknowledges those that the receiver sent.
     Have {
         object: ObjectId,
         /// Chunks that the sender now serves.
@@ -64,18 +68,18 @@ pub enum SwarmMessage {
         /// Chunks that the sender now serves and will send to the receiver without a request.
         owed: Vec<u32>,
     },
-    /// The sender requests chunks.
+    /// The sender requests blocks.
     Request { object: ObjectId, indexes: Vec<u32> },
-    /// The sender no longer needs these chunks, which it had requested or was promised.
+    /// The sender no longer needs these blocks, which it had requested or was promised.
     Cancel { object: ObjectId, indexes: Vec<u32> },
-    /// The sender will not send these requested chunks, or could not use those that it received.
+    /// The sender will not send these requested blocks, or could not use those that it received.
     Refuse { object: ObjectId, indexes: Vec<u32> },
     /// Limit on data that the receiver sends to the sender without a request.
     Credit {
         /// Maximum number of bytes sent and not yet acknowledged by a `Have`. Zero pauses the flow.
         bytes: u32,
     },
-    /// Sent to an origin: the number of zones to which the sender can forward a chunk.
+    /// Sent to an origin: the number of zones to which the sender can forward a block.
     Reach {
         /// Number of distinct zones among the sender and its neighbors.
         zones: u8,
@@ -95,7 +99,7 @@ impl SwarmMessage {
         }
     }
 
-    /// Returns the cost of processing this message, in chunk indexes. It is charged to the peer's
+    /// Returns the cost of processing this message, in indexes. It is charged to the peer's
     /// budget.
     pub(super) fn cost(&self) -> u64 {
         match self {

@@ -1,11 +1,15 @@
-//! BitTorrent-like distribution of chunks: decides which chunk to request from which neighbor, and
-//! which to send first. The swarm never sees the bytes.
+//! BitTorrent-like distribution of chunks: decides what to request from which neighbor, what to
+//! send first, and whether to compress it. The swarm never sees the bytes.
 //!
-//! An **object** is an ordered list of chunks: the manifest or the content of a release. The
-//! **origin** is the node where an object was seeded. It sends each chunk once before it repeats
-//! any (the **first pass**). A node that gets a chunk from the origin without a request *owes* the
-//! chunk: it promises the chunk to all its other neighbors and pushes it to them (Mutualcast). If a
-//! promised chunk is late, or nobody promised it, the node requests it, rarest first.
+//! An **object** is an ordered list of chunks: the manifest or the content of a release. A
+//! **block** is a run of consecutive chunks. Nodes announce and request whole blocks, and an upload
+//! carries those chunks of a block that its receiver is missing.
+//!
+//! The **origin** is the node where an object was seeded. It sends each block once before it
+//! repeats any (the **first pass**). A node that gets a block from the origin without a request
+//! *owes* the block: it promises the block to all its other neighbors and pushes it to them
+//! (Mutualcast). If a promised block is late, or nobody promised it, the node requests it, rarest
+//! first.
 //!
 //! This keeps the uplinks of all receivers busy from start to finish, and a slow or unreachable
 //! node costs the others little. There is no choking and no tit-for-tat, because all nodes belong
@@ -13,14 +17,15 @@
 //!
 //! - [`message`]: messages between two swarms
 //! - [`event`]: inputs from the driver and outputs to it
-//! - [`bitmap`]: a set of chunks
+//! - [`bitmap`]: a set of chunks or blocks
+//! - `blocks`: how chunks form blocks
 //! - `seeding`: the first pass of the origin
-//! - `rarest`, `pending_requests`, `source_selection`: missing chunks, pending requests and late
-//!   chunks
+//! - `rarest`, `pending_requests`, `source_selection`: missing blocks, pending requests and late
+//!   blocks
 //! - `origin_hold_off`, `peer_penalty`: peers that get no requests for a while (new origins, and
 //!   senders of corrupt chunks)
-//! - `uploads`, `serve`: outgoing chunks
-//! - `zones`: how a chunk enters each zone
+//! - `uploads`, `serve`: outgoing blocks
+//! - `zones`: how a block enters each zone
 //! - `bandwidth`: rate limits
 //! - `neighbor`, `inbox`, `announce`, `flow_control`: neighbors, their messages, announcements to
 //!   them, and limits on incoming data
@@ -34,6 +39,7 @@ mod announce;
 mod arrivals;
 mod bandwidth;
 pub mod bitmap;
+mod blocks;
 pub mod event;
 mod flow_control;
 mod inbox;
@@ -57,8 +63,10 @@ mod zones;
 pub use announce::AnnounceTiming;
 pub use bandwidth::{Bandwidth, Rate, RateError};
 pub use bitmap::{Bitmap, BitmapError};
+pub use blocks::TransferUnit;
 pub use event::{
-    Input, Misbehavior, Output, TransferCommand, TransferEvent, TransferProgress, WantedObject,
+    CompressionPolicy, Input, Misbehavior, Output, TransferCommand, TransferEvent,
+    TransferProgress, WantedObject,
 };
 pub use machine::{Swarm, SwarmConfig};
 pub use message::{ObjectId, ReleasePart, SwarmMessage};

@@ -22,20 +22,20 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 const LATE_REQUESTS_MAX: u32 = 6;
 const SUSPENSION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
 /// Number of bytes that a neighbor accepts without a request before it has sent its credit: one of
-/// the largest chunks of an ordinary release.
+/// the largest blocks of an ordinary release.
 const CREDIT_INITIAL: u64 = 256 * 1024;
-/// Time after which an unacknowledged chunk no longer counts against the credit.
+/// Time after which an unacknowledged block no longer counts against the credit.
 const UNACKED_AGE_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of unacknowledged chunks that are remembered for each neighbor.
+/// Maximum number of unacknowledged blocks that are remembered for each neighbor.
 const UNACKED_MAX: usize = 4_096;
-/// Number of chunk indexes that a neighbor may name per second, over all its messages. At 10 Gbit/s
-/// it gets 20,000 chunks of 64 KiB per second.
+/// Number of block indexes that a neighbor may name per second, over all its messages. At 10 Gbit/s
+/// it gets 20,000 blocks of 64 KiB per second.
 const BUDGET_PER_SECOND: u64 = 50_000;
 /// Maximum budget that a neighbor can save up: two bitmaps of a large object or a thousand batches.
 const BUDGET_MAX: u64 = 200_000;
 /// Minimum interval between two reports of a flood.
 const FLOOD_REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Time after a neighbor's last request during which new chunks are announced sooner to it.
+/// Time after a neighbor's last request during which new blocks are announced sooner to it.
 const RECENT_REQUEST_WINDOW: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) struct SwarmNeighbor {
     pub zone: ZoneName,
     /// Whether the neighbor is in another zone than this node.
     pub is_remote_zone: bool,
-    /// Number of zones to which the neighbor can forward a chunk; 0 if it has not reported it.
+    /// Number of zones to which the neighbor can forward a block; 0 if it has not reported it.
     pub reachable_zones: u8,
     /// Throttle for the bandwidth limit toward the neighbor's zone.
     pub throttle: Throttle,
@@ -61,7 +61,7 @@ pub(super) struct SwarmNeighbor {
     /// Sequence number of the last upload to the neighbor.
     pub last_upload: u64,
     credit: u64,
-    /// Send time and length of each unacknowledged chunk, by object and chunk index.
+    /// Send time and length of each unacknowledged block, by object and block index.
     unacked: BTreeMap<(ObjectId, u32), (Instant, u32)>,
     unacked_bytes: u64,
     /// Credit that this node last granted to the neighbor.
@@ -108,13 +108,13 @@ impl SwarmNeighbor {
         self.response_time
     }
 
-    /// Returns how long a request may take before the chunk is also requested from another
+    /// Returns how long a request may take before the block is also requested from another
     /// neighbor. A neighbor gains no time by being late.
     pub fn request_timeout(&self) -> Duration {
         self.request_timeout
     }
 
-    /// Records that the neighbor sent a requested chunk after `elapsed`.
+    /// Records that the neighbor sent a requested block after `elapsed`.
     pub fn record_delivery(&mut self, elapsed: Duration) {
         self.response_time =
             smooth(self.response_time, elapsed).clamp(RESPONSE_TIME_MIN, RESPONSE_TIME_MAX);
@@ -155,13 +155,13 @@ impl SwarmNeighbor {
     }
 
     /// Returns whether the neighbor accepts `bytes` more without a request. Any credit is enough
-    /// for one chunk.
+    /// for one block.
     pub fn has_credit_for(&self, bytes: u32) -> bool {
         let fits = self.unacked.is_empty() || self.unacked_bytes + u64::from(bytes) <= self.credit;
         fits && self.accepts_pushes()
     }
 
-    /// Returns whether the neighbor accepts any chunks without a request.
+    /// Returns whether the neighbor accepts any blocks without a request.
     pub fn accepts_pushes(&self) -> bool {
         self.credit > 0
     }
@@ -176,7 +176,7 @@ impl SwarmNeighbor {
         self.credit = u64::from(bytes);
     }
 
-    /// Records that a chunk is being sent to the neighbor.
+    /// Records that a block is being sent to the neighbor.
     pub fn record_sent(&mut self, now: Instant, object: ObjectId, index: u32, len: u32) {
         let is_full = self.unacked.len() >= UNACKED_MAX;
         if !is_full && self.unacked.insert((object, index), (now, len)).is_none() {
@@ -184,7 +184,7 @@ impl SwarmNeighbor {
         }
     }
 
-    /// Records that the neighbor has the chunk or cannot use it. Returns true if the chunk was sent
+    /// Records that the neighbor has the block or cannot use it. Returns true if the block was sent
     /// and not yet acknowledged.
     pub fn acknowledge(&mut self, object: ObjectId, index: u32) -> bool {
         let unacked_entry = self.unacked.remove(&(object, index));
@@ -192,7 +192,7 @@ impl SwarmNeighbor {
         unacked_entry.is_some()
     }
 
-    /// Frees the credit that an object's chunks use, because no ack can come for them any more.
+    /// Frees the credit that an object's blocks use, because no ack can come for them any more.
     pub fn forget(&mut self, object: ObjectId) {
         while let Some((&(_, index), _)) =
             self.unacked.range((object, 0)..=(object, u32::MAX)).next()
@@ -201,7 +201,7 @@ impl SwarmNeighbor {
         }
     }
 
-    /// Removes and returns the chunks whose ack is long overdue, which frees their credit.
+    /// Removes and returns the blocks whose ack is long overdue, which frees their credit.
     pub fn expire(&mut self, now: Instant) -> Vec<(ObjectId, u32)> {
         let is_overdue = |sent_at: &Instant| now.since(*sent_at) >= UNACKED_AGE_MAX;
         let expired = self.unacked.iter().filter(|(_, (sent_at, _))| is_overdue(sent_at));
@@ -220,7 +220,7 @@ impl SwarmNeighbor {
         self.last_request_at = Some(now);
     }
 
-    /// Returns whether the neighbor has requested chunks in the last seconds.
+    /// Returns whether the neighbor has requested blocks in the last seconds.
     pub fn has_requested_recently(&self, now: Instant) -> bool {
         self.last_request_at.is_some_and(|at| now.since(at) < RECENT_REQUEST_WINDOW)
     }
@@ -284,14 +284,14 @@ mod tests {
         let mut link = link();
         let object = super::super::tests::object();
         link.set_credit(100);
-        assert!(link.has_credit_for(500), "one chunk is always taken");
+        assert!(link.has_credit_for(500), "one block is always taken");
         link.record_sent(Instant::ZERO, object, 0, 60);
         assert!(link.has_credit_for(40) && !link.has_credit_for(41));
         assert!(link.acknowledge(object, 0) && !link.acknowledge(object, 0));
     }
 
     #[test]
-    fn unacknowledged_chunk_expires() {
+    fn unacknowledged_block_expires() {
         let mut link = link();
         let object = super::super::tests::object();
         link.record_sent(Instant::ZERO, object, 3, 60);

@@ -1,42 +1,42 @@
-//! State of one object (an ordered list of chunks) on this node: the local chunks, the pending
-//! requests, and the chunks of each neighbor.
+//! State of one object (an ordered list of chunks) on this node: the local blocks, the pending
+//! requests, and the blocks of each neighbor.
 //!
-//! A push is a chunk that is sent without a request, and a promise announces a push; until then the
-//! chunk is owed. The origin is the node where the object was seeded (published). The endgame is
-//! the phase in which few chunks are missing and all of them are in flight.
+//! A push is a block that is sent without a request, and a promise announces a push; until then the
+//! block is owed. The origin is the node where the object was seeded (published). The endgame is
+//! the phase in which few blocks are missing and all of them are in flight.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
+use super::blocks::{Blocks, TransferUnit};
 use super::event::{TransferProgress, WantedObject};
 use super::neighbor::smooth;
 use super::origin_hold_off::OriginHoldOff;
-use super::pending_requests::ChunkRequests;
+use super::pending_requests::BlockRequests;
 use super::rarest::RarestFirst;
 use super::seeding::FirstPass;
 use super::zones::ImportState;
 use super::{Bitmap, ObjectId, SwarmMessage};
-use crate::chunk::ChunkRef;
+use crate::chunk::ChunkSet;
 use baton_base::backoff::Backoff;
 use baton_base::id::NodeId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 
-/// Expected delay of a promised chunk before any has arrived.
+/// Expected delay of a promised block before any has arrived.
 const PUSH_DELAY_INITIAL: Duration = Duration::from_millis(1_000);
 /// Age at which a promise counts as late, as (multiple of the usual delay, minimum). With (2, 250
-/// ms), twenty receivers on shaped links get a sixth of the chunks twice.
+/// ms), twenty receivers on shaped links get a sixth of the blocks twice.
 const PUSH_TIMEOUT: (u32, Duration) = (4, Duration::from_millis(1_500));
 /// Like [`PUSH_TIMEOUT`], for the endgame, when the links have room for a second copy.
 const ENDGAME_PUSH_TIMEOUT: (u32, Duration) = (1, Duration::from_millis(500));
 /// Age from which a promise always counts as late.
 const PUSH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of missing chunks in the endgame. If all of them are in flight, a node waits half
+/// Maximum number of missing blocks in the endgame. If all of them are in flight, a node waits half
 /// as long before it tries another neighbor, because it has nothing else to do.
-const ENDGAME_CHUNKS: u32 = 32;
+const ENDGAME_BLOCKS: u32 = 32;
 /// Maximum number of consecutive pushes that a neighbor may leave unacknowledged. After that, the
-/// neighbor gets chunks of the object only on request.
+/// neighbor gets blocks of the object only on request.
 pub(super) const FAILED_PUSHES_MAX: u32 = 3;
 /// Maximum number of senders whose bytes are counted individually.
 const SENDERS_MAX: usize = 1_024;
@@ -46,7 +46,7 @@ const SENDERS_MAX: usize = 1_024;
 pub(super) struct PendingAnnouncements {
     pub have: Vec<u32>,
     pub owed: Vec<u32>,
-    /// Whether one of the chunks came from the neighbor, so that the announcement acknowledges it.
+    /// Whether one of the blocks came from the neighbor, so that the announcement acknowledges it.
     pub has_ack: bool,
     /// Time at which the announcements are due.
     pub due_at: Option<Instant>,
@@ -56,28 +56,31 @@ pub(super) struct PendingAnnouncements {
 /// State of one neighbor for one object.
 #[derive(Debug)]
 pub(super) struct NeighborView {
-    /// Chunks that the neighbor says it has.
+    /// Blocks that the neighbor says it has.
     pub have: Bitmap,
+    /// Chunks in the neighbor's last `Interest`. They matter for the blocks that it has in part.
+    pub chunks: Bitmap,
     /// Whether the object was seeded on the neighbor.
     pub is_origin: bool,
-    /// Whether the neighbor's chunks count as available copies. They do unless the neighbor has a
+    /// Whether the neighbor's blocks count as available copies. They do unless the neighbor has a
     /// penalty, is suspended for being late, is held off as an origin, or is in a zone from which
     /// this node does not import.
     pub is_eligible_source: bool,
-    /// Chunks that the neighbor requested.
+    /// Blocks that the neighbor requested.
     pub requests: VecDeque<u32>,
-    /// Chunks that this node owes to the neighbor, oldest first. Contains each chunk at most once.
+    /// Blocks that this node owes to the neighbor, oldest first. Contains each block at most once.
     pub owed: VecDeque<u32>,
-    /// Number of pushed chunks that the neighbor could not use or never acknowledged, since its
+    /// Number of pushed blocks that the neighbor could not use or never acknowledged, since its
     /// last ack.
     pub failed_pushes: u32,
     pub announcements: PendingAnnouncements,
 }
 
 impl NeighborView {
-    pub fn new(len: u32) -> Self {
+    pub fn new(block_count: u32) -> Self {
         Self {
-            have: Bitmap::empty(len),
+            have: Bitmap::empty(block_count),
+            chunks: Bitmap::empty(0),
             is_origin: false,
             is_eligible_source: false,
             requests: VecDeque::new(),
@@ -87,7 +90,7 @@ impl NeighborView {
         }
     }
 
-    /// Returns whether chunks wait to be sent to the neighbor.
+    /// Returns whether blocks wait to be sent to the neighbor.
     pub fn has_work(&self) -> bool {
         !self.requests.is_empty() || !self.owed.is_empty()
     }
@@ -96,23 +99,27 @@ impl NeighborView {
 /// Object that this node wants or serves.
 #[derive(Debug)]
 pub(super) struct ObjectState {
-    pub chunks: Arc<[ChunkRef]>,
+    pub blocks: Blocks,
+    unit: TransferUnit,
+    /// Chunks that are here.
+    pub chunks: Bitmap,
+    /// Blocks whose chunks are all here.
     pub have: Bitmap,
     pub is_origin: bool,
     pub priority: u8,
-    pub missing_chunks: RarestFirst,
-    pub requests: ChunkRequests,
-    /// Only on an origin: its progress in sending each chunk once.
+    pub missing_blocks: RarestFirst,
+    pub requests: BlockRequests,
+    /// Only on an origin: its progress in sending each block once.
     pub first_pass: Option<FirstPass>,
-    /// Whether neighbors may see which chunks are here. An origin hides them until it has sent each
+    /// Whether neighbors may see which blocks are here. An origin hides them until it has sent each
     /// one once.
     pub revealed: bool,
     pub views: BTreeMap<NodeId, NeighborView>,
-    /// False if no chunk waits to be sent. Avoids a scan of the many views, which are mostly idle.
+    /// False if no block waits to be sent. Avoids a scan of the many views, which are mostly idle.
     pub may_have_work: bool,
     pub origin_hold_off: OriginHoldOff,
     pub import: ImportState,
-    /// Chunks of which this node was the first receiver.
+    /// Blocks of which this node was the first receiver.
     pub received_first: Bitmap,
     pub progress: TransferProgress,
     push_delay: Duration,
@@ -125,23 +132,24 @@ impl ObjectState {
     pub fn new(
         now: Instant,
         wanted_object: WantedObject,
+        unit: TransferUnit,
         refresh_backoff: Backoff,
         rng: &mut Rng,
     ) -> Self {
-        let WantedObject { chunks, have, is_origin: origin, priority, .. } = wanted_object;
-        let origin = origin && have.is_full();
-        let chunk_bytes =
-            |index: u32| chunks.get(index as usize).map_or(0, |chunk| u64::from(chunk.len));
+        let WantedObject { chunks: list, have: chunks, is_origin, priority, .. } = wanted_object;
+        let origin = is_origin && chunks.is_full();
+        let blocks = Blocks::new(list, unit);
+        let have = blocks.complete_in(&chunks);
         let progress = TransferProgress {
-            have: have.count(),
-            total: have.len(),
-            bytes_have: have.iter().map(chunk_bytes).sum(),
-            bytes_total: chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
+            have: chunks.count(),
+            total: chunks.len(),
+            bytes_have: chunks.iter().map(|chunk| u64::from(blocks.chunk_len(chunk))).sum(),
+            bytes_total: blocks.chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
             ..TransferProgress::default()
         };
         Self {
-            missing_chunks: RarestFirst::new(&have, rng),
-            requests: ChunkRequests::default(),
+            missing_blocks: RarestFirst::new(&have, rng),
+            requests: BlockRequests::default(),
             first_pass: origin.then(|| FirstPass::new(have.len(), rng)),
             revealed: !origin || have.is_empty(),
             views: BTreeMap::new(),
@@ -153,6 +161,8 @@ impl ObjectState {
             push_delay: PUSH_DELAY_INITIAL,
             refresh_at: now.after(refresh_backoff.delay()),
             refresh_backoff,
+            blocks,
+            unit,
             chunks,
             have,
             is_origin: origin,
@@ -160,53 +170,66 @@ impl ObjectState {
         }
     }
 
-    /// Returns the length of a chunk in bytes, or `None` if there is no such chunk.
-    pub fn chunk_len(&self, index: u32) -> Option<u32> {
-        self.chunks.get(index as usize).map(|chunk| chunk.len)
+    /// Returns the length of a block in bytes, or `None` if there is no such block.
+    pub fn block_len(&self, index: u32) -> Option<u32> {
+        self.blocks.len_of(index)
     }
 
     pub fn is_incomplete(&self) -> bool {
         !self.have.is_full()
     }
 
-    /// Returns whether chunks wait to be sent.
+    /// Returns whether blocks wait to be sent.
     pub fn has_work(&mut self) -> bool {
-        let has_unsent_first_pass_chunks =
+        let has_unsent_first_pass_blocks =
             self.first_pass.as_ref().is_some_and(|first_pass| !first_pass.all_sent());
         self.may_have_work = self.may_have_work && self.views.values().any(NeighborView::has_work);
-        has_unsent_first_pass_chunks || self.may_have_work
+        has_unsent_first_pass_blocks || self.may_have_work
     }
 
-    /// Returns whether a neighbor may request the chunk.
-    pub fn serves(&self, index: u32) -> bool {
-        self.revealed && self.have.contains(index)
+    /// Returns whether a neighbor may request the block: it is here, or one of its chunks is here
+    /// that the neighbor is missing.
+    pub fn serves(&self, index: u32, node: NodeId) -> bool {
+        self.revealed && (self.have.contains(index) || self.new_chunks_for(index, node).is_some())
+    }
+
+    fn new_chunks_for(&self, index: u32, node: NodeId) -> Option<ChunkSet> {
+        self.blocks.difference(index, &self.chunks, &self.views.get(&node)?.chunks)
+    }
+
+    /// Returns the chunks of a block that an upload to a neighbor carries. A neighbor that asks for
+    /// a block although it has claimed all its chunks gets them all.
+    pub fn chunks_to_send(&self, index: u32, node: NodeId) -> Option<ChunkSet> {
+        let whole_block = || ChunkSet::from_indexes(self.blocks.chunks_of(index));
+        self.new_chunks_for(index, node).or_else(whole_block)
     }
 
     /// Returns the `Interest` message that lists the local chunks.
     pub fn interest(&self, object: ObjectId, wants_response: bool) -> SwarmMessage {
-        let empty_bitmap = || Bitmap::empty(self.have.len());
-        let have = if self.revealed { self.have.clone() } else { empty_bitmap() };
-        SwarmMessage::Interest { object, have, is_origin: self.is_origin, wants_response }
+        let empty_bitmap = || Bitmap::empty(self.chunks.len());
+        let have = if self.revealed { self.chunks.clone() } else { empty_bitmap() };
+        let (is_origin, unit) = (self.is_origin, self.unit);
+        SwarmMessage::Interest { object, have, is_origin, wants_response, unit }
     }
 
-    /// Returns the average length of a chunk, in bytes.
-    pub fn average_chunk_len(&self) -> u32 {
-        let average = self.progress.bytes_total / u64::from(self.progress.total.max(1));
+    /// Returns the average length of a block, in bytes.
+    pub fn average_block_len(&self) -> u32 {
+        let average = self.progress.bytes_total / u64::from(self.blocks.count().max(1));
         u32::try_from(average).unwrap_or(u32::MAX)
     }
 
-    /// Returns the ratio of a chunk's length to the average, at least 1. Timeouts are scaled by it.
+    /// Returns the ratio of a block's length to the average, at least 1. Timeouts are scaled by it.
     pub fn timeout_scale(&self, len: u32) -> f64 {
-        (f64::from(len) / f64::from(self.average_chunk_len().max(1))).max(1.0)
+        (f64::from(len) / f64::from(self.average_block_len().max(1))).max(1.0)
     }
 
-    /// Returns whether few chunks are missing and all of them are in flight.
+    /// Returns whether few blocks are missing and all of them are in flight.
     pub fn is_endgame(&self) -> bool {
         let missing = self.have.len() - self.have.count();
-        missing <= ENDGAME_CHUNKS && self.missing_chunks.nothing_ready()
+        missing <= ENDGAME_BLOCKS && self.missing_blocks.nothing_ready()
     }
 
-    /// Records that a promised chunk arrived after `elapsed`.
+    /// Records that a promised block arrived after `elapsed`.
     pub fn record_push_delay(&mut self, elapsed: Duration) {
         self.push_delay = smooth(self.push_delay, elapsed);
     }
@@ -220,21 +243,29 @@ impl ObjectState {
 
     /// Returns the time from which the oldest promise is late.
     pub fn promise_deadline(&self) -> Option<Instant> {
-        self.missing_chunks.oldest_promise().map(|at| at.after(self.push_timeout()))
+        self.missing_blocks.oldest_promise().map(|at| at.after(self.push_timeout()))
     }
 
-    /// Counts a chunk that arrived.
-    pub fn count_received(&mut self, from: NodeId, len: u32) {
-        let progress = &mut self.progress;
-        progress.have += 1;
-        progress.bytes_have += u64::from(len);
+    /// Records and counts chunks that arrived.
+    pub fn record_chunks(&mut self, from: NodeId, chunks: ChunkSet, wire_bytes: u32) {
+        let (progress, mut new_bytes) = (&mut self.progress, 0);
+        for chunk in chunks.iter() {
+            if self.chunks.insert(chunk) {
+                progress.have += 1;
+                new_bytes += u64::from(self.blocks.chunk_len(chunk));
+            }
+        }
+        let plain_bytes = u64::from(self.blocks.bytes_of(chunks));
+        progress.bytes_have += new_bytes;
+        progress.bytes_duplicate += plain_bytes.saturating_sub(new_bytes);
+        progress.bytes_saved_receiving += plain_bytes.saturating_sub(wire_bytes.into());
         let is_known_sender = progress.bytes_received.contains_key(&from);
-        if is_known_sender || progress.bytes_received.len() < SENDERS_MAX {
-            *progress.bytes_received.entry(from).or_default() += u64::from(len);
+        if new_bytes > 0 && (is_known_sender || progress.bytes_received.len() < SENDERS_MAX) {
+            *progress.bytes_received.entry(from).or_default() += new_bytes;
         }
     }
 
-    /// Starts or stops counting a neighbor's chunks as copies.
+    /// Starts or stops counting a neighbor's blocks as copies.
     pub fn set_source_eligibility(&mut self, node: NodeId, is_eligible: bool) {
         let Some(view) = self.views.get_mut(&node) else { return };
         if view.is_eligible_source == is_eligible {
@@ -243,24 +274,24 @@ impl ObjectState {
         view.is_eligible_source = is_eligible;
         for index in view.have.iter() {
             if is_eligible {
-                self.missing_chunks.add_copy(index);
+                self.missing_blocks.add_copy(index);
             } else {
-                self.missing_chunks.remove_copy(index);
+                self.missing_blocks.remove_copy(index);
             }
         }
         if !is_eligible {
-            self.missing_chunks.drop_promises_of(node);
+            self.missing_blocks.drop_promises_of(node);
         }
     }
 
-    /// Records that a neighbor has a chunk. Returns true if that is new.
+    /// Records that a neighbor has a block. Returns true if that is new.
     pub fn record_have(&mut self, now: Instant, node: NodeId, index: u32) -> bool {
         let Some(view) = self.views.get_mut(&node) else { return false };
         if !view.have.insert(index) {
             return false;
         }
         if view.is_eligible_source {
-            self.missing_chunks.add_copy(index);
+            self.missing_blocks.add_copy(index);
         }
         if let Some(first_pass) = &mut self.first_pass {
             first_pass.record_arrival(now, index, node);
@@ -268,15 +299,15 @@ impl ObjectState {
         true
     }
 
-    /// Records that a neighbor does not have a chunk after all.
+    /// Records that a neighbor does not have a block after all.
     pub fn record_missing(&mut self, node: NodeId, index: u32) {
         let Some(view) = self.views.get_mut(&node) else { return };
         if view.have.remove(index) && view.is_eligible_source {
-            self.missing_chunks.remove_copy(index);
+            self.missing_blocks.remove_copy(index);
         }
     }
 
-    /// Records that an upload failed or was not acknowledged. An origin then sends the chunk to
+    /// Records that an upload failed or was not acknowledged. An origin then sends the block to
     /// another neighbor.
     pub fn record_push_failure(&mut self, node: NodeId, index: u32) {
         if let Some(view) = self.views.get_mut(&node) {

@@ -1,8 +1,8 @@
 //! Delays requests to an origin (the node where an object was published) until the other neighbors
-//! have reported which chunks they have.
+//! have reported which blocks they have.
 //!
 //! All nodes share the uplink of an origin, and the origin is often the first to respond to a new
-//! node. Without this hold-off, the new node would request its chunks from the origin.
+//! node. Without this hold-off, the new node would request its blocks from the origin.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub(super) struct OriginHoldOff {
 }
 
 impl OriginHoldOff {
-    /// Starts the hold-off of an origin that has revealed its chunks for the first time.
+    /// Starts the hold-off of an origin that has revealed its blocks for the first time.
     pub fn start(&mut self, now: Instant, origin: NodeId) {
         self.ends_at.insert(origin, now.after(HOLD_OFF_MAX));
     }

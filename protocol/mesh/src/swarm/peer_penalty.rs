@@ -1,8 +1,8 @@
-//! Penalties for peers that sent a corrupt chunk. Such a peer gets no requests for that object for
+//! Penalties for peers that sent a corrupt block. Such a peer gets no requests for that object for
 //! a while, and for longer each further time.
 //!
 //! No penalty is permanent: a bad link or memory may be repaired, and the peer may be the only one
-//! that has the object. An hour without corrupt chunks clears the record.
+//! that has the object. An hour without corrupt blocks clears the record.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
 const PENALTY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3_600));
-/// Time without corrupt chunks after which the record is cleared.
+/// Time without corrupt blocks after which the record is cleared.
 const PENALTY_RETENTION: Duration = Duration::from_secs(3_600);
 /// Maximum number of penalties that are remembered.
 const PENALTIES_MAX: usize = 4_096;
@@ -34,8 +34,8 @@ pub(super) struct PeerPenalties {
 }
 
 impl PeerPenalties {
-    /// Starts a penalty after a corrupt chunk from `node`. Ignored during a penalty, because that
-    /// chunk was already in flight.
+    /// Starts a penalty after a corrupt block from `node`. Ignored during a penalty, because that
+    /// block was already in flight.
     pub fn penalize(&mut self, now: Instant, object: ObjectId, node: NodeId) {
         self.penalties
             .retain(|_, penalty| !penalty.expired || now.since(penalty.until) < PENALTY_RETENTION);

@@ -1,4 +1,4 @@
-//! Pending chunk requests, indexed by chunk and by deadline.
+//! Pending block requests, indexed by block and by deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ChunkRequest {
+pub(super) struct BlockRequest {
     pub to: NodeId,
     pub sent_at: Instant,
     /// Time from which the request is late.
@@ -15,24 +15,24 @@ pub(super) struct ChunkRequest {
 
 /// Pending requests of one object. Flow control limits their number.
 #[derive(Debug, Default)]
-pub(super) struct ChunkRequests {
-    by_chunk: BTreeMap<u32, Vec<ChunkRequest>>,
+pub(super) struct BlockRequests {
+    by_block: BTreeMap<u32, Vec<BlockRequest>>,
     deadlines: BTreeSet<(Instant, u32, NodeId)>,
 }
 
-impl ChunkRequests {
-    pub fn add(&mut self, index: u32, request: ChunkRequest) {
+impl BlockRequests {
+    pub fn add(&mut self, index: u32, request: BlockRequest) {
         self.deadlines.insert((request.deadline, index, request.to));
-        self.by_chunk.entry(index).or_default().push(request);
+        self.by_block.entry(index).or_default().push(request);
     }
 
-    pub fn for_chunk(&self, index: u32) -> &[ChunkRequest] {
-        self.by_chunk.get(&index).map_or(&[], Vec::as_slice)
+    pub fn for_block(&self, index: u32) -> &[BlockRequest] {
+        self.by_block.get(&index).map_or(&[], Vec::as_slice)
     }
 
-    /// Removes and returns all requests for a chunk.
-    pub fn remove_chunk(&mut self, index: u32) -> Vec<ChunkRequest> {
-        let requests = self.by_chunk.remove(&index).unwrap_or_default();
+    /// Removes and returns all requests for a block.
+    pub fn remove_block(&mut self, index: u32) -> Vec<BlockRequest> {
+        let requests = self.by_block.remove(&index).unwrap_or_default();
         for request in &requests {
             self.deadlines.remove(&(request.deadline, index, request.to));
         }
@@ -40,11 +40,11 @@ impl ChunkRequests {
     }
 
     /// Removes and returns one request, if it is pending.
-    pub fn remove(&mut self, index: u32, to: NodeId) -> Option<ChunkRequest> {
-        let requests = self.by_chunk.get_mut(&index)?;
+    pub fn remove(&mut self, index: u32, to: NodeId) -> Option<BlockRequest> {
+        let requests = self.by_block.get_mut(&index)?;
         let request = requests.swap_remove(requests.iter().position(|request| request.to == to)?);
         if requests.is_empty() {
-            self.by_chunk.remove(&index);
+            self.by_block.remove(&index);
         }
         self.deadlines.remove(&(request.deadline, index, to));
         Some(request)
@@ -63,7 +63,7 @@ impl ChunkRequests {
 
     /// Extends the deadline of a late request.
     pub fn extend_deadline(&mut self, index: u32, to: NodeId, deadline: Instant) {
-        let requests = self.by_chunk.get_mut(&index);
+        let requests = self.by_block.get_mut(&index);
         let Some(request) =
             requests.and_then(|requests| requests.iter_mut().find(|request| request.to == to))
         else {

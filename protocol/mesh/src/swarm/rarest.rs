@@ -1,8 +1,8 @@
-//! Tracks which missing chunks can be requested, rarest first.
+//! Tracks which missing blocks can be requested, rarest first.
 //!
 //! Rarest first keeps the pieces in a swarm diverse (Legout et al., "Rarest first and choke
-//! algorithms are enough", IMC 2006). Each change costs O(log chunks); nothing here scans all
-//! chunks.
+//! algorithms are enough", IMC 2006). Each change costs O(log blocks); nothing here scans all
+//! blocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,63 +12,63 @@ use baton_base::time::Instant;
 
 use super::Bitmap;
 
-/// Transfer state of a chunk.
+/// Transfer state of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ChunkState {
+enum BlockState {
     Local,
-    /// No neighbor that may get requests has the chunk.
+    /// No neighbor that may get requests has the block.
     Unavailable,
-    /// A neighbor promised to send the chunk without a request.
+    /// A neighbor promised to send the block without a request.
     Promised,
-    /// The chunk can be requested.
+    /// The block can be requested.
     Ready,
     Requested,
 }
 
-/// Sort key of a missing chunk: copies among the neighbors, a random tie-break, the chunk index.
+/// Sort key of a missing block: copies among the neighbors, a random tie-break, the block index.
 type Rank = (u16, u32, u32);
 
 #[derive(Clone, Copy, Debug)]
-struct Chunk {
-    state: ChunkState,
+struct Block {
+    state: BlockState,
     copies: u16,
     tie_break: u32,
-    /// Whether a promise for the chunk was not kept in time. The node then does not wait for a
+    /// Whether a promise for the block was not kept in time. The node then does not wait for a
     /// second promise.
     promise_broken: bool,
 }
 
-/// Promise to send a chunk without a request.
+/// Promise to send a block without a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ChunkPromise {
+pub(super) struct BlockPromise {
     pub sender: NodeId,
     pub promised_at: Instant,
 }
 
-/// The missing chunks of one object.
+/// The missing blocks of one object.
 #[derive(Debug)]
 pub(super) struct RarestFirst {
-    chunks: Vec<Chunk>,
+    blocks: Vec<Block>,
     requestable: BTreeSet<Rank>,
-    promises: BTreeMap<u32, ChunkPromise>,
+    promises: BTreeMap<u32, BlockPromise>,
     /// Promises by age. Entries that are not in `promises` are stale and are skipped.
     promises_by_age: VecDeque<(Instant, u32)>,
-    /// Nodes whose promises are late, for chunks that have not been requested yet.
+    /// Nodes whose promises are late, for blocks that have not been requested yet.
     late_promises: BTreeMap<u32, NodeId>,
 }
 
 impl RarestFirst {
     pub fn new(have: &Bitmap, rng: &mut Rng) -> Self {
-        let chunk = |index| Chunk {
-            state: if have.contains(index) { ChunkState::Local } else { ChunkState::Unavailable },
+        let block = |index| Block {
+            state: if have.contains(index) { BlockState::Local } else { BlockState::Unavailable },
             copies: 0,
             tie_break: u32::try_from(rng.below(1 << 32)).unwrap_or(0),
             promise_broken: false,
         };
-        let chunks = (0..have.len()).map(chunk).collect();
+        let blocks = (0..have.len()).map(block).collect();
         let (ready, promises) = (BTreeSet::new(), BTreeMap::new());
         Self {
-            chunks,
+            blocks,
             requestable: ready,
             promises,
             promises_by_age: VecDeque::new(),
@@ -76,63 +76,63 @@ impl RarestFirst {
         }
     }
 
-    /// Adds a copy of the chunk at a neighbor that may get requests.
+    /// Adds a copy of the block at a neighbor that may get requests.
     pub fn add_copy(&mut self, index: u32) {
         self.change_copies(index, 1);
     }
 
-    /// Removes a copy of the chunk at a neighbor that may get requests.
+    /// Removes a copy of the block at a neighbor that may get requests.
     pub fn remove_copy(&mut self, index: u32) {
         self.change_copies(index, -1);
     }
 
     fn change_copies(&mut self, index: u32, delta: i16) {
-        let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
-        let old_rank = (chunk.copies, chunk.tie_break, index);
-        chunk.copies = chunk.copies.saturating_add_signed(delta);
-        match chunk.state {
-            ChunkState::Unavailable | ChunkState::Ready => {
+        let Some(block) = self.blocks.get_mut(index as usize) else { return };
+        let old_rank = (block.copies, block.tie_break, index);
+        block.copies = block.copies.saturating_add_signed(delta);
+        match block.state {
+            BlockState::Unavailable | BlockState::Ready => {
                 self.requestable.remove(&old_rank);
                 self.update_availability(index);
             }
-            ChunkState::Local | ChunkState::Promised | ChunkState::Requested => {}
+            BlockState::Local | BlockState::Promised | BlockState::Requested => {}
         }
     }
 
-    /// Sets the state of a chunk that is neither promised nor requested, according to its copies.
+    /// Sets the state of a block that is neither promised nor requested, according to its copies.
     fn update_availability(&mut self, index: u32) {
-        let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
-        chunk.state = if chunk.copies == 0 { ChunkState::Unavailable } else { ChunkState::Ready };
-        if chunk.state == ChunkState::Ready {
-            self.requestable.insert((chunk.copies, chunk.tie_break, index));
+        let Some(block) = self.blocks.get_mut(index as usize) else { return };
+        block.state = if block.copies == 0 { BlockState::Unavailable } else { BlockState::Ready };
+        if block.state == BlockState::Ready {
+            self.requestable.insert((block.copies, block.tie_break, index));
         }
     }
 
-    fn set_unrequestable_state(&mut self, index: u32, state: ChunkState) {
-        let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
-        self.requestable.remove(&(chunk.copies, chunk.tie_break, index));
-        chunk.state = state;
+    fn set_unrequestable_state(&mut self, index: u32, state: BlockState) {
+        let Some(block) = self.blocks.get_mut(index as usize) else { return };
+        self.requestable.remove(&(block.copies, block.tie_break, index));
+        block.state = state;
     }
 
-    fn state(&self, index: u32) -> Option<ChunkState> {
-        self.chunks.get(index as usize).map(|chunk| chunk.state)
+    fn state(&self, index: u32) -> Option<BlockState> {
+        self.blocks.get(index as usize).map(|block| block.state)
     }
 
-    /// Waits for a promised chunk instead of requesting it, unless an earlier promise for it was
+    /// Waits for a promised block instead of requesting it, unless an earlier promise for it was
     /// broken.
     pub fn promise(&mut self, index: u32, sender: NodeId, promised_at: Instant) {
-        let Some(chunk) = self.chunks.get(index as usize) else { return };
-        if chunk.promise_broken
-            || !matches!(chunk.state, ChunkState::Unavailable | ChunkState::Ready)
+        let Some(block) = self.blocks.get(index as usize) else { return };
+        if block.promise_broken
+            || !matches!(block.state, BlockState::Unavailable | BlockState::Ready)
         {
             return;
         }
-        self.set_unrequestable_state(index, ChunkState::Promised);
-        self.promises.insert(index, ChunkPromise { sender, promised_at });
+        self.set_unrequestable_state(index, BlockState::Promised);
+        self.promises.insert(index, BlockPromise { sender, promised_at });
         self.promises_by_age.push_back((promised_at, index));
     }
 
-    /// Drops the promises made before `cutoff`, so that their chunks can be requested.
+    /// Drops the promises made before `cutoff`, so that their blocks can be requested.
     pub fn expire_promises(&mut self, cutoff: Instant) {
         while let Some(&(at, index)) = self.promises_by_age.front().filter(|(at, _)| *at < cutoff) {
             self.promises_by_age.pop_front();
@@ -150,7 +150,7 @@ impl RarestFirst {
         self.promises_by_age.front().map(|&(at, _)| at)
     }
 
-    /// Drops the promises of a peer that is gone, so that other peers can promise the same chunks.
+    /// Drops the promises of a peer that is gone, so that other peers can promise the same blocks.
     pub fn drop_promises_of(&mut self, node: NodeId) {
         let promises_of_node = self.promises.iter().filter(|(_, promise)| promise.sender == node);
         for index in promises_of_node.map(|(&index, _)| index).collect::<Vec<_>>() {
@@ -164,40 +164,40 @@ impl RarestFirst {
 
     fn drop_promise(&mut self, index: u32, promise_broken: bool) {
         self.promises.remove(&index);
-        if let Some(chunk) = self.chunks.get_mut(index as usize) {
-            chunk.promise_broken |= promise_broken;
+        if let Some(block) = self.blocks.get_mut(index as usize) {
+            block.promise_broken |= promise_broken;
         }
         self.update_availability(index);
     }
 
-    /// Records that the chunk was requested. Returns the node whose late promise the request
+    /// Records that the block was requested. Returns the node whose late promise the request
     /// replaces, if any.
     pub fn mark_requested(&mut self, index: u32) -> Option<NodeId> {
-        self.set_unrequestable_state(index, ChunkState::Requested);
+        self.set_unrequestable_state(index, BlockState::Requested);
         self.late_promises.remove(&index)
     }
 
-    /// Records that no request for the chunk is left and that it has not arrived.
+    /// Records that no request for the block is left and that it has not arrived.
     pub fn requeue(&mut self, index: u32) {
-        if self.state(index) == Some(ChunkState::Requested) {
+        if self.state(index) == Some(BlockState::Requested) {
             self.update_availability(index);
         }
     }
 
-    /// Records that the chunk has arrived. Returns its pending promise, if any.
-    pub fn mark_received(&mut self, index: u32) -> Option<ChunkPromise> {
-        self.set_unrequestable_state(index, ChunkState::Local);
+    /// Records that the block has arrived. Returns its pending promise, if any.
+    pub fn mark_received(&mut self, index: u32) -> Option<BlockPromise> {
+        self.set_unrequestable_state(index, BlockState::Local);
         self.late_promises.remove(&index);
         self.promises.remove(&index)
     }
 
-    /// Returns whether there is no chunk that can be requested.
+    /// Returns whether there is no block that can be requested.
     pub fn nothing_ready(&self) -> bool {
         self.requestable.is_empty()
     }
 
-    /// Returns up to `count` chunks that can be requested: half of them the rarest, half from a
-    /// random position on. Without the second half, rare chunks whose few holders are busy would
+    /// Returns up to `count` blocks that can be requested: half of them the rarest, half from a
+    /// random position on. Without the second half, rare blocks whose few holders are busy would
     /// hold up all others.
     pub fn candidates(&self, count: usize, rng: &mut Rng) -> Vec<u32> {
         let rarest = self.requestable.iter().take(count / 2);
@@ -230,44 +230,44 @@ mod tests {
     }
 
     #[test]
-    fn rarest_chunk_goes_first_and_unavailable_chunks_are_skipped() {
-        let mut chunks = rarest(4);
+    fn rarest_block_goes_first_and_unavailable_blocks_are_skipped() {
+        let mut blocks = rarest(4);
         for index in [0, 0, 1, 2, 2, 2] {
-            chunks.add_copy(index);
+            blocks.add_copy(index);
         }
-        assert_eq!(first(&chunks), Some(1));
-        chunks.mark_requested(1);
-        assert_eq!(first(&chunks), Some(0));
-        chunks.remove_copy(1);
-        chunks.requeue(1);
-        assert_eq!(first(&chunks), Some(0), "1 has no copy any more");
-        chunks.mark_received(0);
-        chunks.mark_received(2);
-        assert!(chunks.nothing_ready());
+        assert_eq!(first(&blocks), Some(1));
+        blocks.mark_requested(1);
+        assert_eq!(first(&blocks), Some(0));
+        blocks.remove_copy(1);
+        blocks.requeue(1);
+        assert_eq!(first(&blocks), Some(0), "1 has no copy any more");
+        blocks.mark_received(0);
+        blocks.mark_received(2);
+        assert!(blocks.nothing_ready());
     }
 
     #[test]
     fn a_promise_is_waited_for_once() {
-        let mut chunks = rarest(1);
-        chunks.promise(0, BY, Instant::from_micros(5));
-        chunks.add_copy(0);
-        assert!(chunks.nothing_ready());
-        chunks.expire_promises(Instant::from_micros(5));
-        assert!(chunks.nothing_ready());
-        chunks.expire_promises(Instant::from_micros(6));
-        assert_eq!(first(&chunks), Some(0));
-        chunks.promise(0, BY, Instant::from_micros(7));
-        assert_eq!(first(&chunks), Some(0), "one that promised in vain is not believed again");
+        let mut blocks = rarest(1);
+        blocks.promise(0, BY, Instant::from_micros(5));
+        blocks.add_copy(0);
+        assert!(blocks.nothing_ready());
+        blocks.expire_promises(Instant::from_micros(5));
+        assert!(blocks.nothing_ready());
+        blocks.expire_promises(Instant::from_micros(6));
+        assert_eq!(first(&blocks), Some(0));
+        blocks.promise(0, BY, Instant::from_micros(7));
+        assert_eq!(first(&blocks), Some(0), "one that promised in vain is not believed again");
     }
 
     #[test]
     fn promises_of_a_lost_peer_are_dropped() {
-        let mut chunks = rarest(1);
-        chunks.promise(0, BY, Instant::ZERO);
-        chunks.drop_promises_of(BY);
-        assert!(chunks.nothing_ready(), "it went with its only copy");
-        chunks.promise(0, NodeId([2; 32]), Instant::ZERO);
-        chunks.add_copy(0);
-        assert!(chunks.nothing_ready(), "another's promise counts");
+        let mut blocks = rarest(1);
+        blocks.promise(0, BY, Instant::ZERO);
+        blocks.drop_promises_of(BY);
+        assert!(blocks.nothing_ready(), "it went with its only copy");
+        blocks.promise(0, NodeId([2; 32]), Instant::ZERO);
+        blocks.add_copy(0);
+        assert!(blocks.nothing_ready(), "another's promise counts");
     }
 }

@@ -1,10 +1,10 @@
-//! First pass of an origin (the node where an object was published): each chunk is sent once before
+//! First pass of an origin (the node where an object was published): each block is sent once before
 //! any is sent twice.
 //!
-//! The first receiver of a chunk must forward it to all other nodes (Mutualcast: Li, Chou, Zhang,
+//! The first receiver of a block must forward it to all other nodes (Mutualcast: Li, Chou, Zhang,
 //! "Mutualcast: an efficient mechanism for one-to-many content distribution", 2005). A receiver's
 //! *debt* is the number of copies that it still has to forward. Its *turnaround* is the time until
-//! most nodes have a chunk that it received. The next chunk goes to the receiver with the least
+//! most nodes have a block that it received. The next block goes to the receiver with the least
 //! debt, unless that receiver is much slower than the others.
 
 use core::time::Duration;
@@ -22,31 +22,31 @@ use baton_base::time::Instant;
 const SLOW_FACTOR: u32 = 3;
 /// Minimum turnaround of a slow receiver. Scheduling and batched announcements take as long.
 const SLOW_MIN: Duration = Duration::from_millis(500);
-/// A chunk counts as forwarded once at most one in this many of the nodes that needed it is still
+/// A block counts as forwarded once at most one in this many of the nodes that needed it is still
 /// missing it. The first receiver is not to blame for the slowest nodes.
 const STRAGGLER_FRACTION: u32 = 4;
 /// (divisor, minimum): a receiver lags if the median receiver is ahead of it by more than
-/// `sent / divisor` chunks, and by more than `minimum` chunks.
+/// `sent / divisor` blocks, and by more than `minimum` blocks.
 const LAG_THRESHOLD: (u32, u32) = (4, 32);
 
-/// Assignment of a chunk to its first receiver, which has to forward it.
+/// Assignment of a block to its first receiver, which has to forward it.
 #[derive(Debug)]
-struct ChunkAssignment {
+struct BlockAssignment {
     receiver: NodeId,
     sent_at: Instant,
-    /// Number of neighbors that were missing the chunk when it was sent, not counting the first
+    /// Number of neighbors that were missing the block when it was sent, not counting the first
     /// receiver.
     missing_initially: u32,
-    /// Number of these neighbors that have not announced the chunk yet.
+    /// Number of these neighbors that have not announced the block yet.
     still_missing: u32,
-    /// Whether `to` has acknowledged the chunk.
+    /// Whether `to` has acknowledged the block.
     received: bool,
-    /// Whether `to` was already late when it got the chunk, which means that no better receiver was
+    /// Whether `to` was already late when it got the block, which means that no better receiver was
     /// missing it.
     is_last_resort: bool,
 }
 
-impl ChunkAssignment {
+impl BlockAssignment {
     fn is_forwarded(&self) -> bool {
         self.received && self.still_missing <= self.missing_initially / STRAGGLER_FRACTION
     }
@@ -55,20 +55,20 @@ impl ChunkAssignment {
 /// State of one first receiver.
 #[derive(Debug, Default)]
 struct ReceiverStats {
-    /// Number of copies that the receiver still has to forward, over all its chunks.
+    /// Number of copies that the receiver still has to forward, over all its blocks.
     debt: u64,
-    /// Smoothed time until most nodes have a chunk of this receiver.
+    /// Smoothed time until most nodes have a block of this receiver.
     turnaround: Option<Duration>,
-    /// Smoothed time until the receiver acknowledges a chunk.
+    /// Smoothed time until the receiver acknowledges a block.
     ack_delay: Option<Duration>,
-    /// Whether a chunk was taken back from the receiver, and it has acknowledged none since.
+    /// Whether a block was taken back from the receiver, and it has acknowledged none since.
     is_late: bool,
-    /// Chunks of this receiver that do not count as forwarded yet, oldest first.
+    /// Blocks of this receiver that do not count as forwarded yet, oldest first.
     unforwarded: BTreeSet<(Instant, u32)>,
 }
 
 impl ReceiverStats {
-    /// Returns the turnaround time, taking into account how long the oldest unforwarded chunk has
+    /// Returns the turnaround time, taking into account how long the oldest unforwarded block has
     /// taken so far.
     fn current_turnaround(&self, now: Instant) -> Option<Duration> {
         let oldest_age = self.unforwarded.first().map(|(at, _)| now.since(*at));
@@ -78,26 +78,26 @@ impl ReceiverStats {
     }
 }
 
-/// First pass of an origin: the unsent chunks, and the progress of the sent ones.
+/// First pass of an origin: the unsent blocks, and the progress of the sent ones.
 #[derive(Debug)]
 pub(super) struct FirstPass {
     unsent: BTreeSet<u32>,
     /// Index at which to continue. Random at first, so that two origins of one object start with
-    /// different chunks.
+    /// different blocks.
     cursor: u32,
-    /// Number of chunks that were assigned so far.
+    /// Number of blocks that were assigned so far.
     assigned_count: u32,
-    assignments: BTreeMap<u32, ChunkAssignment>,
-    /// Chunks that were sent and that their first receiver has not confirmed, oldest first.
+    assignments: BTreeMap<u32, BlockAssignment>,
+    /// Blocks that were sent and that their first receiver has not confirmed, oldest first.
     unconfirmed: BTreeSet<(Instant, u32)>,
     receivers: BTreeMap<NodeId, ReceiverStats>,
 }
 
 impl FirstPass {
-    pub fn new(chunks: u32, rng: &mut Rng) -> Self {
+    pub fn new(blocks: u32, rng: &mut Rng) -> Self {
         Self {
-            unsent: (0..chunks).collect_set(),
-            cursor: u32::try_from(rng.below(u64::from(chunks))).unwrap_or(0),
+            unsent: (0..blocks).collect_set(),
+            cursor: u32::try_from(rng.below(u64::from(blocks))).unwrap_or(0),
             assigned_count: 0,
             assignments: BTreeMap::new(),
             unconfirmed: BTreeSet::new(),
@@ -105,12 +105,12 @@ impl FirstPass {
         }
     }
 
-    /// Returns whether every chunk was sent. Some may still be on their way.
+    /// Returns whether every block was sent. Some may still be on their way.
     pub fn all_sent(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// Returns whether every chunk has reached its first receiver.
+    /// Returns whether every block has reached its first receiver.
     pub fn is_done(&self) -> bool {
         self.unsent.is_empty() && self.unconfirmed.is_empty()
     }
@@ -119,32 +119,32 @@ impl FirstPass {
         self.unsent.range(self.cursor..).chain(self.unsent.range(..self.cursor)).copied()
     }
 
-    /// Returns the next unsent chunk that satisfies `fits`.
+    /// Returns the next unsent block that satisfies `fits`.
     pub fn find_unsent(&self, fits: impl Fn(u32) -> bool) -> Option<u32> {
         self.unsent_from_cursor().find(|index| fits(*index))
     }
 
-    /// Skips the next chunks that no neighbor accepts as a push. Nodes that are missing them
+    /// Skips the next blocks that no neighbor accepts as a push. Nodes that are missing them
     /// request them after the first pass.
     ///
-    /// One call skips all such chunks, because there may be no later event to skip the rest. If
-    /// little has changed since the last release, that is nearly all chunks.
+    /// One call skips all such blocks, because there may be no later event to skip the rest. If
+    /// little has changed since the last release, that is nearly all blocks.
     pub fn skip_while(&mut self, is_unneeded: impl Fn(u32) -> bool) {
-        let unneeded_chunks: Vec<u32> =
+        let unneeded_blocks: Vec<u32> =
             self.unsent_from_cursor().take_while(|index| is_unneeded(*index)).collect();
-        unneeded_chunks.iter().for_each(|index| {
+        unneeded_blocks.iter().for_each(|index| {
             self.unsent.remove(index);
         });
     }
 
-    /// Records that the chunk goes to `to`, which has to forward it to `missing` other nodes.
+    /// Records that the block goes to `to`, which has to forward it to `missing` other nodes.
     pub fn assign(&mut self, now: Instant, index: u32, to: NodeId, missing: u32) {
         self.unsent.remove(&index);
         self.cursor = index + 1;
         self.unassign(index);
         self.assigned_count = self.assigned_count.saturating_add(1);
         let is_last_resort = self.receivers.get(&to).is_some_and(|it| it.is_late);
-        let assignment = ChunkAssignment {
+        let assignment = BlockAssignment {
             receiver: to,
             sent_at: now,
             missing_initially: missing,
@@ -182,17 +182,17 @@ impl FirstPass {
         self.receivers.get(&node).is_some_and(is_slow)
     }
 
-    /// Returns the chunk count below which a receiver lags, given the counts of all receivers.
+    /// Returns the block count below which a receiver lags, given the counts of all receivers.
     ///
-    /// The turnaround does not reveal such a receiver, because other nodes forward its chunks. But
-    /// its link is full, and a chunk would wait there while all other nodes need it.
+    /// The turnaround does not reveal such a receiver, because other nodes forward its blocks. But
+    /// its link is full, and a block would wait there while all other nodes need it.
     pub fn lag_threshold(&self, counts: impl Iterator<Item = u32>) -> u32 {
         median(counts)
             .unwrap_or_default()
             .saturating_sub((self.assigned_count / LAG_THRESHOLD.0).max(LAG_THRESHOLD.1))
     }
 
-    /// Records that the neighbor `node` has the chunk.
+    /// Records that the neighbor `node` has the block.
     pub fn record_arrival(&mut self, now: Instant, index: u32, node: NodeId) {
         let Some(assignment) = self.assignments.get_mut(&index) else { return };
         let receiver = self.receivers.entry(assignment.receiver).or_default();
@@ -216,7 +216,7 @@ impl FirstPass {
         }
     }
 
-    /// Forgets the first receiver of a chunk.
+    /// Forgets the first receiver of a block.
     fn unassign(&mut self, index: u32) {
         let Some(assignment) = self.assignments.remove(&index) else { return };
         self.unconfirmed.remove(&(assignment.sent_at, index));
@@ -226,7 +226,7 @@ impl FirstPass {
         }
     }
 
-    /// Records that the chunk did not reach its first receiver and must be sent again.
+    /// Records that the block did not reach its first receiver and must be sent again.
     pub fn record_failure(&mut self, index: u32, to: NodeId) {
         if self.assignments.get(&index).is_some_and(|it| it.receiver == to && !it.received) {
             self.unassign(index);
@@ -234,8 +234,8 @@ impl FirstPass {
         }
     }
 
-    /// Takes an overdue chunk back from its first receiver once every chunk was sent, so that it
-    /// goes to another one. Returns the chunk and that receiver.
+    /// Takes an overdue block back from its first receiver once every block was sent, so that it
+    /// goes to another one. Returns the block and that receiver.
     pub fn take_back(&mut self, now: Instant) -> Option<(u32, NodeId)> {
         let index = self.next_take_back(now).filter(|(at, _)| *at <= now)?.1;
         let to = self.assignments.get(&index)?.receiver;
@@ -248,7 +248,7 @@ impl FirstPass {
         Some((index, to))
     }
 
-    /// Returns the oldest unconfirmed chunk and the time at which to take it back, once all chunks
+    /// Returns the oldest unconfirmed block and the time at which to take it back, once all blocks
     /// are sent.
     pub fn next_take_back(&self, now: Instant) -> Option<(Instant, u32)> {
         let &(at, index) = self.unconfirmed.first().filter(|_| self.all_sent())?;
@@ -262,7 +262,7 @@ impl FirstPass {
         Some((at.after(timeout.min(self.slow_threshold(now))), index))
     }
 
-    /// Removes a disconnected neighbor, which had the chunks in `have`. Chunks that were assigned
+    /// Removes a disconnected neighbor, which had the blocks in `have`. Blocks that were assigned
     /// to it are sent again, unless `is_on_other_neighbor` returns true for them.
     pub fn remove_neighbor(
         &mut self,
@@ -271,10 +271,10 @@ impl FirstPass {
         have: &Bitmap,
         is_on_other_neighbor: impl Fn(u32) -> bool,
     ) {
-        let assigned_chunks: Vec<(u32, NodeId)> =
+        let assigned_blocks: Vec<(u32, NodeId)> =
             self.assignments.iter().map(|(&index, it)| (index, it.receiver)).collect();
-        for (index, to) in assigned_chunks {
-            // The removed neighbor no longer needs this chunk, which lowers the receiver's debt
+        for (index, to) in assigned_blocks {
+            // The removed neighbor no longer needs this block, which lowers the receiver's debt
             // like an arrival.
             if to != node && !have.contains(index) {
                 self.record_arrival(now, index, node);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn debts_shrink_as_the_others_get_the_chunk() {
+    fn debts_shrink_as_the_others_get_the_block() {
         let mut seeding = FirstPass::new(2, &mut Rng::new(1));
         seeding.assign(ms(0), 0, A, 2);
         assert_eq!(seeding.debt(A), 2);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_that_only_a_lost_receiver_had_are_resent() {
+    fn blocks_that_only_a_lost_receiver_had_are_resent() {
         let mut seeding = FirstPass::new(3, &mut Rng::new(1));
         seeding.assign(ms(0), 0, A, 1);
         seeding.assign(ms(0), 1, A, 1);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_receiver_is_detected_and_its_last_chunk_is_taken_back() {
+    fn slow_receiver_is_detected_and_its_last_block_is_taken_back() {
         let mut seeding = FirstPass::new(3, &mut Rng::new(1));
         for (index, to) in [(0, A), (1, B), (2, C)] {
             seeding.assign(ms(0), index, to, 1);

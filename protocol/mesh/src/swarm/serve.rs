@@ -1,20 +1,22 @@
-//! Chooses the next chunk to upload and its receiver: first-pass chunks of an origin, then
-//! requested chunks, then promised ones.
+//! Chooses the next block to upload and its receiver: first-pass blocks of an origin, then
+//! requested blocks, then promised ones.
 //!
-//! The origin is the node where an object was published. In its first pass it sends each chunk
+//! The origin is the node where an object was published. In its first pass it sends each block
 //! once, and the receiver forwards it; a receiver's debt is the number of copies that it still has
 //! to forward. A view is the state of one neighbor for one object. Each upload occupies a slot, or
 //! some parts of one.
 
 use std::collections::BTreeMap;
 
-use super::event::{Output, TransferCommand};
+use super::bandwidth::{Rate, Throttle};
+use super::event::{CompressionPolicy, Output, TransferCommand};
 use super::machine::Swarm;
 use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::{FAILED_PUSHES_MAX, NeighborView, ObjectState};
 use super::seeding::FirstPass;
 use super::uploads::{SLOT_PARTS, UPLOADS_MAX, Uploads, slot_parts};
-use super::{ObjectId, ReleasePart};
+use super::{ObjectId, ReleasePart, TransferUnit};
+use crate::chunk::ChunkSet;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
@@ -22,15 +24,15 @@ use baton_base::time::Instant;
 impl Swarm {
     /// Starts uploads while there is a free slot and something to send.
     pub(super) fn start_uploads(&mut self, now: Instant) {
-        self.take_back_overdue_chunks(now);
+        self.take_back_overdue_blocks(now);
         self.reveal_after_first_pass();
         while let Some((object_id, to, index)) = self.next_upload(now) {
             self.start_upload(now, object_id, to, index);
         }
     }
 
-    /// Takes the last chunks of a first pass back from slow receivers, so that they go to others.
-    fn take_back_overdue_chunks(&mut self, now: Instant) {
+    /// Takes the last blocks of a first pass back from slow receivers, so that they go to others.
+    fn take_back_overdue_blocks(&mut self, now: Instant) {
         let mut overdue_uploads = Vec::new();
         for (&object_id, object) in &mut self.objects {
             let Some(first_pass) = &mut object.first_pass else { continue };
@@ -79,33 +81,61 @@ impl Swarm {
     }
 
     fn start_upload(&mut self, now: Instant, object_id: ObjectId, to: NodeId, index: u32) {
+        let compression = self.compression_for(now, to);
         let Some(neighbor) = self.neighbors.get_mut(&to) else { return };
         let Some(object) = self.objects.get(&object_id) else { return };
-        let len = object.chunk_len(index).unwrap_or(0);
+        let Some(chunks) = object.chunks_to_send(index, to) else { return };
+        let len = object.blocks.bytes_of(chunks);
         neighbor.record_sent(now, object_id, index, len);
         self.uploads_started += 1;
         neighbor.last_upload = self.uploads_started;
         neighbor.upload_parts += slot_parts(len);
-        self.uploads.start(now, (to, object_id, index), slot_parts(len));
-        let upload = TransferCommand::Upload { to, object: object_id, index };
+        self.uploads.start(now, (to, object_id, index), slot_parts(len), chunks);
+        let upload = TransferCommand::Upload { to, object: object_id, chunks, compression };
         self.outputs.push_back(Output::Transfer(upload));
-        self.charge_upload(now, object_id, to, len.into());
+        self.update_throttles(object_id, to, len, |throttle, bytes, limit| {
+            throttle.charge(now, bytes, Some(limit));
+        });
     }
 
-    /// Counts an upload against the bandwidth limits. All nodes in this zone that know the object
-    /// share the link to another zone evenly.
-    fn charge_upload(&mut self, now: Instant, object_id: ObjectId, to: NodeId, bytes: u64) {
-        self.upload_throttle.charge(now, bytes, self.bandwidth.upload);
-        let limit = self.bandwidth.between_zones;
-        let neighbor =
-            self.neighbors.get(&to).filter(|neighbor| neighbor.is_remote_zone && limit.is_some());
+    /// Chooses whether to compress an upload. Bytes that count against a limit or that leave the
+    /// zone are always compressed, however fast the link is.
+    fn compression_for(&self, now: Instant, to: NodeId) -> CompressionPolicy {
+        let is_costly =
+            |neighbor: &SwarmNeighbor| neighbor.is_remote_zone || !neighbor.accepts_pushes();
+        if self.unit == TransferUnit::Chunk {
+            CompressionPolicy::Off
+        } else if self.link_monitor.should_compress(now)
+            || self.bandwidth.upload.is_some()
+            || self.neighbors.get(&to).is_some_and(is_costly)
+        {
+            CompressionPolicy::On
+        } else {
+            CompressionPolicy::ForwardOnly
+        }
+    }
+
+    /// Calls `update` for each bandwidth limit that `len` bytes of an upload count against. All
+    /// nodes in this zone that know the object share the link to another zone evenly.
+    fn update_throttles(
+        &mut self,
+        object_id: ObjectId,
+        to: NodeId,
+        len: u32,
+        update: impl Fn(&mut Throttle, u64, Rate),
+    ) {
+        if let Some(limit) = self.bandwidth.upload {
+            update(&mut self.upload_throttle, len.into(), limit);
+        }
+        let Some(limit) = self.bandwidth.between_zones else { return };
+        let neighbor = self.neighbors.get(&to).filter(|neighbor| neighbor.is_remote_zone);
         let Some((zone, mut throttle)) = neighbor.map(|it| (it.zone.clone(), it.throttle)) else {
             return;
         };
         let views = self.objects.get(&object_id).into_iter().flat_map(|object| &object.views);
         let nodes_sharing_link =
             1 + views.filter(|(node, _)| !self.is_in_remote_zone(**node)).count() as u64;
-        throttle.charge(now, bytes * nodes_sharing_link, limit);
+        update(&mut throttle, u64::from(len) * nodes_sharing_link, limit);
         self.neighbors
             .values_mut()
             .filter(|it| it.zone == zone)
@@ -117,18 +147,31 @@ impl Swarm {
         now: Instant,
         to: NodeId,
         object_id: ObjectId,
-        index: u32,
+        chunks: ChunkSet,
+        wire_bytes: u32,
     ) {
         let Some(object) = self.objects.get_mut(&object_id) else { return };
-        object.progress.bytes_sent += u64::from(object.chunk_len(index).unwrap_or(0));
+        let Some(index) = object.blocks.block_of(chunks.first()) else { return };
+        let plain_bytes = object.blocks.bytes_of(chunks);
+        let saved_bytes = plain_bytes.saturating_sub(wire_bytes);
+        object.progress.bytes_sent += u64::from(plain_bytes);
+        object.progress.bytes_saved_sending += u64::from(saved_bytes);
+        self.link_monitor.record_sent(now, plain_bytes.into(), wire_bytes.into());
+        self.update_throttles(object_id, to, saved_bytes, |throttle, bytes, _| {
+            throttle.refund(bytes)
+        });
         if let Some(parts) = self.uploads.finish(now, &(to, object_id, index)) {
             self.free_slot(to, parts);
         }
     }
 
-    pub(super) fn on_upload_failed(&mut self, to: NodeId, object_id: ObjectId, index: u32) {
-        let Some(parts) = self.uploads.end(&(to, object_id, index)) else { return };
-        self.free_slot(to, parts);
+    pub(super) fn on_upload_failed(&mut self, to: NodeId, object_id: ObjectId, chunks: ChunkSet) {
+        let object = self.objects.get(&object_id);
+        let Some(index) = object.and_then(|object| object.blocks.block_of(chunks.first())) else {
+            return;
+        };
+        let Some(upload) = self.uploads.end(&(to, object_id, index)) else { return };
+        self.free_slot(to, upload.parts);
         if let Some(neighbor) = self.neighbors.get_mut(&to) {
             neighbor.acknowledge(object_id, index);
         }
@@ -141,7 +184,7 @@ impl Swarm {
         }
     }
 
-    /// Reveals the chunks of each origin whose first pass is over, so that neighbors can request
+    /// Reveals the blocks of each origin whose first pass is over, so that neighbors can request
     /// them.
     fn reveal_after_first_pass(&mut self) {
         let mut interests = Vec::new();
@@ -156,7 +199,7 @@ impl Swarm {
                 {
                     tracing::info!(
                         release = object_id.release.short(),
-                        "every chunk was sent once"
+                        "every block was sent once"
                     );
                     failpoint::reach(Failpoint::SeededOnce);
                 }
@@ -177,8 +220,8 @@ fn receiver_parts_limit(object: &ObjectState) -> u32 {
     UPLOADS_MAX / u32::try_from(receivers).unwrap_or(u32::MAX).clamp(1, UPLOADS_MAX) * SLOT_PARTS
 }
 
-/// Returns the next chunk of the first pass and its receiver: among the nodes that are missing the
-/// chunk, the one with the least debt. A slow receiver gets only chunks that no other receiver is
+/// Returns the next block of the first pass and its receiver: among the nodes that are missing the
+/// block, the one with the least debt. A slow receiver gets only blocks that no other receiver is
 /// missing.
 fn next_first_pass_upload(
     now: Instant,
@@ -189,7 +232,7 @@ fn next_first_pass_upload(
     parts_limit: u32,
 ) -> Option<(NodeId, u32)> {
     let first_pass = object.first_pass.as_mut().filter(|first_pass| !first_pass.all_sent())?;
-    let (views, chunks) = (&object.views, &object.chunks);
+    let (views, blocks) = (&object.views, &object.blocks);
     if views.is_empty() {
         return None;
     }
@@ -198,7 +241,7 @@ fn next_first_pass_upload(
         has_credit && view.failed_pushes < FAILED_PUSHES_MAX && !view.have.is_full()
     };
     let receivers: Vec<_> = views.iter().filter(accepts_pushes).collect();
-    // No receiver is missing these chunks, because the receivers got them from each other.
+    // No receiver is missing these blocks, because the receivers got them from each other.
     first_pass.skip_while(|index| receivers.iter().all(|(_, view)| view.have.contains(index)));
     for rank in rank_receivers(now, receivers, first_pass, neighbors) {
         let neighbor_if_free = |node: &NodeId| {
@@ -209,19 +252,19 @@ fn next_first_pass_upload(
         let free_receivers =
             rank.iter().filter_map(|(node, view)| Some((**node, *view, neighbor_if_free(node)?)));
         let free_receivers: Vec<_> = free_receivers.collect();
-        let needs_chunk = |(node, view, _): &(NodeId, &NeighborView, &SwarmNeighbor), index| {
+        let needs_block = |(node, view, _): &(NodeId, &NeighborView, &SwarmNeighbor), index| {
             !view.have.contains(index) && !uploads.contains(&(*node, object_id, index))
         };
-        let is_needed = |index| free_receivers.iter().any(|it| needs_chunk(it, index));
+        let is_needed = |index| free_receivers.iter().any(|it| needs_block(it, index));
         let next_index =
             if free_receivers.is_empty() { None } else { first_pass.find_unsent(is_needed) };
         if let Some(index) = next_index {
-            let len = chunks.get(index as usize).map_or(0, |chunk| chunk.len);
-            // The receiver forwards the chunk to all others. A receiver with much debt would keep
+            let len = blocks.len_of(index).unwrap_or(0);
+            // The receiver forwards the block to all others. A receiver with much debt would keep
             // them waiting.
             let eligible_receivers = free_receivers
                 .iter()
-                .filter(|receiver| needs_chunk(receiver, index) && receiver.2.has_credit_for(len));
+                .filter(|receiver| needs_block(receiver, index) && receiver.2.has_credit_for(len));
             let least_indebted = eligible_receivers
                 .map(|(node, _, neighbor)| (first_pass.debt(*node), neighbor.last_upload, *node))
                 .min();
@@ -242,9 +285,9 @@ fn next_first_pass_upload(
 
 /// Sorts the receivers of a first pass into three ranks, the best first. Slow receivers come last.
 ///
-/// A receiver in the best rank reaches at least as many zones as the median receiver. A chunk that
+/// A receiver in the best rank reaches at least as many zones as the median receiver. A block that
 /// goes to another zone first has to come back. So receivers in other zones drop to the second rank
-/// if more than 4/3 copies per chunk would otherwise cross one link.
+/// if more than 4/3 copies per block would otherwise cross one link.
 fn rank_receivers<'a>(
     now: Instant,
     receivers: Vec<(&'a NodeId, &'a NeighborView)>,
@@ -281,11 +324,11 @@ fn rank_receivers<'a>(
     [local, remote, slow]
 }
 
-/// Returns the next requested or promised chunk, and its receiver. Receivers are ordered by:
+/// Returns the next requested or promised block, and its receiver. Receivers are ordered by:
 ///
 /// - fewest uploads in progress
 /// - other zones first, because a whole zone waits for such a receiver
-/// - in a `is_large_mesh` mesh, fewest chunks
+/// - in a `is_large_mesh` mesh, fewest blocks
 /// - least recently served
 ///
 /// Without the third criterion, a receiver with busy neighbors would finish long after the others:
@@ -304,11 +347,11 @@ fn next_queued_upload(
     let free_receivers = waiting_views.filter_map(|(&node, view)| {
         let neighbor =
             neighbors.get(&node).filter(|neighbor| neighbor.can_start_upload(now, parts_limit))?;
-        let chunk_count = if is_large_mesh { view.have.count() } else { 0 };
+        let block_count = if is_large_mesh { view.have.count() } else { 0 };
         Some((
             neighbor.upload_parts,
             !neighbor.is_remote_zone,
-            chunk_count,
+            block_count,
             neighbor.last_upload,
             node,
         ))
@@ -321,31 +364,31 @@ fn next_queued_upload(
             continue;
         };
         let in_flight = |index: u32| uploads.contains(&(node, object_id, index));
-        let len_of = |index: u32| object.chunks.get(index as usize).map_or(0, |chunk| chunk.len);
-        if let Some(index) = next_chunk_for(view, neighbor, in_flight, len_of) {
+        let len_of = |index: u32| object.blocks.len_of(index).unwrap_or(0);
+        if let Some(index) = next_block_for(view, neighbor, in_flight, len_of) {
             return Some((node, index));
         }
     }
     None
 }
 
-/// Returns the next chunk for one receiver: requested chunks first, then owed ones. Drops chunks
+/// Returns the next block for one receiver: requested blocks first, then owed ones. Drops blocks
 /// that the receiver got from elsewhere.
-fn next_chunk_for(
+fn next_block_for(
     view: &mut NeighborView,
     neighbor: &SwarmNeighbor,
     in_flight: impl Fn(u32) -> bool,
     len_of: impl Fn(u32) -> u32,
 ) -> Option<u32> {
     while let Some(index) = view.requests.pop_front() {
-        // The receiver may have got the chunk from another node while its request waited here.
+        // The receiver may have got the block from another node while its request waited here.
         if !view.have.contains(index) && !in_flight(index) {
             return Some(index);
         }
     }
     while let Some(&index) = view.owed.front() {
         let needed = !view.have.contains(index) && !in_flight(index);
-        // Later chunks wait too, because the oldest promise is the first to time out at the
+        // Later blocks wait too, because the oldest promise is the first to time out at the
         // receiver.
         if needed
             && (!neighbor.has_credit_for(len_of(index)) || view.failed_pushes >= FAILED_PUSHES_MAX)

@@ -1,61 +1,61 @@
-//! Chooses the neighbor from which each missing chunk is requested, and retries late requests with
+//! Chooses the neighbor from which each missing block is requested, and retries late requests with
 //! another neighbor.
 //!
-//! The origin is the node where an object was published. A promise announces that a chunk will be
-//! sent without a request. In the endgame, the few missing chunks are all in flight.
+//! The origin is the node where an object was published. A promise announces that a block will be
+//! sent without a request. In the endgame, the few missing blocks are all in flight.
 
 use super::inbox::REQUESTS_MAX;
 use super::machine::Swarm;
 use super::neighbor::SwarmNeighbors;
 use super::object::ObjectState;
-use super::pending_requests::ChunkRequest;
+use super::pending_requests::BlockRequest;
 use super::{ObjectId, SwarmMessage};
 use baton_base::id::NodeId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use std::collections::BTreeMap;
 
-/// Maximum number of chunks considered at once, so that an event costs the same however many are
+/// Maximum number of blocks considered at once, so that an event costs the same however many are
 /// missing.
 const CANDIDATES_MAX: usize = 64;
-/// Maximum number of neighbors from which one chunk is requested at the same time.
-const REQUESTS_PER_CHUNK_MAX: usize = 3;
+/// Maximum number of neighbors from which one block is requested at the same time.
+const REQUESTS_PER_BLOCK_MAX: usize = 3;
 /// Minimum number of requests that any neighbor may have pending, so that it never waits for the
 /// next one.
 const PIPELINE_MIN: u64 = 2;
-/// Cost factor of a chunk from another zone. Outweighs a full pipeline of requests to a neighbor in
+/// Cost factor of a block from another zone. Outweighs a full pipeline of requests to a neighbor in
 /// the local zone.
 const REMOTE_ZONE_COST: u64 = 1_000;
-/// Cost factor of a chunk from the origin, whose uplink all nodes share.
+/// Cost factor of a block from the origin, whose uplink all nodes share.
 const ORIGIN_COST: u64 = 4;
 
 impl Swarm {
-    /// Requests as many chunks as may be in flight at once.
-    pub(super) fn request_chunks(&mut self, now: Instant) {
+    /// Requests as many blocks as may be in flight at once.
+    pub(super) fn request_blocks(&mut self, now: Instant) {
         for position in 0..self.objects_by_priority.len() {
             let Some(&object_id) = self.objects_by_priority.get(position) else { return };
             if !self.urgent_releases.contains(&object_id.release) && self.is_fetching_urgently() {
                 return;
             }
-            self.request_chunks_of(now, object_id);
+            self.request_blocks_of(now, object_id);
         }
     }
 
-    fn request_chunks_of(&mut self, now: Instant, object_id: ObjectId) {
+    fn request_blocks_of(&mut self, now: Instant, object_id: ObjectId) {
         let Some(object) = self.objects.get(&object_id) else { return };
-        if object.missing_chunks.nothing_ready()
-            || !self.flow_control.may_request(object.average_chunk_len())
+        if object.missing_blocks.nothing_ready()
+            || !self.flow_control.may_request(object.average_block_len())
         {
             return;
         }
-        let candidates = object.missing_chunks.candidates(CANDIDATES_MAX, &mut self.rng);
+        let candidates = object.missing_blocks.candidates(CANDIDATES_MAX, &mut self.rng);
         let mut requests = BTreeMap::<NodeId, Vec<u32>>::new();
         for index in candidates {
             let Some(object) = self.objects.get(&object_id) else { break };
-            if !object.requests.for_chunk(index).is_empty() {
+            if !object.requests.for_block(index).is_empty() {
                 continue;
             }
-            let fits_budget = self.flow_control.may_request(object.chunk_len(index).unwrap_or(0));
+            let fits_budget = self.flow_control.may_request(object.block_len(index).unwrap_or(0));
             if !fits_budget || !self.download_throttle.allows_transfer(now) {
                 break;
             }
@@ -69,14 +69,44 @@ impl Swarm {
         }
     }
 
-    /// Returns the neighbor that has the chunk and is expected to deliver it first.
+    /// Requests blocks that no neighbor has in full from the neighbors that have some of their
+    /// missing chunks. Servers whose copies are damaged in different files thus repair each other.
+    /// These requests are not tracked, because each refresh of a stalled object repeats them.
+    pub(super) fn request_scattered_blocks(&mut self, now: Instant, object_id: ObjectId) {
+        let Some(object) = self.objects.get(&object_id) else { return };
+        let mut requests = BTreeMap::<NodeId, Vec<u32>>::new();
+        for index in (0..object.have.len()).filter(|index| !object.have.contains(*index)) {
+            let trusted_views = || {
+                let views = object.views.iter();
+                views.filter(|(node, _)| !self.peer_penalties.is_penalized(object_id, **node))
+            };
+            if trusted_views().any(|(_, view)| view.have.contains(index)) {
+                continue;
+            }
+            for (&node, view) in trusted_views() {
+                if let Some(chunks) = object.blocks.difference(index, &view.chunks, &object.chunks)
+                    && requests.get(&node).map_or(0, Vec::len) < REQUESTS_MAX / 2
+                    && self.download_throttle.allows_transfer(now)
+                {
+                    requests.entry(node).or_default().push(index);
+                    let bytes = object.blocks.bytes_of(chunks).into();
+                    self.download_throttle.charge(now, bytes, self.bandwidth.download);
+                }
+            }
+        }
+        for (to, indexes) in requests {
+            self.send(to, SwarmMessage::Request { object: object_id, indexes });
+        }
+    }
+
+    /// Returns the neighbor that has the block and is expected to deliver it first.
     fn choose_source(&mut self, object_id: ObjectId, index: u32) -> Option<NodeId> {
         let object = self.objects.get(&object_id)?;
-        let average_chunk_len = u64::from(object.average_chunk_len());
+        let average_block_len = u64::from(object.average_block_len());
         let neighbor_count = u64::try_from(self.neighbors.len().max(1)).unwrap_or(1);
-        let chunks_per_neighbor =
-            self.flow_control.budget() / average_chunk_len.max(1) / neighbor_count;
-        let pending_requests_max = chunks_per_neighbor.clamp(PIPELINE_MIN, REQUESTS_MAX as u64 / 2);
+        let blocks_per_neighbor =
+            self.flow_control.budget() / average_block_len.max(1) / neighbor_count;
+        let pending_requests_max = blocks_per_neighbor.clamp(PIPELINE_MIN, REQUESTS_MAX as u64 / 2);
         cheapest_source(object, &self.neighbors, index, pending_requests_max, &mut self.rng)
     }
 
@@ -84,11 +114,11 @@ impl Swarm {
     fn record_request(&mut self, now: Instant, object_id: ObjectId, index: u32, to: NodeId) {
         let Some(object) = self.objects.get_mut(&object_id) else { return };
         let Some(neighbor) = self.neighbors.get_mut(&to) else { return };
-        let len = object.chunk_len(index).unwrap_or(0);
-        let late_promiser = object.missing_chunks.mark_requested(index);
+        let len = object.block_len(index).unwrap_or(0);
+        let late_promiser = object.missing_blocks.mark_requested(index);
         let factor = if object.is_endgame() { 1 } else { 2 };
         let timeout = (neighbor.request_timeout() * factor).mul_f64(object.timeout_scale(len));
-        object.requests.add(index, ChunkRequest { to, sent_at: now, deadline: now.after(timeout) });
+        object.requests.add(index, BlockRequest { to, sent_at: now, deadline: now.after(timeout) });
         neighbor.pending_requests += 1;
         self.flow_control.on_requested(len);
         self.download_throttle.charge(now, len.into(), self.bandwidth.download);
@@ -102,24 +132,24 @@ impl Swarm {
         }
     }
 
-    /// Ends one request. Returns true if it was pending. If it was the last one, the chunk can be
+    /// Ends one request. Returns true if it was pending. If it was the last one, the block can be
     /// requested again.
     pub(super) fn end_request(&mut self, object_id: ObjectId, index: u32, to: NodeId) -> bool {
         let Some(object) = self.objects.get_mut(&object_id) else { return false };
         if object.requests.remove(index, to).is_none() {
             return false;
         }
-        self.flow_control.on_request_ended(object.chunk_len(index).unwrap_or(0));
+        self.flow_control.on_request_ended(object.block_len(index).unwrap_or(0));
         if let Some(neighbor) = self.neighbors.get_mut(&to) {
             neighbor.pending_requests = neighbor.pending_requests.saturating_sub(1);
         }
-        if object.requests.for_chunk(index).is_empty() {
-            object.missing_chunks.requeue(index);
+        if object.requests.for_block(index).is_empty() {
+            object.missing_blocks.requeue(index);
         }
         true
     }
 
-    /// Ends all requests to a neighbor for one object, and returns their chunks.
+    /// Ends all requests to a neighbor for one object, and returns their blocks.
     pub(super) fn end_requests_to(&mut self, object_id: ObjectId, node: NodeId) -> Vec<u32> {
         let indexes =
             self.objects.get(&object_id).map(|object| object.requests.requested_from(node));
@@ -137,7 +167,7 @@ impl Swarm {
             let timeout = object.push_timeout().as_micros();
             let timeout = u64::try_from(timeout).unwrap_or(u64::MAX);
             object
-                .missing_chunks
+                .missing_blocks
                 .expire_promises(Instant::from_micros(now.as_micros().saturating_sub(timeout) + 1));
             while let Some((index, node)) = self.next_overdue(now, object_id) {
                 self.handle_late_request(now, object_id, index, node);
@@ -161,7 +191,7 @@ impl Swarm {
         let new_deadline = now.after(neighbor.response_time() * 2);
         let Some(object) = self.objects.get_mut(&object_id) else { return };
         object.requests.extend_deadline(index, node, new_deadline);
-        if object.requests.for_chunk(index).len() >= REQUESTS_PER_CHUNK_MAX {
+        if object.requests.for_block(index).len() >= REQUESTS_PER_BLOCK_MAX {
             return;
         }
         if let Some(other_source) = self.choose_source(object_id, index) {
@@ -173,7 +203,7 @@ impl Swarm {
         }
     }
 
-    /// Stops sending requests to a neighbor that does not respond. Its chunks do not count as
+    /// Stops sending requests to a neighbor that does not respond. Its blocks do not count as
     /// copies meanwhile.
     fn suspend(&mut self, node: NodeId) {
         for object_id in self.objects_by_priority.clone() {
@@ -191,14 +221,14 @@ impl Swarm {
     }
 }
 
-/// Returns the neighbor with the lowest cost for a chunk, among those with room for one more
+/// Returns the neighbor with the lowest cost for a block, among those with room for one more
 /// request.
 ///
 /// Returns `None` if that is the origin and a busy neighbor costs less. The busy neighbor is worth
-/// waiting for: few nodes have the chunk yet, and all others would turn to the origin too.
+/// waiting for: few nodes have the block yet, and all others would turn to the origin too.
 ///
-/// A neighbor in another zone is chosen only if no neighbor in the local zone has the chunk, or if
-/// a request for the chunk is already late.
+/// A neighbor in another zone is chosen only if no neighbor in the local zone has the block, or if
+/// a request for the block is already late.
 fn cheapest_source(
     object: &ObjectState,
     neighbors: &SwarmNeighbors,
@@ -206,7 +236,7 @@ fn cheapest_source(
     pending_requests_max: u64,
     rng: &mut Rng,
 ) -> Option<NodeId> {
-    let pending_requests = object.requests.for_chunk(index);
+    let pending_requests = object.requests.for_block(index);
     let mut best: Option<(u64, NodeId)> = None;
     let mut lowest_busy_cost = u64::MAX;
     let mut is_in_local_zone = false;

@@ -1,6 +1,6 @@
 //! Tracks the uploads in progress from this node, and limits how many run at once.
 //!
-//! Each upload occupies a slot. A slot is divided into parts, so that several small chunks can
+//! Each upload occupies a slot. A slot is divided into parts, so that several small blocks can
 //! share one.
 
 use core::time::Duration;
@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 
 use super::ObjectId;
 use super::neighbor::smooth;
+use crate::chunk::ChunkSet;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
 /// Maximum number of simultaneous uploads: enough that receivers of unequal speed keep the uplink
-/// full, few enough that a chunk soon arrives and can be passed on. In the simulated network of
-/// this module's tests (20 receivers, 512 chunks), 8 take 1.14 to 1.17 times the lower bound, 12
+/// full, few enough that a block soon arrives and can be passed on. In the simulated network of
+/// this module's tests (20 receivers, 512 blocks), 8 take 1.14 to 1.17 times the lower bound, 12
 /// take 1.10, 16 take 1.11.
 pub(super) const UPLOADS_MAX: u32 = 12;
 /// Maximum number of simultaneous uploads before any has ended. Nothing else uses the uplink yet,
-/// so a few fill it and the first chunks arrive sooner. The limit grows by one for every two
+/// so a few fill it and the first blocks arrive sooner. The limit grows by one for every two
 /// uploads that end.
 const UPLOADS_INITIAL: u32 = 2;
 /// Maximum number of simultaneous uploads including stalled ones, which do not use the uplink.
@@ -31,26 +32,33 @@ const TYPICAL_DURATION_INITIAL: Duration = Duration::from_millis(500);
 
 /// Parts into which the slot of an upload is divided. The limits above count whole slots.
 pub(super) const SLOT_PARTS: u32 = 16;
-/// A small chunk occupies one part for each this many bytes. With only twelve files of 4 KiB at a
+/// A small block occupies one part for each this many bytes. With only twelve files of 4 KiB at a
 /// time, a fast link would be idle, and each thread that handles them would wake up for just a few.
 const PART_BYTES: u32 = 4 * 1024;
-/// Size from which a chunk takes a whole slot. Only the last chunk of a file is smaller.
+/// Size from which an upload takes a whole slot.
 const WHOLE_SLOT_BYTES_MIN: u32 = 16 * 1024;
 
-/// Returns the parts of a slot that the upload of a chunk takes.
+/// Returns the parts of a slot that the upload of a block takes.
 pub(super) fn slot_parts(bytes: u32) -> u32 {
     if bytes < WHOLE_SLOT_BYTES_MIN { bytes.div_ceil(PART_BYTES).max(1) } else { SLOT_PARTS }
 }
 
-/// Receiver, object and chunk index of an upload.
+/// Receiver, object and block index of an upload.
 pub(super) type UploadKey = (NodeId, ObjectId, u32);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RunningUpload {
+    pub started_at: Instant,
+    /// Parts of a slot that the upload takes.
+    pub parts: u32,
+    pub chunks: ChunkSet,
+}
 
 /// Uploads in progress.
 #[derive(Debug)]
 pub(super) struct Uploads {
-    /// Start of each upload, and the parts that it takes.
-    running: BTreeMap<UploadKey, (Instant, u32)>,
-    /// Sum of these parts.
+    running: BTreeMap<UploadKey, RunningUpload>,
+    /// Sum of their parts.
     occupied_parts: u32,
     /// Parts by start time, so that each event can find the stalled uploads quickly among hundreds
     /// of small files.
@@ -85,8 +93,8 @@ impl Uploads {
         active_parts < limit && self.occupied_parts < UPLOADS_HARD_MAX * SLOT_PARTS
     }
 
-    pub fn start(&mut self, now: Instant, key: UploadKey, parts: u32) {
-        self.running.insert(key, (now, parts));
+    pub fn start(&mut self, now: Instant, key: UploadKey, parts: u32, chunks: ChunkSet) {
+        self.running.insert(key, RunningUpload { started_at: now, parts, chunks });
         self.occupied_parts += parts;
         *self.parts_by_start_time.entry(now).or_default() += parts;
     }
@@ -95,21 +103,17 @@ impl Uploads {
         self.running.contains_key(key)
     }
 
-    /// Removes an upload, sent or not. Returns its parts if it was in progress.
-    pub fn end(&mut self, key: &UploadKey) -> Option<u32> {
-        self.remove(key).map(|(_, parts)| parts)
-    }
-
     /// Removes an upload that was sent, and records its duration. Returns its parts if it was in
     /// progress.
     pub fn finish(&mut self, now: Instant, key: &UploadKey) -> Option<u32> {
-        let (started_at, parts) = self.remove(key)?;
-        self.typical_duration = smooth(self.typical_duration, now.since(started_at));
-        Some(parts)
+        let upload = self.end(key)?;
+        self.typical_duration = smooth(self.typical_duration, now.since(upload.started_at));
+        Some(upload.parts)
     }
 
-    fn remove(&mut self, key: &UploadKey) -> Option<(Instant, u32)> {
-        let (started_at, parts) = self.running.remove(key)?;
+    /// Removes an upload, sent or not. Returns it if it was in progress.
+    pub fn end(&mut self, key: &UploadKey) -> Option<RunningUpload> {
+        let upload @ RunningUpload { started_at, parts, .. } = self.running.remove(key)?;
         self.occupied_parts -= parts;
         if let Some(remaining_parts @ 1..) = self
             .parts_by_start_time
@@ -119,7 +123,7 @@ impl Uploads {
             self.parts_by_start_time.insert(started_at, remaining_parts);
         }
         self.ended_count = self.ended_count.saturating_add(1);
-        Some((started_at, parts))
+        Some(upload)
     }
 
     pub fn matching(&self, predicate: impl Fn(&UploadKey) -> bool) -> Vec<UploadKey> {
@@ -148,7 +152,12 @@ mod tests {
         let mut started = 0;
         for _ in 0..20 {
             while uploads.has_slot(now) {
-                uploads.start(now, (NodeId([0; 32]), object, started), SLOT_PARTS);
+                uploads.start(
+                    now,
+                    (NodeId([0; 32]), object, started),
+                    SLOT_PARTS,
+                    ChunkSet::single(0),
+                );
                 started += 1;
             }
             now = now.after(TYPICAL_DURATION_INITIAL * STALL_FACTOR);
@@ -163,7 +172,7 @@ mod tests {
             let (mut uploads, mut started) = (Uploads::new(), 0);
             while uploads.has_slot(Instant::ZERO) {
                 let key = (NodeId([0; 32]), super::super::tests::object(), started);
-                uploads.start(Instant::ZERO, key, slot_parts(bytes));
+                uploads.start(Instant::ZERO, key, slot_parts(bytes), ChunkSet::single(0));
                 started += 1;
             }
             started

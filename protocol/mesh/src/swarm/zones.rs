@@ -1,8 +1,8 @@
-//! Minimizes traffic between zones: each chunk enters a zone once.
+//! Minimizes traffic between zones: each block enters a zone once.
 //!
-//! The first receiver of a chunk gets it from the origin (the node where the object was published).
-//! It sends the chunk to one node in each other zone, which forwards it within that zone. A node
-//! *imports* (requests chunks from other zones) only when nothing has reached it for a while. Each
+//! The first receiver of a block gets it from the origin (the node where the object was published).
+//! It sends the block to one node in each other zone, which forwards it within that zone. A node
+//! *imports* (requests blocks from other zones) only when nothing has reached it for a while. Each
 //! node waits for a different random time, so that one node per zone imports and supplies the
 //! others before their timers expire (as in Nonnenmacher and Biersack, "Scalable feedback for large
 //! groups", 1999).
@@ -22,31 +22,31 @@ use baton_base::time::Instant;
 /// doubles.
 const IMPORT_DELAY_STEP: Duration = Duration::from_secs(1);
 
-/// Number of chunks queued for a neighbor at which it counts as too slow to forward chunks to its
+/// Number of blocks queued for a neighbor at which it counts as too slow to forward blocks to its
 /// zone.
 const BACKLOG_MAX: usize = 4;
 
-/// Whether a node requests the chunks of an object from other zones.
+/// Whether a node requests the blocks of an object from other zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ImportState {
-    /// Chunks arrive, or other zones have none to offer.
+    /// Blocks arrive, or other zones have none to offer.
     Unneeded,
     /// Nothing has arrived since the last check.
     Idle,
-    /// Other zones have missing chunks. Until this time, the node waits for its local zone to
+    /// Other zones have missing blocks. Until this time, the node waits for its local zone to
     /// supply them.
     Waiting(Instant),
-    /// The node requests chunks that are missing in its zone.
+    /// The node requests blocks that are missing in its zone.
     Active,
 }
 
 impl ImportState {
-    /// Returns the time at which the import begins, unless a chunk arrives before.
+    /// Returns the time at which the import begins, unless a block arrives before.
     pub fn starts_at(self) -> Option<Instant> {
         if let Self::Waiting(at) = self { Some(at) } else { None }
     }
 
-    /// Records a new chunk. A pushed chunk shows that the usual path into the zone works.
+    /// Records a new block. A pushed block shows that the usual path into the zone works.
     pub fn record_arrival(&mut self, was_requested: bool) {
         if *self != Self::Active || !was_requested {
             *self = Self::Unneeded;
@@ -59,7 +59,7 @@ impl Swarm {
         self.neighbors.get(&node).is_some_and(|neighbor| neighbor.is_remote_zone)
     }
 
-    /// Returns whether this node may request chunks from other zones. A manifest is too small to be
+    /// Returns whether this node may request blocks from other zones. A manifest is too small to be
     /// worth the wait.
     pub(super) fn may_import(&self, object_id: ObjectId) -> bool {
         let is_active =
@@ -76,10 +76,10 @@ impl Swarm {
         };
         let (remote_neighbors, local_neighbors): (Vec<NodeId>, Vec<_>) =
             object.views.keys().partition(|node| self.is_in_remote_zone(**node));
-        let has_missing_chunk =
+        let has_missing_block =
             |view: &NeighborView| view.have.iter().any(|index| !object.have.contains(index));
         let is_offered = || {
-            remote_neighbors.iter().filter_map(|node| object.views.get(node)).any(has_missing_chunk)
+            remote_neighbors.iter().filter_map(|node| object.views.get(node)).any(has_missing_block)
         };
         let next_state = match object.import {
             ImportState::Unneeded => ImportState::Idle,
@@ -113,7 +113,7 @@ impl Swarm {
     }
 
     /// Returns a random time for which this node leaves the import to other nodes in its zone. The
-    /// time grows with their number, as does the time that a chunk needs to reach them all.
+    /// time grows with their number, as does the time that a block needs to reach them all.
     /// `local_neighbor_count` is the number of neighbors in this zone that know the object.
     fn import_delay(&mut self, local_neighbor_count: usize) -> Duration {
         if local_neighbor_count == 0 {
@@ -126,7 +126,7 @@ impl Swarm {
             + IMPORT_DELAY_STEP * u32::try_from(self.rng.below(1_000)).unwrap_or(0) / 1_000
     }
 
-    /// Returns the nodes to which this node must forward a pushed chunk. A chunk from the origin
+    /// Returns the nodes to which this node must forward a pushed block. A block from the origin
     /// goes to all nodes in this zone and to one node in each other zone, which then forwards it
     /// within that zone.
     pub(super) fn forward_targets(
@@ -148,14 +148,14 @@ impl Swarm {
                 neighbors_by_zone.entry(&neighbor.zone).or_default().push((*node, view));
             }
         }
-        let zone_lacks_chunk =
+        let zone_lacks_block =
             |zone: &Vec<(NodeId, &NeighborView)>| zone.iter().all(|it| !it.1.have.contains(index));
         let local_zone = neighbors_by_zone
             .remove(&self.zone)
-            .filter(|zone| is_first_receiver || zone_lacks_chunk(zone));
+            .filter(|zone| is_first_receiver || zone_lacks_block(zone));
         let remote_zones =
-            neighbors_by_zone.values().filter(|zone| is_first_receiver && zone_lacks_chunk(zone));
-        // A neighbor that still waits for an earlier chunk is better off if it requests this one
+            neighbors_by_zone.values().filter(|zone| is_first_receiver && zone_lacks_block(zone));
+        // A neighbor that still waits for an earlier block is better off if it requests this one
         // from whoever has it first.
         let local_targets =
             local_zone.into_iter().flatten().filter(|(_, view)| view.owed.is_empty());
@@ -163,7 +163,7 @@ impl Swarm {
         local_targets.chain(remote_zones.filter_map(|zone| zone_gateway(zone, index))).collect()
     }
 
-    /// Promises the chunks that this node received first to a neighbor that is the first in its
+    /// Promises the blocks that this node received first to a neighbor that is the first in its
     /// zone to want the object.
     pub(super) fn supply_new_zone(&mut self, now: Instant, object_id: ObjectId, node: NodeId) {
         let Some(neighbor) =
@@ -187,7 +187,7 @@ impl Swarm {
     }
 }
 
-/// Picks the node through which a chunk enters a zone. The choice is round-robin, except for nodes
+/// Picks the node through which a block enters a zone. The choice is round-robin, except for nodes
 /// that lag behind.
 fn zone_gateway(zone_members: &[(NodeId, &NeighborView)], index: u32) -> Option<NodeId> {
     let rotation = zone_members

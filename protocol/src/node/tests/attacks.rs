@@ -23,7 +23,7 @@ use baton_mesh::gossip::{GossipMessage, LogHead};
 use baton_mesh::membership::{ConnectionCommand, ConnectionEvent};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{
-    Bitmap, ObjectId, ReleasePart, SwarmMessage, TransferCommand, TransferEvent,
+    Bitmap, ObjectId, ReleasePart, SwarmMessage, TransferCommand, TransferEvent, TransferUnit,
 };
 use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::{Rights, Scope, Signer};
@@ -278,15 +278,23 @@ impl Mesh {
                     );
                 }
             }
-            Output::Transfer(TransferCommand::Upload { to, object, index }) => {
+            Output::Transfer(TransferCommand::Upload { to, object, chunks, .. }) => {
                 self.hosts[at].served.insert(to);
                 if let Some(other) = self.index_of(to) {
                     self.feed(
                         other,
-                        Input::Transfer(TransferEvent::Verified { from, object, index }),
+                        Input::Transfer(TransferEvent::Verified {
+                            from,
+                            object,
+                            chunks,
+                            wire_bytes: 1,
+                        }),
                     );
                 }
-                self.feed(at, Input::Transfer(TransferEvent::Uploaded { to, object, index }));
+                self.feed(
+                    at,
+                    Input::Transfer(TransferEvent::Uploaded { to, object, chunks, wire_bytes: 1 }),
+                );
             }
             Output::Response(_, response) => self.hosts[at].responses.push(response),
             Output::Store(command) => self.store(at, command),
@@ -525,8 +533,13 @@ fn a_server_gets_only_the_releases_of_its_groups() {
     mesh.feed(0, Input::Store(StoreEvent::Present { header, contents, origin: false }));
     for number in [ATTACKER, OTHER_GROUP, MEMBER] {
         let (have, origin, response) = (Bitmap::empty(1), false, false);
-        let interest =
-            SwarmMessage::Interest { object, have, is_origin: origin, wants_response: response };
+        let interest = SwarmMessage::Interest {
+            object,
+            have,
+            is_origin: origin,
+            wants_response: response,
+            unit: TransferUnit::Block,
+        };
         mesh.send(number, 0, &Message::Swarm(interest));
         let request = SwarmMessage::Request { object, indexes: vec![0] };
         mesh.send(number, 0, &Message::Swarm(request));

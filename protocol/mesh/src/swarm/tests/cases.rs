@@ -1,5 +1,6 @@
 //! Unit tests of a single swarm: hostile messages, limits, and priorities.
 
+use crate::chunk::ChunkSet;
 use crate::membership::FULL_MESH_MAX;
 use std::collections::BTreeSet;
 
@@ -33,7 +34,13 @@ fn interest(swarm: &mut Swarm, node: usize, have: Bitmap) {
     deliver(
         swarm,
         node,
-        SwarmMessage::Interest { object: object(), have, is_origin: false, wants_response: false },
+        SwarmMessage::Interest {
+            object: object(),
+            have,
+            is_origin: false,
+            wants_response: false,
+            unit: TransferUnit::Chunk,
+        },
     );
 }
 
@@ -75,8 +82,12 @@ fn chunk_that_overtakes_the_first_message_is_still_acknowledged() {
     let mut swarm = swarm();
     connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(3));
-    let chunk =
-        Input::Transfer(TransferEvent::Verified { object: object(), index: 2, from: id(1) });
+    let chunk = Input::Transfer(TransferEvent::Verified {
+        object: object(),
+        chunks: ChunkSet::single(2),
+        wire_bytes: 1,
+        from: id(1),
+    });
     swarm.handle(Instant::ZERO, chunk);
     outputs(&mut swarm);
     interest(&mut swarm, 1, Bitmap::empty(3));
@@ -115,6 +126,7 @@ fn leaving_an_object_frees_its_credit_for_other_objects() {
                 have: Bitmap::empty(3),
                 is_origin: false,
                 wants_response: false,
+                unit: TransferUnit::Chunk,
             },
         );
         let is_upload =
@@ -183,7 +195,12 @@ fn large_mesh_serves_the_neighbor_with_the_fewest_chunks_first() {
         deliver(&mut swarm, node, SwarmMessage::Request { object: object(), indexes: vec![9] });
         note(&mut swarm);
     }
-    let done = Input::Transfer(TransferEvent::Uploaded { to: id(1), object: object(), index: 9 });
+    let done = Input::Transfer(TransferEvent::Uploaded {
+        to: id(1),
+        object: object(),
+        chunks: ChunkSet::single(9),
+        wire_bytes: 1,
+    });
     swarm.handle(Instant::ZERO, done);
     note(&mut swarm);
     assert_eq!(served, [1, 2, 4].map(id), "two at first, and 3 waits longer than 4");
@@ -221,7 +238,11 @@ fn corrupt_chunk_is_requested_from_another_neighbor() {
     let now = Instant::from_micros(1_000);
     swarm.handle(
         now,
-        Input::Transfer(TransferEvent::Corrupt { object: object(), index: 0, from: id(1) }),
+        Input::Transfer(TransferEvent::Corrupt {
+            object: object(),
+            chunks: ChunkSet::single(0),
+            from: id(1),
+        }),
     );
     let asked = |swarm: &mut Swarm| {
         let all = outputs(swarm).into_iter();
@@ -254,7 +275,11 @@ fn penalty_survives_removing_and_re_adding_the_object() {
     interest(&mut swarm, 1, Bitmap::full(1));
     swarm.handle(
         Instant::ZERO,
-        Input::Transfer(TransferEvent::Corrupt { object: object(), index: 0, from: id(1) }),
+        Input::Transfer(TransferEvent::Corrupt {
+            object: object(),
+            chunks: ChunkSet::single(0),
+            from: id(1),
+        }),
     );
     swarm.handle(Instant::ZERO, Input::Forget { object: object() });
     want(&mut swarm, Bitmap::empty(1));
@@ -283,7 +308,11 @@ fn corrupt_chunk_cancels_the_other_requests_to_its_sender() {
     assert!(asked.len() > 1, "{asked:?}");
     swarm.handle(
         Instant::ZERO,
-        Input::Transfer(TransferEvent::Corrupt { object: object(), index: asked[0], from: id(1) }),
+        Input::Transfer(TransferEvent::Corrupt {
+            object: object(),
+            chunks: ChunkSet::single(asked[0]),
+            from: id(1),
+        }),
     );
     let canceled = |output| match output {
         Output::Send { message: SwarmMessage::Cancel { indexes, .. }, .. } => Some(indexes),
@@ -305,7 +334,13 @@ fn large_mesh_resends_the_credit_with_an_interest_response() {
     deliver(
         &mut swarm,
         1,
-        SwarmMessage::Interest { object, have, is_origin: false, wants_response: true },
+        SwarmMessage::Interest {
+            object,
+            have,
+            is_origin: false,
+            wants_response: true,
+            unit: TransferUnit::Chunk,
+        },
     );
     let credit = |output: &Output| {
         matches!(output, Output::Send { message: SwarmMessage::Credit { bytes: 1.. }, .. })
@@ -330,7 +365,11 @@ fn neighbor_that_changes_zone_keeps_its_pending_requests() {
     for index in 0..3 {
         swarm.handle(
             Instant::ZERO,
-            Input::Transfer(TransferEvent::Corrupt { object: object(), index, from: id(1) }),
+            Input::Transfer(TransferEvent::Corrupt {
+                object: object(),
+                chunks: ChunkSet::single(index),
+                from: id(1),
+            }),
         );
     }
     let canceled = |output: &Output| {
@@ -386,7 +425,13 @@ fn the_release_of_a_rollback_goes_first() {
     deliver(
         &mut swarm,
         1,
-        SwarmMessage::Interest { object: old, have, is_origin: false, wants_response: false },
+        SwarmMessage::Interest {
+            object: old,
+            have,
+            is_origin: false,
+            wants_response: false,
+            unit: TransferUnit::Chunk,
+        },
     );
     interest(&mut swarm, 1, Bitmap::full(500));
     let requested = |swarm: &mut Swarm| -> BTreeSet<_> {
@@ -398,7 +443,12 @@ fn the_release_of_a_rollback_goes_first() {
     };
     assert_eq!(requested(&mut swarm), [old].into());
     for index in 0..2 {
-        let chunk = TransferEvent::Verified { object: old, index, from: id(1) };
+        let chunk = TransferEvent::Verified {
+            object: old,
+            chunks: ChunkSet::single(index),
+            wire_bytes: 1,
+            from: id(1),
+        };
         swarm.handle(Instant::ZERO, Input::Transfer(chunk));
     }
     assert_eq!(requested(&mut swarm), [object()].into());

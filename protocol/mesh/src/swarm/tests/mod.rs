@@ -1,5 +1,6 @@
 //! Tests of the swarm: scenarios on a simulated network, and unit tests.
 
+mod blocks;
 mod cases;
 mod network;
 mod scenarios;

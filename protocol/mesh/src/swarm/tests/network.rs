@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::super::*;
 use super::object;
-use crate::chunk::ChunkRef;
+use crate::chunk::{ChunkRef, ChunkSet};
 use baton_base::codec;
 use baton_base::id::{ChunkHash, NodeId, ZoneName};
 use baton_base::machine::Machine;
@@ -53,15 +53,17 @@ pub struct SwarmTestNode {
 
 enum Event {
     Control { from: usize, to: usize, frame: Arc<SwarmMessage> },
-    Arrive { from: usize, to: usize, index: u32 },
+    Arrive(Flow),
     Wake(usize),
     Link { at: usize, peer: usize, up: bool },
 }
 
+#[derive(Clone, Copy)]
 struct Flow {
     from: usize,
     to: usize,
-    index: u32,
+    chunks: ChunkSet,
+    wire_bytes: u32,
     left: f64,
     rate: f64,
 }
@@ -69,6 +71,10 @@ struct Flow {
 pub struct SwarmTestNetwork {
     pub nodes: Vec<SwarmTestNode>,
     pub chunks: Arc<[ChunkRef]>,
+    /// Factor by which compression shrinks the chunks.
+    pub compression_ratio: u32,
+    /// Number of uploads so far.
+    pub uploads: u64,
     pub now: Instant,
     pub trace: blake3::Hasher,
     pub misbehaved: BTreeSet<(usize, usize)>,
@@ -140,6 +146,8 @@ impl SwarmTestNetwork {
         let mut network = Self {
             nodes: (0..nodes).map(node).collect(),
             chunks: chunks(count, seed),
+            compression_ratio: 1,
+            uploads: 0,
             now: Instant::ZERO,
             trace: blake3::Hasher::new(),
             misbehaved: BTreeSet::new(),
@@ -160,6 +168,11 @@ impl SwarmTestNetwork {
             }
         }
         network
+    }
+
+    /// Lets these nodes use blocks, as in a mesh of level 7.
+    pub fn use_blocks(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|node| self.input(node, Input::Unit(TransferUnit::Block)));
     }
 
     /// Sets the bandwidth limits of all nodes. Call it before any node wants an object.
@@ -204,7 +217,7 @@ impl SwarmTestNetwork {
     pub fn all_chunks_delivered(&self) -> bool {
         let has = |node: &SwarmTestNode, index| {
             let known = node.swarm.objects.get(&object());
-            known.is_none_or(|it| it.have.contains(index))
+            known.is_none_or(|it| it.chunks.contains(index))
         };
         let count = self.chunks.len() as u32;
         (0..count).all(|index| self.nodes[1..].iter().any(|node| has(node, index)))
@@ -294,17 +307,21 @@ impl SwarmTestNetwork {
                 let frame = Arc::new(message);
                 self.schedule(at, Event::Control { from: node, to: node_index(to), frame });
             }
-            Output::Transfer(TransferCommand::Upload { to, index, .. }) => {
+            Output::Transfer(TransferCommand::Upload { to, chunks, compression, .. }) => {
                 let silent =
                     matches!(self.nodes[node].kind, PeerBehavior::Liar | PeerBehavior::Leech);
-                let left =
-                    if silent { f64::INFINITY } else { self.chunks[index as usize].len.into() };
-                self.flows.push(Flow { from: node, to: node_index(to), index, left, rate: 0.0 });
+                let bytes: u32 = chunks.iter().map(|index| self.chunks[index as usize].len).sum();
+                let is_compressed = compression == CompressionPolicy::On;
+                let wire_bytes = bytes / if is_compressed { self.compression_ratio } else { 1 };
+                let (to, left) =
+                    (node_index(to), if silent { f64::INFINITY } else { wire_bytes.into() });
+                self.flows.push(Flow { from: node, to, chunks, wire_bytes, left, rate: 0.0 });
+                self.uploads += 1;
                 self.changed = true;
             }
-            Output::Transfer(TransferCommand::CancelUpload { to, index, .. }) => {
+            Output::Transfer(TransferCommand::CancelUpload { to, chunks, .. }) => {
                 let to = node_index(to);
-                self.flows.retain(|flow| (flow.from, flow.to, flow.index) != (node, to, index));
+                self.flows.retain(|flow| (flow.from, flow.to, flow.chunks) != (node, to, chunks));
                 self.changed = true;
             }
             Output::Complete { .. } => self.nodes[node].finished = Some(self.now),
@@ -317,11 +334,21 @@ impl SwarmTestNetwork {
     /// Replaces the messages of a liar with false ones.
     fn falsify(&self, node: usize, message: SwarmMessage) -> SwarmMessage {
         match message {
-            SwarmMessage::Interest { object, have, is_origin: origin, wants_response: answer }
-                if self.nodes[node].kind == PeerBehavior::Liar =>
-            {
+            SwarmMessage::Interest {
+                object,
+                have,
+                is_origin: origin,
+                wants_response: answer,
+                unit,
+            } if self.nodes[node].kind == PeerBehavior::Liar => {
                 let have = Bitmap::full(have.len());
-                SwarmMessage::Interest { object, have, is_origin: origin, wants_response: answer }
+                SwarmMessage::Interest {
+                    object,
+                    have,
+                    is_origin: origin,
+                    wants_response: answer,
+                    unit,
+                }
             }
             SwarmMessage::Refuse { object, .. } if self.nodes[node].kind == PeerBehavior::Liar => {
                 SwarmMessage::Have { object, indexes: vec![], owed: vec![] }
@@ -385,22 +412,27 @@ impl SwarmTestNetwork {
         self.flows.retain(|flow| {
             let over = flow.left < 1.0;
             if over {
-                done.push((flow.from, flow.to, flow.index));
+                done.push(*flow);
             }
             !over
         });
         self.changed |= !done.is_empty();
-        for (from, to, index) in done {
-            let len = u64::from(self.chunks[index as usize].len);
+        for flow @ Flow { from, to, chunks, wire_bytes, .. } in done {
+            let len = u64::from(wire_bytes);
             self.nodes[from].sent += len;
             if self.nodes[from].zone != self.nodes[to].zone {
                 self.nodes[from].cross_zone_bytes += len;
             }
             let at = self.now.after(self.latency);
-            self.schedule(at, Event::Arrive { from, to, index });
+            self.schedule(at, Event::Arrive(flow));
             self.input(
                 from,
-                Input::Transfer(TransferEvent::Uploaded { to: id(to), object: object(), index }),
+                Input::Transfer(TransferEvent::Uploaded {
+                    to: id(to),
+                    object: object(),
+                    chunks,
+                    wire_bytes,
+                }),
             );
         }
     }
@@ -440,7 +472,7 @@ impl SwarmTestNetwork {
                     self.input(to, Input::Message { from: id(from), message });
                 }
             }
-            Event::Arrive { from, to, index } => self.arrive(from, to, index),
+            Event::Arrive(flow) => self.arrive(flow),
             Event::Wake(node) => {
                 if self.nodes[node].wake.is_some_and(|wake| wake <= self.now) {
                     self.nodes[node].wake = None;
@@ -459,7 +491,7 @@ impl SwarmTestNetwork {
         }
     }
 
-    fn arrive(&mut self, from: usize, to: usize, index: u32) {
+    fn arrive(&mut self, Flow { from, to, chunks, wire_bytes, .. }: Flow) {
         if !self.connected(from, to) || self.now < self.nodes[to].deaf_until {
             return;
         }
@@ -467,11 +499,14 @@ impl SwarmTestNetwork {
         if self.nodes[from].kind == PeerBehavior::Corrupter {
             self.input(
                 to,
-                Input::Transfer(TransferEvent::Corrupt { object, index, from: from_id }),
+                Input::Transfer(TransferEvent::Corrupt { object, chunks, from: from_id }),
             );
             return;
         }
-        self.input(to, Input::Transfer(TransferEvent::Verified { object, index, from: from_id }));
+        self.input(
+            to,
+            Input::Transfer(TransferEvent::Verified { object, chunks, wire_bytes, from: from_id }),
+        );
     }
 
     /// Runs until `done`, or until the clock shows `seconds`. Returns true if it was done.
