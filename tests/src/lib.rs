@@ -41,6 +41,7 @@ pub mod resource_usage;
 pub mod shaped_network;
 pub mod skip;
 pub mod soak;
+pub mod tcp_proxy;
 pub mod tls_proxy;
 pub mod users;
 pub mod webhook_receiver;

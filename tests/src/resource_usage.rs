@@ -50,11 +50,20 @@ impl ResourceUsage {
 
 /// Returns the processor time that a process has used, in user and kernel mode together.
 pub fn cpu_time(pid: u32) -> Option<Duration> {
+    time_in_stat(pid, 14)
+}
+
+/// Returns the processor time of the children for which a process has waited.
+pub fn children_cpu_time(pid: u32) -> Option<Duration> {
+    time_in_stat(pid, 16)
+}
+
+/// Returns the sum of this field and the next, as proc(5) numbers them.
+fn time_in_stat(pid: u32, field: usize) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The fields follow the name, which is in parentheses and may contain anything. Skip to fields
-    // 14 and 15 (proc(5)).
+    // Field 3 follows the name, which is in parentheses and may contain anything.
     let (_, rest) = stat.rsplit_once(") ")?;
-    let mut ticks = rest.split(' ').skip(11);
+    let mut ticks = rest.split(' ').skip(field - 3);
     let both = ticks.next()?.parse::<u64>().ok()? + ticks.next()?.parse::<u64>().ok()?;
     Some(Duration::from_secs(both) / TICKS_PER_SECOND)
 }

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::binaries::run;
-use crate::resource_usage::cpu_time;
+use crate::resource_usage::{children_cpu_time, cpu_time};
 
 /// Speeds of a host's link in Mbit/s; `None` for no limit.
 #[derive(Clone, Copy, Debug)]
@@ -35,8 +35,6 @@ pub struct ShapedNetwork {
     hosts: usize,
     /// Running processes, each with its host.
     processes: Vec<(usize, Child)>,
-    /// CPU time of the processes that were killed.
-    killed_cpu_time: Duration,
 }
 
 /// Runs a command line that must succeed. It is split at whitespace, without quoting.
@@ -78,12 +76,7 @@ impl ShapedNetwork {
     pub fn new(links: &[HostLink], congestion: &str) -> Self {
         let name = format!("baton-shaped{}", std::process::id());
         run_checked(&format!("ip netns add {name}"));
-        let mut network = Self {
-            name: name.clone(),
-            hosts: 0,
-            processes: Vec::new(),
-            killed_cpu_time: Duration::ZERO,
-        };
+        let mut network = Self { name: name.clone(), hosts: 0, processes: Vec::new() };
         run_checked(&format!("ip -n {name} link add bridge0 up type bridge"));
         run_checked(&format!("ip -n {name} link add bridge1 up type bridge"));
         run_checked(&format!(
@@ -142,16 +135,16 @@ impl ShapedNetwork {
     /// Kills the processes of a host.
     pub fn kill(&mut self, host: usize) {
         for (_, mut program) in self.processes.extract_if(.., |(of, _)| *of == host) {
-            self.killed_cpu_time += cpu_time(program.id()).unwrap_or_default();
             let _ = program.kill();
             let _ = program.wait();
         }
     }
 
-    /// Returns the total CPU time of all started processes, including killed ones.
+    /// Returns the CPU time of the started processes and their finished children. A killed process
+    /// counts as a child of the caller instead.
     pub fn cpu_time(&self) -> Duration {
-        let running = self.processes.iter().filter_map(|(_, it)| cpu_time(it.id()));
-        self.killed_cpu_time + running.sum::<Duration>()
+        let pids = self.processes.iter().map(|(_, process)| process.id());
+        pids.filter_map(|pid| Some(cpu_time(pid)? + children_cpu_time(pid)?)).sum()
     }
 
     /// Returns the sum of the peak resident memory of a host's processes.

@@ -322,7 +322,7 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
         Command::Install(_) => install::run(globals, Cli::command()).await,
         Command::Package(arguments) => install::package(&arguments, &Cli::command()),
         Command::Connect(arguments) => connect::run(globals, arguments),
-        Command::Receive => relayed::receive(),
+        Command::Receive => relayed::receive(globals),
         Command::SetupStep => relayed::setup_step(globals).await,
         Command::BuildJob { id } => {
             baton_deploy::job::work(globals.client_context(), id).await.map(|()| Exit::Done)

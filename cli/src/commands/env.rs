@@ -247,7 +247,7 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
             if let Some(archive) = archive {
                 let values_by_scope = read_archive(
                     globals,
-                    transfer::uploaded_source()?.as_ref().map_or(&archive, |it| &it.path),
+                    transfer::uploaded_source(globals)?.as_ref().map_or(&archive, |it| &it.path),
                     &group,
                 )?;
                 return options.restore(globals, &group, values_by_scope).await;
@@ -306,9 +306,11 @@ async fn import_from_laptop(
         })?),
         None => RelayInput::Secret,
     };
-    let server = if env_file { laptop.connect_explicit()? } else { laptop.connect()? };
+    let mut server = if env_file { laptop.connect_explicit()? } else { laptop.connect()? };
     let relay = match archive {
-        Some(archive) => transfer::upload(globals, &server, transfer::file_source(archive)?)?,
+        Some(archive) => {
+            transfer::upload(globals, &mut server, [], transfer::file_source(archive)?)?
+        }
         None => RelayedCommand::from_command_line()?,
     };
     relay.with_input(input).run(&server).await

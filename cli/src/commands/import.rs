@@ -44,13 +44,14 @@ pub struct Arguments {
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     if let Some(laptop) = &globals.laptop {
-        let (file, server) = (transfer::file_source(&arguments.file)?, laptop.connect_explicit()?);
-        return transfer::upload(globals, &server, file)?
+        let (file, mut server) =
+            (transfer::file_source(&arguments.file)?, laptop.connect_explicit()?);
+        return transfer::upload(globals, &mut server, [], file)?
             .with_input(RelayInput::Inherit)
             .run(&server)
             .await;
     }
-    let uploaded = transfer::uploaded_source()?;
+    let uploaded = transfer::uploaded_source(globals)?;
     let dir = &globals.data_dir;
     FileAccess::Traversable
         .ensure_directory(dir)

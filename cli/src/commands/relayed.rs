@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
-use baton_source::upload::cache::UploadCache;
+use baton_upload::{UploadReceiver, pipe};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::options::global::GlobalOptions;
@@ -36,17 +36,11 @@ impl Read for TimeoutReader {
 }
 
 /// `baton receive`: takes an upload from standard input.
-pub fn receive() -> CommandResult {
-    let (cache, input) = (
-        UploadCache::open_default()?,
-        io::stdin().as_fd().try_clone_to_owned().map_err(CommandError::error)?,
-    );
-    let received = tokio::task::block_in_place(|| {
-        cache.receive(BufReader::new(TimeoutReader(input.into())), io::stdout())
-    });
-    received
-        .map(|()| Exit::Done)
-        .map_err(|error| CommandError::error(format!("the upload has failed: {error}")))
+pub fn receive(globals: &GlobalOptions) -> CommandResult {
+    let receiver = UploadReceiver::for_admins(&globals.data_dir)?;
+    let input = io::stdin().as_fd().try_clone_to_owned().map_err(CommandError::error)?;
+    let input = BufReader::new(TimeoutReader(input.into()));
+    tokio::task::block_in_place(|| pipe::serve(&receiver, input, io::stdout())).map(|()| Exit::Done)
 }
 
 /// `baton setup-step`: reads a step as JSON from standard input, runs it, and prints its result.

@@ -70,7 +70,8 @@ pub async fn run(
                 .unwrap_or(server);
         }
     }
-    let mut relay = upload(globals, &server, source)?;
+    let other_servers = laptop.other_publishers(&server);
+    let mut relay = upload(globals, &mut server, other_servers, source)?;
     relay.service.clone_from(&service);
     let upload_to_build = relay.upload.filter(|_| will_build);
     let status = relay.status(&server).await?;
@@ -125,6 +126,26 @@ fn cancel_build(server: &SshSession, upload: ChunkHash) {
     }
 }
 
+fn can_sign_releases(server: &SshSession) -> bool {
+    let step = json!(SetupStep::OwnKey).to_string();
+    let key = server.run_json::<Option<(Value, Rights)>>("setup-step", ssh::Input::Text(&step));
+    key.is_ok_and(|key| key.is_some_and(|(_, rights)| rights != Rights::for_commands(Scope::All)))
+}
+
+impl Laptop {
+    /// Returns the servers besides `server` that can make a release. It connects to each only when
+    /// the iterator reaches it.
+    pub fn other_publishers<'a>(
+        &'a self,
+        server: &SshSession,
+    ) -> impl Iterator<Item = SshSession> + use<'a> {
+        let host = server.host.clone();
+        let logins = self.project.entries.iter().filter(move |login| login.host != host);
+        let servers = logins.filter_map(|login| SshSession::open(login.clone()).ok());
+        servers.filter(|server| !server.is_daemon_stopped && can_sign_releases(server))
+    }
+}
+
 /// Connects to another server that builds for the group and can sign releases. Returns `None` if
 /// there is no such server with a working login. The sources then travel through the mesh.
 fn connect_to_builder(
@@ -141,15 +162,6 @@ fn connect_to_builder(
     if laptop.is_explicit || settings.servers.contains(current_server) {
         return None;
     }
-    let can_sign_releases = |server: &SshSession| {
-        let key = server.run_json::<Option<(Value, Rights)>>(
-            "setup-step",
-            ssh::Input::Text(&json!(SetupStep::OwnKey).to_string()),
-        );
-        key.is_ok_and(|key| {
-            key.is_some_and(|(_, rights)| rights != Rights::for_commands(Scope::All))
-        })
-    };
     let logins = settings.servers.iter().map(|name| laptop.login_for(name));
     logins
         .filter(|login| laptop.project.hosts().contains(&login.host.as_str()))

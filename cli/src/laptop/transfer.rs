@@ -2,17 +2,20 @@
 //! server.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, ErrorKind};
+use std::io::{self, BufReader, ErrorKind, PipeWriter, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::process::Output;
+use std::process::{Child, ChildStdout, Output};
+use std::sync::Arc;
 
-use baton_api::exit::CommandError;
-use baton_api::view::format_bytes;
+use baton_api::exit::{CommandError, Exit};
+use baton_api::upload::{UploadError, UploadResponse};
 use baton_source::ReleaseSource;
-use baton_source::upload::Upload;
-use baton_source::upload::cache::UploadCache;
+use baton_upload::{
+    Upload, UploadObserver, UploadReceiver, UploadStats, UploadTransport, legacy, pipe,
+};
 use serde_json::Value;
+use tokio::sync::mpsc;
 
 use super::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
@@ -20,61 +23,146 @@ use crate::ssh::shell::forward_output;
 use crate::ssh::{Input, ScriptOutput, SshSession, last_line};
 use crate::terminal::output::eprint_line;
 
-/// Uploads `source`, and returns the user's command, set up to use that upload.
+/// Uploads `source`, and returns the user's command, set up to use that upload. `server` is replaced
+/// after a lost connection, and by one of the `other_servers` if its disk is full.
 pub fn upload(
     globals: &GlobalOptions,
-    server: &SshSession,
+    server: &mut SshSession,
+    other_servers: impl IntoIterator<Item = SshSession>,
     source: ReleaseSource,
 ) -> Result<RelayedCommand, CommandError> {
-    let context = globals.client_context();
-    let upload = tokio::task::block_in_place(|| {
+    let (context, mut other_servers) = (globals.client_context(), other_servers.into_iter());
+    let upload = Arc::new(tokio::task::block_in_place(|| {
         context.run_step("reading the files", || Upload::from_source(&source))
-    })?;
-    let (input, pipe_writer) = io::pipe().map_err(CommandError::error)?;
-    let script = format!("exec {}", RelayedCommand::new(["receive"]).shell_command());
-    let mut child = server.start(&script, Input::File(OwnedFd::from(input).into()))?;
-    let responses = BufReader::new(
-        child.stdout.take().ok_or_else(|| CommandError::error("ssh has no output"))?,
-    );
-    let progress_bar = context.console.progress_bar();
-    let has_bar = progress_bar.is_some();
-    let progress = move |done, total| {
-        progress_bar.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
+    })?);
+    let observer = UploadObserver { console: &*context.console, approve: &|_| Ok(()) };
+    let stats = loop {
+        let mut transport = SshTransport { server, process: None, is_interrupted: false };
+        // The transport blocks on its pipes.
+        let mut send =
+            || tokio::runtime::Handle::current().block_on(upload.send(&mut transport, &observer));
+        let has_bar = context.console.progress_bar().is_some();
+        let result = tokio::task::block_in_place(|| {
+            if has_bar { send() } else { context.run_step("uploading", send) }
+        });
+        if let Some(process) = transport.process {
+            process.finish(server);
+        }
+        match result {
+            Err(UploadError::Unsupported(_)) => {
+                break tokio::task::block_in_place(|| send_legacy(server, &upload))?;
+            }
+            Err(UploadError::DiskFull(error)) => {
+                let error = CommandError {
+                    message: format!("{}: {}", server.host, error.message),
+                    ..error
+                };
+                let Some(next_server) = other_servers.next() else { return Err(error) };
+                eprint_line(&format!("warning: {}. Using {}", error.message, next_server.host));
+                *server = next_server;
+            }
+            result => break result?.stats,
+        }
     };
-    let send = || upload.send(BufWriter::new(pipe_writer), responses, progress);
-    let send_result = tokio::task::block_in_place(|| {
-        if has_bar { send() } else { context.run_step("uploading", send) }
-    });
-    let output = child.wait_with_output().map_err(CommandError::error)?;
-    server.check_connection(output.status)?;
-    let script_output = ScriptOutput::from_output(&output);
-    match send_result {
-        Ok(summary) => globals.print_progress(|| {
-            format!(
-                "uploaded {} of {} to {}",
-                format_bytes(summary.sent_bytes),
-                format_bytes(summary.total_bytes),
-                server.host
-            )
-        }),
-        Err(error) if error.kind() == ErrorKind::InvalidData => {
-            return Err(CommandError::error(format!("{error}; repeat this command")));
-        }
-        Err(_) if script_output.stderr.contains("unrecognized subcommand") => {
-            return Err(CommandError::refused(format!(
-                "{} has an older baton, which takes no files over ssh: baton upgrade",
-                server.host
-            )));
-        }
-        Err(_) => return Err(script_output.to_error(&server.host)),
-    }
+    globals.print_progress(|| stats.describe(&format!(" to {}", server.host)));
     RelayedCommand::for_upload(upload.id())
 }
 
+/// `baton receive` on a server.
+struct ReceiveProcess {
+    child: Child,
+    input: PipeWriter,
+    responses: BufReader<ChildStdout>,
+}
+
+impl ReceiveProcess {
+    fn start(server: &SshSession) -> Result<Self, CommandError> {
+        let (reader, input) = io::pipe().map_err(CommandError::error)?;
+        let script = format!("exec {}", RelayedCommand::new(["receive"]).shell_command());
+        let mut child = server.start(&script, Input::File(OwnedFd::from(reader).into()))?;
+        let output = child.stdout.take().ok_or_else(|| CommandError::error("ssh has no output"))?;
+        Ok(Self { child, input, responses: BufReader::new(output) })
+    }
+
+    /// Closes the input, which ends the process. Returns why the upload has failed, if it has.
+    fn finish(self, server: &SshSession) -> UploadError {
+        drop(self.input);
+        let output = match self.child.wait_with_output() {
+            Ok(output) => output,
+            Err(error) => return CommandError::error(error).into(),
+        };
+        let script_output = ScriptOutput::from_output(&output);
+        let error = script_output.to_error(&server.host);
+        match server.check_connection(output.status) {
+            Err(lost) if lost.exit == Exit::Error => UploadError::Interrupted(lost),
+            Err(error) => error.into(),
+            Ok(()) if script_output.stderr.contains(legacy::UNKNOWN_FORM) => {
+                UploadError::Unsupported(error)
+            }
+            Ok(()) if script_output.stderr.contains("unrecognized subcommand") => {
+                let host = &server.host;
+                CommandError::refused(format!(
+                    "{host} has an older baton, which takes no files over ssh: baton upgrade"
+                ))
+                .into()
+            }
+            Ok(()) => error.into(),
+        }
+    }
+}
+
+struct SshTransport<'a> {
+    server: &'a mut SshSession,
+    process: Option<ReceiveProcess>,
+    /// Whether the connection was lost.
+    is_interrupted: bool,
+}
+
+impl UploadTransport for SshTransport<'_> {
+    async fn exchange(
+        &mut self,
+        requests: mpsc::Receiver<Vec<u8>>,
+    ) -> Result<UploadResponse, UploadError> {
+        if self.is_interrupted {
+            *self.server =
+                SshSession::open(self.server.login.clone()).map_err(UploadError::Interrupted)?;
+            self.is_interrupted = false;
+        }
+        let mut process = match self.process.take() {
+            Some(process) => process,
+            None => {
+                let mut process = ReceiveProcess::start(self.server)?;
+                // If this fails, so does the exchange.
+                let _ = process.input.write_all(pipe::GREETING);
+                process
+            }
+        };
+        if let Ok(response) =
+            pipe::exchange(&mut process.input, &mut process.responses, requests).await
+        {
+            self.process = Some(process);
+            return Ok(response);
+        }
+        let error = process.finish(self.server);
+        self.is_interrupted = matches!(error, UploadError::Interrupted(_));
+        Err(error)
+    }
+}
+
+fn send_legacy(server: &SshSession, upload: &Upload) -> Result<UploadStats, CommandError> {
+    let mut process = ReceiveProcess::start(server)?;
+    let result = legacy::send_over_pipe(upload, &mut process.input, &mut process.responses);
+    let server_error = process.finish(server);
+    result.map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => CommandError::error(error),
+        _ => server_error.into(),
+    })
+}
+
 /// Returns the files that a laptop has uploaded for this command, if any.
-pub fn uploaded_source() -> Result<Option<ReleaseSource>, CommandError> {
+pub fn uploaded_source(globals: &GlobalOptions) -> Result<Option<ReleaseSource>, CommandError> {
     let Some(upload) = relay::upload_id() else { return Ok(None) };
-    UploadCache::open_default()?.assemble(upload).map(Some)
+    UploadReceiver::for_admins(&globals.data_dir)?.assemble(&[upload]).map(Some)
 }
 
 /// Returns a single file as a source to upload. Fails if `path` is not a file.

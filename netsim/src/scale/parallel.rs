@@ -56,7 +56,7 @@ impl World {
             match self.try_into_input(event, &inputs) {
                 Ok(input) => inputs.extend(input),
                 Err(event) => {
-                    shared_event = Some((self.now, event));
+                    shared_event = Some((self.now, *event));
                     break;
                 }
             }
@@ -81,7 +81,7 @@ impl World {
         &mut self,
         event: Event,
         inputs: &[TimedInput],
-    ) -> Result<Option<TimedInput>, Event> {
+    ) -> Result<Option<TimedInput>, Box<Event>> {
         let (host, input) = match event {
             Event::Daemon(host, daemon_event) => (host, self.daemon_input(host, daemon_event)),
             Event::Probe { host, daemon_run }
@@ -89,7 +89,7 @@ impl World {
             {
                 (host, self.probe_first_slot(host, daemon_run))
             }
-            other => return Err(other),
+            other => return Err(Box::new(other)),
         };
         Ok(input.map(|input| TimedInput { at: self.now, host, input }))
     }

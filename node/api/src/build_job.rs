@@ -11,9 +11,6 @@ use crate::exit::CommandError;
 /// Id of a build job, chosen at random.
 pub type JobId = u64;
 
-/// Maximum number of chunks in one [`BuildJobRequest::Offer`].
-pub const OFFERED_CHUNKS_MAX: usize = 1024;
-
 /// Server that builds for a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -49,7 +46,7 @@ impl BuildMessage {
 /// Every request is safe to retry.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BuildJobRequest {
-    /// Asks which of these chunks are missing.
+    /// Asks which of these chunks are missing. Like `Put`, it is only for uploads below level 7.
     Offer(Vec<ChunkHash>),
     /// Uploads chunks.
     Put(Vec<serde_bytes::ByteBuf>),
@@ -60,6 +57,8 @@ pub enum BuildJobRequest {
     /// Gives a job the signature that it awaits.
     Sign(JobId, SignedHeader),
     Cancel(JobId),
+    /// Holds an encoded [`UploadRequest`](crate::upload::UploadRequest).
+    Upload(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 /// Sources that the holder of a signing key wants built. A submission cannot refer to any path on

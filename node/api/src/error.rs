@@ -98,6 +98,15 @@ impl From<OperationError> for ApiError {
     }
 }
 
+/// A plain error may pass, so the client can try again. Any other is final.
+impl From<CommandError> for ApiError {
+    fn from(error: CommandError) -> Self {
+        let kind =
+            if error.exit == Exit::Error { ApiErrorKind::Busy } else { ApiErrorKind::Refused };
+        Self::new(kind, error.message)
+    }
+}
+
 impl From<ApiError> for CommandError {
     fn from(error: ApiError) -> Self {
         let exit = match error.kind {

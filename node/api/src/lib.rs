@@ -34,6 +34,7 @@ pub mod routes;
 pub mod settings;
 pub mod systemctl;
 pub mod text;
+pub mod upload;
 pub mod version_names;
 pub mod view;
 pub mod wall_clock;

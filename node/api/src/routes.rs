@@ -37,6 +37,7 @@ use super::settings::{
     BalancerSetup, BuildHistory, DefinitionRequest, SettingsChangeResponse, SettingsEffects,
     SettingsRequest, SnippetsRequest, VariableView,
 };
+use super::upload::UploadResponse;
 use super::view::{
     AuditView, BalancerView, CredentialView, Deployers, FetchProgress, GateView, GroupView,
     JobView, MaintenanceView, MeshStatus, NodeView, Overview, PastRolloutView, PermitView,
@@ -290,8 +291,8 @@ routes! {
 #[derive(Deserialize)]
 pub struct EventStreamBody;
 
-/// Body that is a release file.
-pub struct FileBody;
+/// Body of bytes, which are sent while they are being produced.
+pub struct StreamedBody;
 
 /// Follows the events.
 pub fn event_stream() -> ApiRoute<EventsQuery, EventStreamBody> {
@@ -303,12 +304,25 @@ pub fn member() -> ApiRoute<(), NodeCertificate> {
     ApiRoute::new(Method::GET, "/v1/member", "Prove that this server belongs to the mesh")
 }
 
-/// Asks which chunks of a release are missing.
-pub fn offer() -> ApiRoute<FileBody, OfferResponse> {
+/// Uploads a signed release. The body is a stream of [requests](crate::upload::UploadRequest), and
+/// the response is that to the last one.
+pub fn upload() -> ApiRoute<StreamedBody, UploadResponse> {
+    ApiRoute::new(Method::POST, "/v1/uploads", "Upload a release")
+}
+
+/// Uploads sources. Like [`upload`], but each request is in a signed call to the server that builds.
+pub fn upload_sources() -> ApiRoute<StreamedBody, UploadResponse> {
+    let summary =
+        "Pass uploaded sources on to the server that builds. The content is only for baton itself";
+    ApiRoute::new(Method::POST, "/v1/builders/{group}/uploads", summary)
+}
+
+/// Asks which chunks of a release are missing, as clients below level 7 do.
+pub fn legacy_offer() -> ApiRoute<StreamedBody, OfferResponse> {
     ApiRoute::new(Method::POST, "/v1/offers", "Ask which chunks of a release are missing")
 }
 
-/// Uploads a release.
-pub fn upload() -> ApiRoute<FileBody, SeedResult> {
-    ApiRoute::new(Method::POST, "/v1/releases", "Upload a release")
+/// Uploads a release file, as clients below level 7 do.
+pub fn legacy_upload() -> ApiRoute<StreamedBody, SeedResult> {
+    ApiRoute::new(Method::POST, "/v1/releases", "Upload a release file")
 }

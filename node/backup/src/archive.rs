@@ -59,7 +59,7 @@ impl ArchiveWriter {
     pub fn add_release(&mut self, release: ReleaseId, tree: &Path) -> Result<(), MeshRestoreError> {
         let (mut header, name) = (self.header(), format!("releases/{release}.release"));
         let mut entry = self.tar.append_writer(&mut header, name).map_err(io_error(&self.path))?;
-        store::write_release(release, tree, None, &mut entry, &self.path)?;
+        store::write_release(release, tree, &mut entry, &self.path)?;
         entry.finish().map_err(io_error(&self.path))
     }
 

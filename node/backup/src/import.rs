@@ -87,7 +87,7 @@ impl MeshArchive {
             if file.signed.id() != *id {
                 return Err(unreadable(path)("it is another release"));
             }
-            store.import(file, &[], true)?;
+            store.import(file, &[], true, &|_| None)?;
         }
         Ok(())
     }

@@ -49,8 +49,8 @@ use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::CommandError;
 use baton_api::request::{Accepted, DeployRequest, RestartRequest};
 use baton_service::adopted::changes;
-use baton_source::upload::cache::UploadCache;
 use baton_source::{ReleaseSource, definition, monorepo};
+use baton_upload::UploadReceiver;
 
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -144,7 +144,7 @@ pub async fn deploy(
         Input::Files(files) => (fetch_checked(context, files, options).await?, None),
         Input::Upload(upload) => (
             context.run_step("unpacking the upload", || {
-                UploadCache::open_default()?.assemble(*upload)
+                UploadReceiver::for_admins(&context.data_dir)?.assemble(&[*upload])
             })?,
             Some(*upload),
         ),

@@ -11,8 +11,8 @@ use baton_api::request::PlanRequest;
 use baton_api::view::{ReleaseView, RolloutPlan};
 use baton_files::runnable::SERVICE_FILE;
 use baton_service::adopted::changes;
-use baton_source::upload::cache::UploadCache;
 use baton_source::{ReleaseSource, contents, definition, monorepo};
+use baton_upload::UploadReceiver;
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the
 /// deployment would, and builds nothing.
@@ -36,7 +36,9 @@ pub async fn preview(
             plan_request.release = Some(name.clone());
             None
         }
-        Input::Upload(upload) => Some(UploadCache::open_default()?.assemble(*upload)?),
+        Input::Upload(upload) => {
+            Some(UploadReceiver::for_admins(&context.data_dir)?.assemble(&[*upload])?)
+        }
         Input::Files(files) => {
             let source = files.fetch(context, Some(group)).await?.with_build(
                 context,

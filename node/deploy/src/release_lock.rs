@@ -17,7 +17,7 @@ use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
 use baton_files::access::FileAccess;
 use baton_files::file::replace_private;
-use baton_source::upload::cache::UploadCache;
+use baton_upload::cache::UploadCache;
 
 /// Longest wait for the build of an earlier command.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -3,14 +3,12 @@
 //! That machine signs the release before any server sees it, so no server can change it. Servers of
 //! all versions accept releases in this form.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use baton_base::id::{GroupName, Version};
-use baton_mesh::swarm::Bitmap;
 use baton_mesh::trust::credential::{Rights, Scope};
-use baton_release::header::ReadHeader as _;
+use baton_release::header::{Header, ReadHeader as _};
 use baton_release::origin::Origin;
 use baton_release::trust::release;
 
@@ -23,16 +21,18 @@ use baton_api::client::ApiClient;
 use baton_api::client::remote::{RemoteServer, Stream};
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
-use baton_api::remote_request::OfferResponse;
 use baton_api::routes;
+use baton_api::upload::{UploadError, UploadResponse, with_length};
 use baton_api::version_names::{VERSION_ATTEMPTS, timestamp_version};
-use baton_api::view::{RolloutPlan, SeedResult, format_bytes};
+use baton_api::view::{RolloutPlan, format_bytes};
 use baton_api::wall_clock::unix_time;
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
 use baton_rollout::legacy_text::VERSION_TAKEN;
 use baton_source::{ReleaseSource, ci, definition};
+use baton_upload::{SentUpload, Upload, UploadObserver, UploadTransport, legacy};
+use tokio::sync::mpsc;
 
 /// Reads the key from the environment, and returns a client for the first of `servers` that
 /// answers.
@@ -118,9 +118,9 @@ async fn upload(
         let file = ReleaseFile::open(&source.path).map_err(CommandError::refused)?;
         let header = file.signed.header().map_err(CommandError::refused)?;
         check_version(Some(&header.version))?;
-        let response =
-            server.send_file(routes::upload(), &source.path, progress_callback(context)).await?;
-        return Ok(SelectedRelease::from_header(&header, registered_id(response)?));
+        let upload = Arc::new(Upload::from_release_file(&source.path)?);
+        let (release, _) = send(context, server, &upload, &header, &|| Ok(())).await?;
+        return Ok(release);
     }
     let short_commit =
         source.origin.as_ref().filter(|origin| !origin.is_modified).map(Origin::short_commit);
@@ -162,7 +162,7 @@ async fn upload_as(
     server: &RemoteServer,
     (source, options): (&ReleaseSource, &DeployOptions),
     version: Version,
-    check_new: impl Fn() -> Result<(), CommandError>,
+    check_new: impl Fn() -> Result<(), CommandError> + Sync,
 ) -> Result<SelectedRelease, CommandError> {
     let new_release = NewRelease {
         directory: source.path.clone(),
@@ -175,74 +175,93 @@ async fn upload_as(
             .clone()
             .or_else(|| options.version.as_ref().and_then(|_| ci::origin())),
     };
-    let release = SignedRelease::make(server.signer(), new_release, &std::env::temp_dir())?;
-    let release_name = format!("{} {}", release.header().service, release.header().version);
-    let file = release.temporary_file();
-    release.write(Some(&Bitmap::empty(release.chunk_count())), &file)?;
-    let missing_chunks = match server
-        .send_file(routes::offer(), &file, |_, _| {})
-        .await
-        .or_else(|error| check_new().and(Err(error)))?
+    let release = context
+        .run_step("reading the files", || SignedRelease::make(server.signer(), new_release))?;
+    let sent = send(context, server, &release.upload, &release.header, &check_new).await;
+    let (selected, has_other_files) = sent.or_else(|error| check_new().and(Err(error)))?;
+    // Different files with neither a version nor a clean commit count as a new release.
+    if has_other_files
+        && options.version.is_none()
+        && source.origin.as_ref().is_none_or(|origin| origin.is_modified)
     {
-        OfferResponse::Known { release: id, is_identical } => {
-            // Different files with neither a version nor a clean commit count as a new release.
-            if !is_identical
-                && options.version.is_none()
-                && source.origin.as_ref().is_none_or(|origin| origin.is_modified)
-            {
-                check_new()?;
-            }
-            let suffix = match is_identical {
-                true => "",
-                false => {
-                    ", from another build of this commit, so the new files are not used. To deploy them, choose another version"
-                }
-            };
-            let text = format!("release {release_name} is in the mesh already{suffix}");
-            if is_identical || context.console.is_human_readable() {
-                context.print_progress(|| text);
-            } else {
-                // A CI job must also learn that its own files are not deployed.
-                context.console.warn(&format!("warning: {text}"));
-            }
-            return Ok(SelectedRelease::from_header(release.header(), id.to_string()));
-        }
-        OfferResponse::Missing(chunks) => check_new().map(|()| chunks)?,
-    };
-    let seed_result = match send(context, server, &release, &missing_chunks, &file).await {
-        // Some of the chunks that the server had are gone or damaged by now.
-        Err(error) if error.exit == Exit::Conflict && !missing_chunks.is_full() => {
-            send(context, server, &release, &Bitmap::full(release.chunk_count()), &file).await
-        }
-        result => result,
-    };
-    Ok(SelectedRelease::from_header(release.header(), registered_id(seed_result?)?))
+        check_new()?;
+    }
+    Ok(selected)
 }
 
+/// Uploads a release, through the next server if one has no room. Returns the release to deploy, and
+/// whether that is an earlier build of the same commit with other files.
 async fn send(
     context: &ClientContext,
     server: &RemoteServer,
-    release: &SignedRelease,
-    chunks: &Bitmap,
-    file: &Path,
-) -> Result<SeedResult, CommandError> {
-    release.write(Some(chunks), file)?;
-    let size = file.metadata().map_err(CommandError::error)?.len();
-    let header = release.header();
-    context.print_progress(|| {
-        format!(
-            "release {} {} ({} files, {}): uploading {}",
-            header.service,
-            header.version,
-            header.file_count,
-            format_bytes(header.size_bytes),
-            format_bytes(size)
-        )
-    });
-    server.send_file(routes::upload(), file, progress_callback(context)).await
+    upload: &Arc<Upload>,
+    header: &Header,
+    check_new: &(dyn Fn() -> Result<(), CommandError> + Sync),
+) -> Result<(SelectedRelease, bool), CommandError> {
+    let name = format!("release {} {}", header.service, header.version);
+    let approve = |missing_bytes| {
+        check_new()?;
+        let (size, missing) = (format_bytes(header.size_bytes), format_bytes(missing_bytes));
+        context.print_progress(|| {
+            format!("{name} ({} files, {size}): uploading {missing}", header.file_count)
+        });
+        Ok(())
+    };
+    let observer = UploadObserver { console: &*context.console, approve: &approve };
+    let SentUpload { response, stats } = loop {
+        match upload.send(&mut ReleaseTransport(&context.client), &observer).await {
+            Err(UploadError::Unsupported(_)) => {
+                break legacy::send_release(upload, &context.client, &observer).await?;
+            }
+            Err(UploadError::DiskFull(error)) if server.skip_current_server().await => {
+                warn_disk_full(context, &error)
+            }
+            result => break result?,
+        }
+    };
+    let (id, has_other_files) = match response {
+        UploadResponse::Seeded(seeded) => {
+            context.print_progress(|| stats.describe(""));
+            (registered_id(seeded)?, false)
+        }
+        UploadResponse::Known { release, is_identical } => {
+            report_known_release(context, &name, is_identical);
+            (release.to_string(), !is_identical)
+        }
+        _ => return Err(CommandError::error("the server has not made a release of the upload")),
+    };
+    Ok((SelectedRelease::from_header(header, id), has_other_files))
 }
 
-fn progress_callback(context: &ClientContext) -> impl Fn(u64, u64) + Send + Sync + use<> {
-    let progress_bar = context.console.progress_bar();
-    move |done, total| progress_bar.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
+pub(crate) fn warn_disk_full(context: &ClientContext, error: &CommandError) {
+    context.console.warn(&format!("warning: {}. Trying the next server", error.message));
+}
+
+fn report_known_release(context: &ClientContext, name: &str, is_identical: bool) {
+    let suffix = match is_identical {
+        true => "",
+        false => {
+            ", from another build of this commit, so the new files are not used. To deploy them, choose another version"
+        }
+    };
+    let text = format!("{name} is in the mesh already{suffix}");
+    if is_identical || context.console.is_human_readable() {
+        context.print_progress(|| text);
+    } else {
+        // A CI job must also learn that its own files are not deployed.
+        context.console.warn(&format!("warning: {text}"));
+    }
+}
+
+/// Carries the upload of a signed release over HTTP.
+struct ReleaseTransport<'a>(&'a ApiClient);
+
+impl UploadTransport for ReleaseTransport<'_> {
+    async fn exchange(
+        &mut self,
+        requests: mpsc::Receiver<Vec<u8>>,
+    ) -> Result<UploadResponse, UploadError> {
+        let (route, path) = (routes::upload(), routes::upload().path);
+        self.0.send_stream(route, path, requests, |request| with_length(&request)).await
+    }
 }

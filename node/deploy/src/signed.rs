@@ -1,22 +1,22 @@
 //! Releases that are made and signed on a machine outside the mesh.
 
-use std::collections::BTreeSet;
+use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use baton_base::id::{ReleaseId, Sequence, ServiceName, Version};
 use baton_base::time::UnixTime;
-use baton_mesh::swarm::Bitmap;
 use baton_mesh::trust::credential::Signer;
 use baton_release::header::Header;
 use baton_release::origin::Origin;
 use baton_release::trust::release::{self, ReleaseError};
-use tempfile::TempDir;
+use baton_upload::Upload;
 
 use baton_api::exit::CommandError;
 use baton_api::wall_clock::unix_time;
 use baton_files::access;
 use baton_files::runnable::check_runnable;
-use baton_host::store::{PackRequest, PackedRelease, Store};
+use baton_host::store::{PackRequest, ReleaseDescription};
 
 /// Environment variable with the text of the key.
 const KEY_VARIABLE: &str = "BATON_KEY";
@@ -47,20 +47,16 @@ pub struct NewRelease {
     pub origin: Option<Origin>,
 }
 
-/// Release that was made and signed on a machine outside the mesh, in a temporary store.
+/// Release that was made and signed on a machine outside the mesh. Its files stay in their directory.
 pub struct SignedRelease {
-    store: Store,
-    packed: PackedRelease,
-    temp_dir: TempDir,
+    pub id: ReleaseId,
+    pub header: Header,
+    pub upload: Arc<Upload>,
 }
 
 impl SignedRelease {
-    /// Makes a release of a directory, and signs it. The temporary store is created in `parent`.
-    pub fn make(
-        signer: &Signer,
-        new_release: NewRelease,
-        parent: &Path,
-    ) -> Result<Self, CommandError> {
+    /// Makes a release of a directory, and signs it.
+    pub fn make(signer: &Signer, new_release: NewRelease) -> Result<Self, CommandError> {
         let now = unix_time().as_secs();
         let credential = signer.credential();
         if credential.is_expired_at(UnixTime(now)) {
@@ -84,55 +80,22 @@ impl SignedRelease {
             excluded_paths: Vec::new(),
             known_releases: Vec::new(),
         };
-        let scratch = access::temporary_directory(parent, ".baton-sign-");
-        let scratch = scratch
-            .map_err(|error| CommandError::refused(format!("{}: {error}", parent.display())))?;
-        let store = Store::open(scratch.path()).map_err(CommandError::error)?;
-        let packed = store.pack(&request, &|_| {}).map_err(CommandError::refused)?;
-        let signatures = signer.sign_frame(packed.signed.bytes.clone()).signatures;
-        let release = Self { store, packed, temp_dir: scratch };
-        release.store.set_signatures(release.id(), signatures).map_err(CommandError::error)?;
-        Ok(release)
+        let release = ReleaseDescription::scan(&request).map_err(CommandError::refused)?;
+        let signed = signer.sign_frame(release.header_frame());
+        let upload = Arc::new(Upload::from_release(&signed, &release, &request.source));
+        Ok(Self { id: signed.id(), header: release.header, upload })
     }
 
-    pub fn id(&self) -> ReleaseId {
-        self.packed.id
-    }
-
-    pub fn header(&self) -> &Header {
-        &self.packed.header
-    }
-
-    /// Returns the number of distinct chunks.
-    pub fn chunk_count(&self) -> u32 {
-        u32::try_from(self.packed.manifest.unique_chunks().len()).unwrap_or(u32::MAX)
-    }
-
-    /// Writes the release to a file atomically, with the given `chunks`, or with all chunks for
-    /// `None`.
-    pub fn write(&self, chunks: Option<&Bitmap>, file: &Path) -> Result<(), CommandError> {
-        let temporary_path = self.temp_dir.path().join("new.release");
-        let write_result = match chunks {
-            Some(chunks) => self.store.export_chunks(self.id(), chunks, &temporary_path),
-            None => self.store.export(self.id(), &temporary_path),
-        };
-        write_result.map_err(CommandError::refused)?;
-        std::fs::rename(temporary_path, file)
-            .map_err(|error| CommandError::refused(format!("{}: {error}", file.display())))
-    }
-
-    /// Returns a path for a temporary file, which is removed together with the release.
-    pub fn temporary_file(&self) -> PathBuf {
-        self.temp_dir.path().join("upload.release")
-    }
-}
-
-impl Drop for SignedRelease {
-    fn drop(&mut self) {
-        // Only the store can empty its read-only directories. It deletes a new release only after
-        // one call of `retain` has named it, hence the two calls.
-        for keep in [BTreeSet::from([self.packed.id]), BTreeSet::new()] {
-            let _ = self.store.retain(&keep);
-        }
+    /// Writes the release to a file atomically.
+    pub fn write(&self, path: &Path) -> Result<(), CommandError> {
+        let write_error =
+            |error: io::Error| CommandError::refused(format!("{}: {error}", path.display()));
+        let directory = path.parent().filter(|parent| *parent != Path::new(""));
+        let file = access::temporary_file(directory.unwrap_or(Path::new(".")), ".baton-sign-");
+        let mut file = BufWriter::new(file.map_err(write_error)?);
+        self.upload
+            .write_release_file(&self.upload.all_chunks(), |bytes| file.write_all(&bytes))?;
+        let file = file.into_inner().map_err(|error| write_error(error.into()))?;
+        file.persist(path).map(drop).map_err(|error| write_error(error.into()))
     }
 }

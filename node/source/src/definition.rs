@@ -84,7 +84,7 @@ fn project_definition(directory: &Path) -> Option<(PathBuf, String)> {
 
 /// If `directory` is the `output` of a project and has no `baton.toml`, returns the path of the
 /// project's file.
-pub(crate) fn inherited_definition_path(directory: &Path) -> Option<PathBuf> {
+pub fn inherited_definition_path(directory: &Path) -> Option<PathBuf> {
     let is_missing = directory.join(SERVICE_FILE).symlink_metadata().is_err();
     project_definition(directory).filter(|_| is_missing).map(|(path, _)| path)
 }

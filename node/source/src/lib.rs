@@ -1,5 +1,5 @@
 //! Gets the files that a release is made from: a directory, a release file, a git commit, a GitHub
-//! asset or a container image. The files are on this machine, or arrive as an [`upload`].
+//! asset or a container image. The files are on this machine, or arrive as an upload.
 //! [`project`] detects which kind of application they contain.
 //!
 //! This crate also runs on laptops, so it uses nothing that is specific to Linux.
@@ -21,7 +21,6 @@ mod macos;
 pub mod migrations;
 pub mod monorepo;
 pub mod project;
-pub mod upload;
 pub(crate) mod working_copy;
 
 use std::path::{Path, PathBuf};
@@ -60,6 +59,11 @@ impl ReleaseSource {
         let path = canonical_path(location)?;
         let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
         Ok(Self { path, origin, version: None, is_commit: false, _checkout: None })
+    }
+
+    /// Returns a source whose `path` lies in a temporary directory, which is deleted with it.
+    pub fn in_checkout(checkout: CheckoutDir, path: PathBuf) -> Self {
+        Self { path, origin: None, version: None, is_commit: false, _checkout: Some(checkout) }
     }
 
     /// Takes over the files that another process has prepared for a build, so that they outlast it.

@@ -62,6 +62,15 @@ pub struct SeedSpec {
     pub build: Option<BuildRecord>,
     /// Job whose key signs the release, instead of the key of this server.
     pub job: Option<BuildJob>,
+    /// Signed release to import. `source` then only names it in messages.
+    pub upload: Option<Arc<UploadedRelease>>,
+}
+
+#[derive(Debug)]
+pub struct UploadedRelease {
+    /// Head of its release file.
+    pub head: Vec<u8>,
+    pub chunks: baton_upload::UploadedChunks,
 }
 
 #[derive(Clone, Debug)]

@@ -31,7 +31,7 @@ mod uploads;
 pub use connectivity::Connectivity;
 pub use error::NodeError;
 pub(crate) use handle::LEADER_QUERY_TIMEOUT;
-pub use handle::{NodeHandle, SeedError, SeedSpec, SeededRelease};
+pub use handle::{NodeHandle, SeedError, SeedSpec, SeededRelease, UploadedRelease};
 pub use requests::{QueryHandler, QueryReply};
 pub(crate) use scrub::ScrubHandle;
 

@@ -97,7 +97,7 @@ impl SeedTasks {
         tokio::task::spawn_blocking(move || {
             context.wait_for_free_space(required_free_bytes);
             let on_progress = |progress| packing.update(&seed.source, progress);
-            let result = match seed.source.is_dir() {
+            let result = match seed.upload.is_none() && seed.source.is_dir() {
                 true => context
                     .pack(&seed, &on_progress, &|event| drop(events.send(SeedEvent::Store(event)))),
                 false => context.import(&seed),
@@ -370,12 +370,16 @@ impl SeedContext {
             let text = format!("{path} was signed with its service and version; do not name them");
             return Err(SeedError::Source(text));
         }
-        let file = ReleaseFile::open(&seed.source)?;
+        let file = match &seed.upload {
+            Some(upload) => ReleaseFile::from_head(upload.head.clone())?,
+            None => ReleaseFile::open(&seed.source)?,
+        };
+        let find_chunk = |chunk| seed.upload.as_ref()?.chunks.read(chunk);
         self.check_level(&file.signed)?;
         release::verify(&file.signed, self.mesh, &self.credentials)
             .and_then(|trusted| trusted.check_time(clock::wall()))?;
         let (header, was_staged) =
-            self.store.import(file, &self.known_releases, self.has_adopted_unit())?;
+            self.store.import(file, &self.known_releases, self.has_adopted_unit(), &find_chunk)?;
         Ok(SeededRelease { header, already_staged: was_staged })
     }
 }
@@ -432,6 +436,7 @@ mod tests {
             origin: None,
             build: None,
             job: None,
+            upload: None,
         };
         let refused = context.pack(&seed, &|_| {}, &drop).unwrap_err().to_string();
         assert!(refused.contains("no baton.toml that says how to run the service"), "{refused}");

@@ -10,12 +10,13 @@ use baton_protocol::node::Node;
 use baton_rollout::cluster::build_request::SignedBuildRequest;
 use serde::Serialize;
 
-use baton_api::build_job::{BuildJobRequest, BuildMessage, JobId, OFFERED_CHUNKS_MAX};
+use baton_api::build_job::{BuildJobRequest, BuildMessage, JobId};
 use baton_api::exit::CommandError;
 use baton_host::build_job::{self, BuildJob, BuildJobSpec, BuildTask};
 use baton_host::clock;
 use baton_host::config::Config;
-use baton_source::upload::cache::UploadCache;
+use baton_upload::cache::UploadCache;
+use baton_upload::{UploadReceiver, legacy};
 
 pub(super) const CONCURRENT_CALLS_MAX: usize = 32;
 
@@ -63,24 +64,19 @@ fn encode_response<T: Serialize>(response: Result<T, CommandError>) -> BuildMess
 
 impl AuthorizedCall {
     fn execute(self, config: &Config) -> Result<BuildMessage, CommandError> {
+        let receiver = || UploadReceiver::for_sources(&config.data_dir, &self.key);
         Ok(match codec::decode(&self.body).map_err(CommandError::refused)? {
-            BuildJobRequest::Offer(chunks) if chunks.len() <= OFFERED_CHUNKS_MAX => {
-                let cache = UploadCache::for_key(self.key.key)?;
-                encode_response(Ok(Vec::from_iter(
-                    chunks.into_iter().map(|hash| cache.is_missing(hash)),
-                )))
+            BuildJobRequest::Upload(request) => {
+                encode_response(receiver()?.handle(&UploadReceiver::decode_request(&request)?))
             }
-            BuildJobRequest::Put(chunks) if chunks.len() <= OFFERED_CHUNKS_MAX => {
-                let put_result = UploadCache::for_key(self.key.key)?.put_for_key(&chunks);
-                encode_response(put_result.map_err(|error| {
-                    CommandError::refused(format!("the upload has failed: {error}"))
-                }))
+            BuildJobRequest::Offer(chunks) => {
+                encode_response(legacy::missing_sources(&receiver()?, &chunks))
             }
-            BuildJobRequest::Offer(_) | BuildJobRequest::Put(_) => {
-                return Err(CommandError::refused("the call has too many chunks"));
+            BuildJobRequest::Put(chunks) => {
+                encode_response(legacy::put_sources(&receiver()?, &chunks))
             }
             BuildJobRequest::Submit(submission) => {
-                UploadCache::trim_keys();
+                UploadCache::trim_keys(&config.data_dir);
                 let fingerprint =
                     serde_json::to_string(&(&self.group, &submission, &self.variables))
                         .map_err(CommandError::error)?;

@@ -11,7 +11,8 @@ pub(crate) mod handlers;
 #[cfg(test)]
 mod openapi;
 pub mod remote;
-pub(crate) mod routes;
+pub(crate) mod request_stream;
+mod routes;
 mod signature;
 #[cfg(test)]
 mod tests;

@@ -46,6 +46,13 @@ impl<T: JsonSchema> OpenApiPart for Body<T> {
     }
 }
 
+impl OpenApiPart for axum::body::Body {
+    fn describe(operation: &mut Value, _: &mut SchemaGenerator) {
+        operation["requestBody"] =
+            json!({"required": true, "content": {"application/octet-stream": {}}});
+    }
+}
+
 impl<T: JsonSchema> OpenApiPart for Json<T> {
     fn describe(operation: &mut Value, schemas: &mut SchemaGenerator) {
         operation["responses"]["200"] =

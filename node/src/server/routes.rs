@@ -170,6 +170,7 @@ pub(super) fn all() -> ApiRouter {
         .add(routes::build_directory(), builds::build_directory)
         .add(routes::builder(), builds::find_builder)
         .add(routes::call_builder(), builds::call_builder)
+        .add(routes::upload_sources(), builds::upload_sources)
         .add(routes::make_link(), monitoring::create_link)
         .add(routes::try_notifications(), monitoring::send_test_notifications)
 }

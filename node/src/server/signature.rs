@@ -8,7 +8,7 @@ use axum::http::HeaderMap;
 use super::handlers::events::EventStream;
 use super::handlers::{Body, Query};
 use baton_api::error::ApiError;
-use baton_api::routes::EventStreamBody;
+use baton_api::routes::{EventStreamBody, StreamedBody};
 
 /// Implemented for the argument tuples of handlers whose body or query string is an `Input`.
 pub(super) trait Takes<Input> {}
@@ -21,6 +21,7 @@ impl<S, P, I> Takes<I> for (State<S>, Path<P>, Body<I>) {}
 impl<S, I> Takes<I> for (State<S>, Query<I>) {}
 impl<S, P, I> Takes<I> for (State<S>, Path<P>, Query<I>) {}
 impl<S, I> Takes<I> for (State<S>, Query<I>, HeaderMap) {}
+impl<S, P> Takes<StreamedBody> for (State<S>, Path<P>, axum::body::Body) {}
 
 /// Implemented for the results of handlers whose response body is an `Answer`.
 pub(super) trait Returns<Answer> {}

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use baton_tests::binaries::run;
+use baton_tests::resource_usage::children_cpu_time;
 use baton_tests::shaped_network::LinkTraffic;
 
 use crate::testbed::Testbed;
@@ -13,7 +14,7 @@ use crate::workload::{Workload, WorkloadScenario};
 
 const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Result of one run. Times are in seconds. Traffic is in "copies": the bytes on the link,
 /// including headers, divided by the bytes that one receiver needed.
@@ -31,8 +32,10 @@ pub struct TransferMeasurement {
     pub surplus_copies: f64,
     /// Copies between the two zones, in both directions.
     pub cross_zone_copies: f64,
-    /// Peak resident memory of the first receiver.
-    pub memory_mib: f64,
+    /// Bytes that all hosts have sent, for each receiver.
+    pub wire_mb: f64,
+    /// Peak resident memory of the seed, and of the first receiver.
+    pub memory_mib: [f64; 2],
 }
 
 pub fn measure(
@@ -40,24 +43,32 @@ pub fn measure(
     tool: TransferTool,
     directory: &Path,
     congestion: &str,
+    baton: &Path,
 ) -> TransferMeasurement {
-    let mut site = Testbed::new(*workload, directory, congestion);
-    workload.write_files(&site.files(), 1);
+    let mut site = Testbed::new(*workload, directory, congestion, baton);
+    workload.write_files(&site.files(), 0);
     tool.prepare(&mut site);
     if workload.scenario == WorkloadScenario::Update {
-        distribute(&mut site, tool);
-        workload.write_files(&site.files(), workload.new_file_step());
+        if tool.uses_previous_version() {
+            distribute(&mut site, tool);
+        }
+        workload.write_files(&site.files(), 1);
     }
     let (before, crossed) = (site.network.traffic(), site.network.cross_zone_bytes());
-    let processor = site.network.cpu_time();
+    // The commands that seed or pack are children of this process.
+    let cpu_time =
+        |site: &Testbed| site.network.cpu_time() + children_cpu_time(std::process::id()).unwrap();
+    let processor = cpu_time(&site);
     let (seeding, arrivals) = distribute(&mut site, tool);
-    let processor = site.network.cpu_time().saturating_sub(processor);
+    let processor = cpu_time(&site).saturating_sub(processor);
 
     let copies = |bytes: u64| bytes as f64 / workload.bytes() as f64;
     let traffic: Vec<LinkTraffic> = site.network.traffic();
     let received = |host: usize| copies(traffic[host].received - before[host].received);
     let mut all: Vec<_> = workload.timed_hosts().map(received).collect();
     all.sort_by(f64::total_cmp);
+    let sent_bytes: u64 =
+        traffic.iter().zip(&before).map(|(now, before)| now.sent - before.sent).sum();
     let measured = TransferMeasurement {
         seeding: seeding.as_secs_f64(),
         last: arrivals[arrivals.len() - 1].as_secs_f64(),
@@ -67,12 +78,14 @@ pub fn measure(
         received_copies: all[all.len() / 2],
         surplus_copies: received(workload.receivers) - all[all.len() / 2],
         cross_zone_copies: copies(site.network.cross_zone_bytes() - crossed),
-        memory_mib: site.network.peak_memory_kib(1) as f64 / 1024.0,
+        wire_mb: sent_bytes as f64 / workload.receivers as f64 / 1e6,
+        memory_mib: [0, 1].map(|host| site.network.peak_memory_kib(host) as f64 / 1024.0),
     };
     for copy in workload.timed_hosts().map(|host| tool.completed_copy(&site, host).unwrap()) {
-        run(Command::new("diff").arg("-rq").arg(site.files()).arg(copy)).assert_code(0);
+        run(Command::new("diff").args(["-rq", "--no-dereference"]).arg(site.files()).arg(copy))
+            .assert_code(0);
     }
-    eprintln!("{} with {tool}: {:.2} s", workload.name, measured.last);
+    eprintln!("{} with {tool}: {:.2} s", workload.full_name(), measured.last);
     measured
 }
 

@@ -17,14 +17,21 @@ pub struct Testbed {
     pub work: Workload,
     pub network: ShapedNetwork,
     pub send_count: usize,
+    /// Binary of baton that the hosts run.
+    pub baton: PathBuf,
     root: TempDir,
 }
 
 impl Testbed {
-    pub fn new(work: Workload, directory: &Path, congestion: &str) -> Self {
+    pub fn new(work: Workload, directory: &Path, congestion: &str, baton: &Path) -> Self {
         let network = ShapedNetwork::new(&work.links(), congestion);
-        let site =
-            Self { work, network, send_count: 0, root: tempfile::tempdir_in(directory).unwrap() };
+        let site = Self {
+            work,
+            network,
+            send_count: 0,
+            baton: baton.to_owned(),
+            root: tempfile::tempdir_in(directory).unwrap(),
+        };
         (0..=work.receivers).for_each(|host| std::fs::create_dir(site.home(host)).unwrap());
         site
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use baton_tests::binaries::{baton, build, find_installed, run};
+use baton_tests::binaries::{build, find_installed, run};
 use baton_tests::mesh::wait;
 use baton_tests::shaped_network::ShapedNetwork;
 use serde_json::Value;
@@ -17,13 +17,21 @@ const PEER_PORT: u16 = 6881;
 /// File that shows that another tool has completed the copy on a host.
 const DONE_MARKER: &str = "done";
 
+const ARCHIVE: &str = "archive.tar.zst";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferTool {
     Baton,
+    /// The other version of baton that `--baseline` names.
+    Baseline,
     /// BitTorrent, without encryption.
     Aria2,
+    /// Like `Aria2`, with a `tar.zst` that the seed packs and each receiver unpacks.
+    Aria2WithArchive,
     /// A connection to each receiver, without encryption.
     Rsync,
+    /// Like `Rsync`, with `-z`.
+    RsyncCompressed,
     /// Like `Rsync`, but through ssh with its default cipher.
     RsyncOverSsh,
 }
@@ -32,6 +40,8 @@ impl fmt::Display for TransferTool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RsyncOverSsh => f.write_str("rsync over ssh"),
+            Self::RsyncCompressed => f.write_str("rsync -z"),
+            Self::Aria2WithArchive => f.write_str("aria2 with tar.zst"),
             _ => f.write_str(&format!("{self:?}").to_lowercase()),
         }
     }
@@ -41,21 +51,29 @@ impl TransferTool {
     /// Returns whether all binaries of the tool are installed. Reports a skip otherwise.
     pub fn is_installed(self) -> bool {
         let programs: &[&str] = match self {
-            Self::Baton => &[],
+            Self::Baton | Self::Baseline => &[],
             Self::Aria2 => &["aria2c", "mktorrent", "python3", "curl"],
-            Self::Rsync => &["rsync"],
+            Self::Aria2WithArchive => &["aria2c", "mktorrent", "python3", "curl", "zstd"],
+            Self::Rsync | Self::RsyncCompressed => &["rsync"],
             Self::RsyncOverSsh => &["rsync", "ssh", "ssh-keygen", "sshd"],
         };
         programs.iter().all(|program| find_installed(program).is_some())
+    }
+
+    /// Returns whether the tool gains from the previous version on the receivers.
+    pub fn uses_previous_version(self) -> bool {
+        !matches!(self, Self::Aria2 | Self::Aria2WithArchive)
     }
 
     /// Starts the daemons that would already be running before a release, and waits until they are
     /// ready.
     pub fn prepare(self, site: &mut Testbed) {
         match self {
-            Self::Baton => form_mesh(site),
-            Self::Aria2 => start_tracker(site),
-            Self::Rsync => site.work.timed_hosts().for_each(|host| start_rsync(site, host)),
+            Self::Baton | Self::Baseline => form_mesh(site),
+            Self::Aria2 | Self::Aria2WithArchive => start_tracker(site),
+            Self::Rsync | Self::RsyncCompressed => {
+                site.work.timed_hosts().for_each(|host| start_rsync(site, host))
+            }
             Self::RsyncOverSsh => start_ssh(site),
         }
     }
@@ -63,29 +81,39 @@ impl TransferTool {
     /// Seeds the files, and returns while they spread.
     pub fn send(self, site: &mut Testbed) {
         site.send_count += 1;
+        site.work
+            .timed_hosts()
+            .for_each(|host| _ = std::fs::remove_file(site.home(host).join(DONE_MARKER)));
         match self {
-            Self::Baton => {
+            Self::Baton | Self::Baseline => {
                 let seed = format!("seed source --version v{}", site.send_count);
-                run(&mut site.command(0, baton(), &seed)).assert_code(0);
+                run(&mut site.command(0, &site.baton, &seed)).assert_code(0);
             }
-            Self::Aria2 => start_peers(site),
-            Self::Rsync | Self::RsyncOverSsh => site.work.timed_hosts().for_each(|host| {
-                let address = ShapedNetwork::address(host);
-                let to = match self {
-                    Self::Rsync => format!("{address}::home"),
-                    _ => format!("-e 'ssh -F ssh.conf' {address}:{}", site.home(host).display()),
-                };
-                let mut command = site.command(0, "sh", "-c");
-                command.arg(format!("rsync -a source/{FILES} {to} && touch {host}/{DONE_MARKER}"));
-                site.launch(0, command);
-            }),
+            Self::Aria2 => start_peers(site, FILES, &format!("touch \"$home/{DONE_MARKER}\"")),
+            Self::Aria2WithArchive => send_archive(site),
+            Self::Rsync | Self::RsyncCompressed | Self::RsyncOverSsh => {
+                site.work.timed_hosts().for_each(|host| {
+                    let address = ShapedNetwork::address(host);
+                    let to = match self {
+                        Self::Rsync => format!("{address}::home"),
+                        Self::RsyncCompressed => format!("-z --delete {address}::home"),
+                        _ => {
+                            format!("-e 'ssh -F ssh.conf' {address}:{}", site.home(host).display())
+                        }
+                    };
+                    let mut command = site.command(0, "sh", "-c");
+                    command
+                        .arg(format!("rsync -a source/{FILES} {to} && touch {host}/{DONE_MARKER}"));
+                    site.launch(0, command);
+                })
+            }
         }
     }
 
     /// Returns the copy on a host, once the tool has completed it.
     pub fn completed_copy(self, site: &Testbed, host: usize) -> Option<PathBuf> {
         let home = site.home(host);
-        if self != Self::Baton {
+        if !matches!(self, Self::Baton | Self::Baseline) {
             return home.join(DONE_MARKER).exists().then(|| home.join(FILES));
         }
         let staged: Vec<_> = home.join("releases/bench").read_dir().ok()?.flatten().collect();
@@ -98,9 +126,9 @@ impl TransferTool {
 fn form_mesh(site: &mut Testbed) {
     let service = "service = 'bench'\n[run]\ncommand = ['true']\n[ready]\ncommand = ['true']\n";
     site.write("source/baton.toml", service, 0o644);
-    run(&mut site.command(0, baton(), "init bench")).assert_code(0);
+    run(&mut site.command(0, &site.baton, "init bench")).assert_code(0);
     start_daemon(site, 0);
-    let token = site.retry_until_success(0, baton(), "token --uses 99");
+    let token = site.retry_until_success(0, &site.baton, "token --uses 99");
     let hosts = site.network.hosts();
     for host in 1..hosts {
         site.write(&format!("{host}/token"), &token, 0o600);
@@ -108,9 +136,12 @@ fn form_mesh(site: &mut Testbed) {
     }
     for host in 0..hosts {
         wait("the mesh is whole", || {
-            let status: Value =
-                serde_json::from_str(&site.retry_until_success(host, baton(), "status -o json"))
-                    .ok()?;
+            let status: Value = serde_json::from_str(&site.retry_until_success(
+                host,
+                &site.baton,
+                "status -o json",
+            ))
+            .ok()?;
             (status["connected"] == hosts && status["groups"][0]["members"] == hosts).then_some(())
         });
     }
@@ -131,7 +162,7 @@ pub fn start_daemon(site: &mut Testbed, host: usize) {
     site.write(&format!("{host}.toml"), settings, 0o644);
     let arguments = format!("node --config {host}.toml");
     if site.work.scenario != WorkloadScenario::CorruptPeer || host != site.work.receivers {
-        return site.start(host, baton(), &arguments);
+        return site.start(host, site.baton.clone(), &arguments);
     }
     let broken = build(&["--package", "baton-broken"], "baton-broken");
     let mut command = site.command(host, broken, &arguments);
@@ -154,13 +185,30 @@ fn start_tracker(site: &mut Testbed) {
     site.retry_until_success(0, "curl", "--fail --noproxy * localhost/announce");
 }
 
-fn start_peers(site: &mut Testbed) {
+/// Packs the files, and distributes the archive. Each receiver waits on a named pipe to unpack it,
+/// so that its CPU time is counted.
+fn send_archive(site: &mut Testbed) {
+    let pack = format!("tar -C source -c {FILES} | zstd -T0 >source/{ARCHIVE}");
+    run(site.command(0, "sh", "-c").arg(pack)).assert_code(0);
+    for host in site.work.timed_hosts() {
+        run(&mut site.command(host, "mkfifo", &format!("{host}/arrived"))).assert_code(0);
+        let mut unpack = site.command(host, "sh", "-ec");
+        unpack.arg(format!(
+            "cd {host}; read line <arrived; tar --zstd -xf {ARCHIVE}; touch {DONE_MARKER}"
+        ));
+        site.launch(host, unpack);
+    }
+    start_peers(site, ARCHIVE, "echo >\"$home/arrived\"");
+}
+
+/// Distributes a file or directory in `source`. Each receiver then runs `on_complete`.
+fn start_peers(site: &mut Testbed, name: &str, on_complete: &str) {
     let tracker = ShapedNetwork::address(0);
     let torrent = format!(
-        "--piece-length=18 --announce=http://{tracker}/announce --output=torrent source/{FILES}"
+        "--piece-length=18 --announce=http://{tracker}/announce --output=torrent source/{name}"
     );
     run(&mut site.command(0, "mktorrent", &torrent)).assert_code(0);
-    site.write("mark", format!("#!/bin/sh\ntouch \"${{3%%/{FILES}*}}/{DONE_MARKER}\"\n"), 0o755);
+    site.write("mark", format!("#!/bin/sh\nhome=${{3%%/{name}*}}\n{on_complete}\n"), 0o755);
     let common = format!(
         "--no-conf --no-proxy={tracker} --listen-port={PEER_PORT} --enable-dht=false --seed-ratio=0 --file-allocation=none \
          --bt-max-peers=0 --bt-request-peer-speed-limit=1000M --bt-tracker-interval=2 --torrent-file=torrent"

@@ -5,13 +5,18 @@ use std::path::Path;
 
 use baton_tests::shaped_network::HostLink;
 
-use crate::tools::TransferTool::{self, Aria2, Rsync, RsyncOverSsh};
+use crate::corpus::{Artifact, CORPUS, JAR, NODE_MODULES, VENV};
+use crate::tools::TransferTool::{
+    self, Aria2, Aria2WithArchive, Rsync, RsyncCompressed, RsyncOverSsh,
+};
 
 /// Content, hosts and links of a measurement. Speeds are in Mbit/s.
 #[derive(Clone, Copy)]
 pub struct Workload {
     pub name: &'static str,
     pub receivers: usize,
+    /// A real artifact, or else `files` of random bytes. Its name then follows that of the workload.
+    pub artifact: Option<Artifact>,
     pub files: u64,
     pub file_kib: u64,
     pub seed_up: Option<f64>,
@@ -36,7 +41,7 @@ pub enum WorkloadScenario {
     Restart,
     /// The last receiver sends only corrupt chunks.
     CorruptPeer,
-    /// All hosts have the previous release, and one file in twenty is replaced.
+    /// All hosts have the previous release. Of random files, one in twenty is replaced.
     Update,
     /// The hosts are in two zones.
     Zones,
@@ -47,6 +52,7 @@ pub enum WorkloadScenario {
 const TWENTY_RECEIVERS: Workload = Workload {
     name: "twenty",
     receivers: 20,
+    artifact: None,
     files: 1,
     file_kib: 64 << 10,
     seed_up: Some(25.0),
@@ -59,7 +65,7 @@ const ONE_RECEIVER: Workload =
     Workload { receivers: 1, seed_up: None, speed: None, ..TWENTY_RECEIVERS };
 
 #[rustfmt::skip]
-pub const WORKLOADS: [Workload; 16] = [
+const RANDOM_WORKLOADS: [Workload; 16] = [
     Workload { other_tools: &[Aria2], ..TWENTY_RECEIVERS },
     Workload { name: "twenty-fast", file_kib: 128 << 10, other_tools: &[Aria2], ..TWENTY_RECEIVERS.with_speed(50.0) },
     Workload { name: "slow-seed", receivers: 10, seed_up: Some(10.0), other_tools: &[Aria2], ..TWENTY_RECEIVERS.with_speed(50.0) },
@@ -78,6 +84,40 @@ pub const WORKLOADS: [Workload; 16] = [
     Workload { name: HUGE, file_kib: 20 << 20, ..ONE_RECEIVER },
 ];
 
+pub fn all() -> Vec<Workload> {
+    let first = Workload {
+        name: "first",
+        other_tools: &[RsyncCompressed],
+        ..ONE_RECEIVER.with_speed(25.0)
+    };
+    let next = Workload { name: "next", scenario: WorkloadScenario::Update, ..first };
+    let unlimited = |name, workload| Workload {
+        name,
+        seed_up: None,
+        speed: None,
+        other_tools: &[],
+        ..workload
+    };
+    let twenty = |name, workload| Workload {
+        name,
+        receivers: 20,
+        other_tools: &[Aria2WithArchive],
+        ..workload
+    };
+    let real_workloads: [(Workload, &[Artifact]); 6] = [
+        (first, &CORPUS),
+        (twenty("first-twenty", first), &[NODE_MODULES]),
+        (unlimited("first-unlimited", first), &[VENV]),
+        (next, &CORPUS),
+        (twenty("next-twenty", next), &[JAR]),
+        (unlimited("next-unlimited", next), &CORPUS),
+    ];
+    let real_workloads = real_workloads.into_iter().flat_map(|(workload, artifacts)| {
+        artifacts.iter().map(move |artifact| Workload { artifact: Some(*artifact), ..workload })
+    });
+    RANDOM_WORKLOADS.into_iter().chain(real_workloads).collect()
+}
+
 /// Workload that runs only on request, because it needs 60 GiB.
 pub const HUGE: &str = "huge";
 
@@ -89,13 +129,19 @@ impl Workload {
         Self { seed_up: Some(speed), speed: Some(speed), ..self }
     }
 
-    /// Returns the number of bytes that each receiver must fetch.
+    /// Returns the name with that of the artifact, such as `first/venv`.
+    pub fn full_name(&self) -> String {
+        self.artifact
+            .map_or(self.name.to_owned(), |artifact| format!("{}/{}", self.name, artifact.name))
+    }
+
+    /// Returns the number of random bytes that each receiver must fetch.
     pub fn bytes(&self) -> u64 {
         self.files * self.file_kib * 1024 / self.new_file_step() as u64
     }
 
     /// Returns `n` if every `n`th file is new to the receivers.
-    pub fn new_file_step(&self) -> usize {
+    fn new_file_step(&self) -> usize {
         if self.scenario == WorkloadScenario::Update { REPLACED_FILE_STEP } else { 1 }
     }
 
@@ -129,15 +175,22 @@ impl Workload {
     }
 
     /// Returns the theoretical minimum time in seconds. The seed must send one copy, each receiver
-    /// must download one, and all links together must carry all copies.
+    /// must download one, and all links together must carry all copies. A real artifact has no
+    /// such bound, because its bytes on the wire depend on the tool.
     pub fn lower_bound(&self) -> Option<f64> {
-        let (seed, each, copies) = (self.seed_up?, self.speed?, self.receivers as f64);
+        let seed = self.seed_up.filter(|_| self.artifact.is_none())?;
+        let (each, copies) = (self.speed?, self.receivers as f64);
         let fastest = seed.min(each).min((seed + copies * each) / copies);
         Some(self.bytes() as f64 * 8.0 / (fastest * 1e6))
     }
 
-    /// Writes random bytes into every `step`th file, in directories of a thousand.
-    pub fn write_files(&self, root: &Path, step: usize) {
+    /// Writes the files of the first (0) or the next (1) version. Random files lie in directories of
+    /// a thousand.
+    pub fn write_files(&self, root: &Path, version: usize) {
+        if let Some(artifact) = self.artifact {
+            return artifact.copy_to(version, root);
+        }
+        let step = if version == 0 { 1 } else { self.new_file_step() };
         let random = std::fs::File::open("/dev/urandom").unwrap();
         for number in (0..self.files).step_by(step) {
             let directory = root.join((number / 1000).to_string());

@@ -11,6 +11,7 @@ mod latency;
 mod rolling;
 mod servers;
 mod steps;
+mod upload;
 
 use clap::{Parser, Subcommand};
 
@@ -38,6 +39,8 @@ enum Benchmark {
     Rolling(rolling::RollingOptions),
     /// An update of many small files until they are in service, beside rsync.
     Files(files::FilesOptions),
+    /// An upload from a distant CI runner, as sources and as finished files.
+    Upload,
     /// The latency of a service while its server receives a release.
     Latency,
     /// Time and memory for ten times the files, bytes, groups or deployments.
@@ -51,6 +54,7 @@ fn main() {
         Benchmark::Rolling(options) => rolling::compare(&options, runs, alone),
         Benchmark::Files(options) => files::compare(&options, runs, alone),
         Benchmark::Growth(options) => growth::compare(&options, runs),
+        Benchmark::Upload => upload::compare(runs),
         Benchmark::Latency => latency::measure(runs),
     }
 }

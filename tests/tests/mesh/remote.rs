@@ -1,12 +1,16 @@
 //! Deployments by a machine outside the mesh, such as a CI runner.
 
 mod permissions;
+mod uploads;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use baton_api::upload::{UploadRequest, with_length};
 use baton_base::codec;
 use baton_base::id::{Generation, LogIndex, NodeId, ReleaseId};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::compression::Encoding;
 use baton_mesh::trust::credential::Signer;
 use baton_node::server::remote;
 use baton_rollout::cluster::command::{ClusterCommand as LogCommand, NewRollout, RolloutDirection};
@@ -218,6 +222,12 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let sign = ["sign", &source, "--service", "billing", "--version", "v2", "--to", &file];
     run(Command::new(baton()).env("BATON_KEY", billing).args(sign)).assert_code(0);
     let release = std::fs::read(file).unwrap();
+    let upload_bodies = [UploadRequest::Offer, UploadRequest::Finish].map(|last_request| {
+        let (lens, payload) = (vec![release.len() as u32], release.clone());
+        let put = UploadRequest::Put { lens, encoding: Encoding::Plain, payload };
+        let requests = [put, last_request(vec![ChunkRef::from_bytes(&release)])];
+        requests.map(|request| with_length(&codec::encode(&request))).concat()
+    });
 
     let status = mesh.json(1, "status").unwrap();
     let by: NodeId = status["id"].as_str().unwrap().parse().unwrap();
@@ -259,6 +269,8 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
             // The server proves its membership to every key that the mesh knows.
             "/v1/member" => continue,
             "/v1/offers" | "/v1/releases" => vec![&release],
+            "/v1/uploads" => upload_bodies.iter().map(Vec::as_slice).collect(),
+            "/v1/builders/{group}/uploads" => vec![b""],
             "/v1/plan" | "/v1/drafts" => vec![&to_db],
             "/v1/orders" => commands.iter().map(Vec::as_slice).collect(),
             "/v1/rollouts/{group}"

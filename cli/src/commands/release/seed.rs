@@ -43,14 +43,17 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         return Ok(Exit::Done);
     };
     let (context, asset, image) = (globals.client_context(), asset.into(), image.into());
-    let source = match transfer::uploaded_source()? {
+    let source = match transfer::uploaded_source(globals)? {
         Some(source) => source,
         None => {
             let files = FileInput::parse(&source, asset, image, false)?;
             if let Some(laptop) = &globals.laptop {
-                let (source, server) =
+                let (source, mut server) =
                     (files.for_upload(&context, version.as_ref()).await?, laptop.connect()?);
-                return transfer::upload(globals, &server, source)?.run(&server).await;
+                let other_servers = laptop.other_publishers(&server);
+                return transfer::upload(globals, &mut server, other_servers, source)?
+                    .run(&server)
+                    .await;
             }
             let source = files.fetch(&context, None).await?;
             source.check(&context, version.as_ref()).map(|()| source)?

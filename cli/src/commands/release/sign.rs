@@ -72,13 +72,13 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let (directory, origin) = (source.path.clone(), source.origin.clone());
     check_outside_source(&directory, output_dir)?;
     let new_release = NewRelease { directory, service, version, origin };
-    let release = SignedRelease::make(&signer, new_release, output_dir)?;
-    let header = release.header();
+    let release = SignedRelease::make(&signer, new_release)?;
+    let header = &release.header;
     let name = format!("{}-{}.release", header.service, header.version);
     let file = to.unwrap_or_else(|| name.into());
-    release.write(None, &file)?;
+    release.write(&file)?;
     let sign_result = SignResult {
-        release: release.id().to_string(),
+        release: release.id.to_string(),
         service: header.service.to_string(),
         version: header.version.to_string(),
         size_bytes: header.size_bytes,

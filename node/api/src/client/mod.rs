@@ -2,6 +2,7 @@
 //! remote server.
 
 pub mod remote;
+mod streaming;
 
 use std::io;
 use std::path::{Path, PathBuf};

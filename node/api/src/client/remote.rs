@@ -1,21 +1,17 @@
 //! Connection to a server of the mesh from a machine outside, such as a CI runner.
 
 use std::fmt;
-use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use baton_base::id::NodeId;
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::chain;
 use baton_mesh::trust::credential::Signer;
 use futures::future::BoxFuture;
-use futures::{TryStreamExt as _, stream};
-use http_body_util::{BodyExt, StreamBody};
 use hyper::Request;
-use hyper::body::{Bytes, Frame};
+use hyper::body::Bytes;
 use hyper::client::conn::http1::SendRequest;
-use tokio::fs::File;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -23,9 +19,11 @@ use super::{
     Body, BufferedResponse, build_request, connection_lost_error, read_response, start_http,
 };
 use crate::exit::CommandError;
-use crate::routes::{self, ApiRoute, FileBody};
+use crate::routes::{self, ApiRoute};
 
-const UPLOAD_BUFFER_BYTES: usize = 64 * 1024;
+/// A connection is not used again after this time, because the server closes an idle one after 30
+/// seconds. A request that crossed that close could not safely be repeated.
+const REUSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Must exceed 15 seconds, which is how long a command takes to fail in a mesh without a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,14 +49,25 @@ pub struct RemoteServer {
     addresses: Vec<String>,
     signer: Signer,
     connect: Connector,
-    connection: Mutex<Option<SendRequest<Body>>>,
+    state: Mutex<ConnectionState>,
+}
+
+/// Servers are indexes into the list of addresses.
+#[derive(Default)]
+struct ConnectionState {
+    /// Servers before this one are not tried any more.
+    first_server: usize,
+    current_server: usize,
+    /// Open connection, and when its last request began. The wall clock also counts the time in
+    /// which a laptop sleeps.
+    idle_connection: Option<(SendRequest<Body>, SystemTime)>,
 }
 
 impl RemoteServer {
     /// Takes the servers to try, as `host` or `host:port`. All connections use the key of `signer`.
     pub fn new(servers: &[String], signer: Signer, connect: Connector) -> Self {
         let addresses = servers.iter().map(|server| with_default_port(server)).collect();
-        Self { addresses, signer, connect, connection: Mutex::default() }
+        Self { addresses, signer, connect, state: Mutex::default() }
     }
 
     pub fn signer(&self) -> &Signer {
@@ -66,9 +75,15 @@ impl RemoteServer {
     }
 
     /// Sends a request, on a new connection if necessary.
-    async fn send(&self, request: Request<Body>) -> Result<BufferedResponse, CommandError> {
-        let mut connection = self.connection.lock().await;
-        let mut cached_sender = connection.take();
+    pub(super) async fn send(
+        &self,
+        request: Request<Body>,
+    ) -> Result<BufferedResponse, CommandError> {
+        let mut state = self.state.lock().await;
+        let idle_connection = state.idle_connection.take();
+        let mut cached_sender = idle_connection
+            .filter(|(_, used_at)| used_at.elapsed().is_ok_and(|idle| idle < REUSE_TIMEOUT))
+            .map(|(sender, _)| sender);
         if let Some(sender) = &mut cached_sender
             && sender.ready().await.is_err()
         {
@@ -76,12 +91,15 @@ impl RemoteServer {
         }
         let mut sender = match cached_sender {
             Some(sender) => sender,
-            None => self.open().await?,
+            None => self.open(&mut state).await?,
         };
+        // The server's timer starts when it responds. This process may be paused between that and
+        // reading the response, so only the start of the request is a safe bound.
+        let used_at = SystemTime::now();
         let response =
             read_response(sender.send_request(request).await.map_err(connection_lost_error)?)
                 .await?;
-        *connection = Some(sender);
+        state.idle_connection = Some((sender, used_at));
         Ok(response)
     }
 
@@ -94,46 +112,25 @@ impl RemoteServer {
         response.unwrap_or_else(|_| Err(CommandError::error("the server does not answer any more")))
     }
 
-    /// Sends a file as the body of a POST request. Calls `progress` with the bytes sent so far and
-    /// the file size.
-    pub async fn send_file<A>(
-        &self,
-        route: ApiRoute<FileBody, A>,
-        file: &Path,
-        progress: impl Fn(u64, u64) + Send + Sync + 'static,
-    ) -> Result<A, CommandError> {
-        let open_result = File::open(file).await;
-        let open_file = open_result
-            .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
-        let length = open_file.metadata().await.map_err(CommandError::error)?.len();
-        let pieces = stream::try_unfold(open_file, async |mut file| {
-            let mut piece = vec![0; UPLOAD_BUFFER_BYTES];
-            let count = file.read(&mut piece).await?;
-            piece.truncate(count);
-            Ok((count > 0).then(|| (Bytes::from(piece), file)))
-        });
-        let mut sent_bytes = 0;
-        let pieces = pieces.map_ok(move |piece| {
-            sent_bytes += piece.len() as u64;
-            progress(sent_bytes, length);
-            Frame::data(piece)
-        });
-        let request = Request::builder()
-            .method(route.method)
-            .uri(route.path)
-            .header("host", "baton")
-            .header("content-length", length)
-            .body(BodyExt::boxed(StreamBody::new(pieces)))
-            .map_err(CommandError::error)?;
-        self.send(request).await?.decode(route.decode)
+    /// Stops using the server of the last request. Returns `false` if no other server is left.
+    pub async fn skip_current_server(&self) -> bool {
+        let mut state = self.state.lock().await;
+        let has_next = state.current_server + 1 < self.addresses.len();
+        if has_next {
+            (state.idle_connection, state.first_server) = (None, state.current_server + 1);
+        }
+        has_next
     }
 
     /// Connects to the first server that answers and belongs to the mesh.
-    async fn open(&self) -> Result<SendRequest<Body>, CommandError> {
+    async fn open(&self, state: &mut ConnectionState) -> Result<SendRequest<Body>, CommandError> {
         let mut errors = Vec::new();
-        for address in &self.addresses {
+        for (index, address) in self.addresses.iter().enumerate().skip(state.first_server) {
             match self.open_to(address).await {
-                Ok(sender) => return Ok(sender),
+                Ok(sender) => {
+                    state.current_server = index;
+                    return Ok(sender);
+                }
                 Err(error) => errors.push(error.message),
             }
         }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
 use baton_files::engine::ContainerEngine;
-use baton_source::upload;
+use baton_upload::cache::UPLOAD_CACHE_DIR;
 
 use super::layers::ImageLayers;
 use super::taint;
@@ -13,9 +13,8 @@ use super::taint;
 /// [`baton_host::build_caches`].
 pub fn paths(group: &GroupName) -> Vec<PathBuf> {
     let build_keys_file = Path::new(taint::DIRECTORY).join(group.as_str());
-    let lock_files = ["queue", "last"].map(|extension| {
-        Path::new(upload::cache::UPLOAD_CACHE_DIR).join(format!("{group}.{extension}"))
-    });
+    let lock_files = ["queue", "last"]
+        .map(|extension| Path::new(UPLOAD_CACHE_DIR).join(format!("{group}.{extension}")));
     ImageLayers::scratch_entries(group)
         .into_iter()
         .chain(ImageLayers::paths(group))

@@ -1,21 +1,21 @@
 //! Delegates a build to another server. The key stays on this machine, and signs each call, the
 //! release that the job has built, and the deploy command.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_api::build_job::{
-    BuildJobRequest, BuildMessage, BuildSubmission, BuilderView, JobId, JobState,
-    OFFERED_CHUNKS_MAX, SubmitResponse,
+    BuildJobRequest, BuildMessage, BuildSubmission, BuilderView, JobId, JobState, SubmitResponse,
 };
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::request::Accepted;
-use baton_api::view::{ReleaseTraits, format_bytes};
+use baton_api::routes;
+use baton_api::upload::{UploadError, UploadResponse, with_length};
+use baton_api::view::ReleaseTraits;
 use baton_base::codec;
-use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, Version};
 use baton_host::clock;
-use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::Signer;
 use baton_release::build::build_number;
@@ -23,15 +23,14 @@ use baton_release::header::ReadHeader as _;
 use baton_rollout::cluster::build_request::SignedBuildRequest;
 use baton_source::ReleaseSource;
 use baton_source::definition::spec_of;
-use baton_source::upload::Upload;
+use baton_upload::{Upload, UploadObserver, UploadTransport, legacy};
 use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
 
-use super::JobOutputPrinter;
+use super::{JobOutputPrinter, find_builder};
 use crate::commands::SelectedRelease;
+use crate::remote::warn_disk_full;
 use crate::{DeployOptions, roll_out};
-
-/// Size at which a batch of chunks is sent. The last chunk may double it.
-const BATCH_BYTES: u64 = 256 * 1024;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -50,7 +49,8 @@ pub(super) async fn deploy(
     source: ReleaseSource,
     stop: impl Future<Output = CommandError>,
 ) -> Result<Accepted, CommandError> {
-    let (client, mut cancelable_job) = (BuilderClient { context, signer, builder, options }, None);
+    let (mut client, mut cancelable_job) =
+        (BuilderClient { context, signer, builder: builder.clone(), options }, None);
     let steps = async {
         let version = options.version.clone().or_else(|| source.version.clone());
         let traits = spec_of(&source.path).as_ref().map(ReleaseTraits::from_spec);
@@ -86,24 +86,55 @@ pub(super) async fn deploy(
 struct BuilderClient<'a> {
     context: &'a ClientContext,
     signer: &'a Signer,
-    builder: &'a BuilderView,
+    builder: BuilderView,
     options: &'a DeployOptions,
 }
 
+impl UploadTransport for BuilderClient<'_> {
+    async fn exchange(
+        &mut self,
+        requests: mpsc::Receiver<Vec<u8>>,
+    ) -> Result<UploadResponse, UploadError> {
+        let (route, sign) = (routes::upload_sources(), self.call_signer());
+        let path = route.path.replace("{group}", self.options.group.as_str());
+        let encode = move |request| with_length(&sign(&BuildJobRequest::Upload(request)));
+        self.context.client.send_stream(route, &path, requests, encode).await
+    }
+}
+
+impl legacy::BuilderCalls for BuilderClient<'_> {
+    async fn call<T: DeserializeOwned + Send>(
+        &self,
+        request: &BuildJobRequest,
+    ) -> Result<T, CommandError> {
+        Self::call(self, request).await
+    }
+}
+
 impl BuilderClient<'_> {
+    /// Returns a function that signs and encodes a call to the builder.
+    fn call_signer(&self) -> impl Fn(&BuildJobRequest) -> Vec<u8> + Send + Sync + use<> {
+        let (signer, builder, group) =
+            (self.signer.clone(), self.builder.id, self.options.group.clone());
+        move |request| {
+            let body = codec::encode(request);
+            codec::encode(&SignedBuildRequest::sign(
+                &signer,
+                clock::wall(),
+                builder,
+                group.clone(),
+                body,
+            ))
+        }
+    }
+
     async fn call<T: DeserializeOwned>(
         &self,
         job_request: &BuildJobRequest,
     ) -> Result<T, CommandError> {
         let (group, started_at) = (&self.options.group, Instant::now());
-        let call = SignedBuildRequest::sign(
-            self.signer,
-            clock::wall(),
-            self.builder.id,
-            group.clone(),
-            codec::encode(job_request),
-        );
-        let (message, mut is_reported) = (BuildMessage::from_frame(&codec::encode(&call)), false);
+        let call = self.call_signer()(job_request);
+        let (message, mut is_reported) = (BuildMessage::from_frame(&call), false);
         loop {
             let response = self.context.client.call_builder(group, &message).await;
             let reason = match response.and_then(|response| {
@@ -127,47 +158,32 @@ impl BuilderClient<'_> {
         }
     }
 
-    /// Sends the chunks that the server is missing. Returns the chunk hashes of the file list.
-    async fn upload(&self, source: ReleaseSource) -> Result<Vec<ChunkHash>, CommandError> {
-        let upload = self.context.run_step("reading the files", || Upload::from_source(&source))?;
-        let file_list_chunks = Vec::from_iter(
-            upload.list_for_key()?.into_iter().map(|part| (ChunkRef::from_bytes(part), part)),
+    /// Sends the chunks that the builder is missing. If its disk is full, the next server may build.
+    /// Returns the chunk hashes of the file list.
+    async fn upload(&mut self, source: ReleaseSource) -> Result<Vec<ChunkHash>, CommandError> {
+        let (context, group) = (self.context, &self.options.group);
+        let upload = Arc::new(
+            context.run_step("reading the files", || Upload::from_source_for_key(&source))?,
         );
-        let file_list_parts = file_list_chunks.iter().copied().collect_map();
-        let read_chunk = |chunk: &ChunkRef| {
-            file_list_parts.get(chunk).map_or_else(|| upload.read(chunk), |part| Ok(part.to_vec()))
-        };
-        let (all_chunks, mut sent_bytes) =
-            ([upload.chunks(), file_list_parts.keys().copied().collect()].concat(), 0);
-        for offered_chunks in all_chunks.chunks(OFFERED_CHUNKS_MAX) {
-            let offer =
-                BuildJobRequest::Offer(offered_chunks.iter().map(|chunk| chunk.hash).collect());
-            let missing_flags: Vec<bool> = self.call(&offer).await?;
-            let mut missing_chunks = Vec::from_iter(
-                offered_chunks
-                    .iter()
-                    .zip(missing_flags)
-                    .filter_map(|(chunk, is_missing)| is_missing.then_some(chunk)),
-            );
-            while !missing_chunks.is_empty() {
-                let (mut batch, batch_end) = (Vec::new(), sent_bytes + BATCH_BYTES);
-                while let Some(chunk) = missing_chunks.pop_if(|_| sent_bytes < batch_end) {
-                    batch.push(read_chunk(chunk).map_err(CommandError::error)?.into());
-                    sent_bytes += u64::from(chunk.len);
+        let observer = UploadObserver { console: &*context.console, approve: &|_| Ok(()) };
+        let stats = loop {
+            match (upload.send(self, &observer).await, context.client.remote()) {
+                (Err(UploadError::Unsupported(_)), _) => {
+                    break legacy::send_sources(&upload, self).await?;
                 }
-                self.call::<()>(&BuildJobRequest::Put(batch)).await?;
+                (Err(UploadError::DiskFull(error)), Some(server))
+                    if server.skip_current_server().await =>
+                {
+                    warn_disk_full(context, &error);
+                    self.builder = find_builder(context, group).await?;
+                }
+                (result, _) => break result?.stats,
             }
-        }
-        let size = all_chunks.iter().map(|chunk| u64::from(chunk.len)).sum();
-        let (name, group) = (&self.builder.name, &self.options.group);
-        self.context.print_progress(|| {
-            format!(
-                "{name} builds for {group}: uploaded {} of {}",
-                format_bytes(sent_bytes),
-                format_bytes(size)
-            )
+        };
+        context.print_progress(|| {
+            format!("{} builds for {group}: {}", self.builder.name, stats.describe(""))
         });
-        Ok(file_list_chunks.iter().map(|(chunk, _)| chunk.hash).collect())
+        Ok(upload.piece_hashes())
     }
 
     /// Shows the job until it ends, and returns the id of its release.

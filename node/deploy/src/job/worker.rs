@@ -11,8 +11,8 @@ use baton_api::exit::CommandError;
 use baton_base::id::{ChunkHash, GroupName};
 use baton_host::build_job::{BuildJob, BuildTask, POLL_INTERVAL};
 use baton_mesh::trust::credential::Credential;
-use baton_source::upload::cache::UploadCache;
 use baton_source::{ReleaseSource, monorepo};
+use baton_upload::UploadReceiver;
 
 use super::{JobDeployment, canceled_error, delegation};
 use crate::commands::SelectedRelease;
@@ -90,7 +90,7 @@ async fn build_for_remote_key(
 ) -> Result<String, CommandError> {
     let BuildSubmission { list, service, version, is_clean, queues } = submission;
     let mut source = context.run_step("unpacking the upload", || {
-        UploadCache::for_key(key.key)?.assemble_for_key(&list)
+        UploadReceiver::for_sources(&context.data_dir, key)?.assemble(&list)
     })?;
     monorepo::select_member(context, &mut source, &group, service.as_ref()).await?;
     // This job starts no rollout. The remote command has checked its own `allow_downtime`, and

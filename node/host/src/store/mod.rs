@@ -13,7 +13,7 @@
 //!   [`Store::seal`]: receive a release from the mesh
 //! - [`Store::reserve_portion`]: receive a portion, which is a run of chunks that another node
 //!   sends while it is still packing the release
-//! - [`Store::export`], [`Store::import`]: transfer a release as one file, from a machine outside
+//! - [`write_release`], [`Store::import`]: transfer a release as one file, from a machine outside
 //!   the mesh
 //! - [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
 //! - [`Store::check`], [`Store::scrub`]: find damage in a staged release
@@ -23,9 +23,11 @@
 mod acl;
 mod assets;
 mod check;
+mod chunk_finder;
 mod chunking;
 mod copy;
 mod current;
+mod describe;
 mod disk;
 mod file_cache;
 mod layout;
@@ -61,16 +63,17 @@ use baton_release::header::Header;
 use baton_release::manifest::Manifest;
 use rustix::fs::{FlockOperation, flock};
 
+pub use chunk_finder::ChunkFinder;
 pub use copy::copy_release;
 pub use current::release_of_tree;
 pub use current::sibling_tree;
+pub use describe::{ReleaseDescription, with_chunks};
 pub use disk::{write_atomically, write_atomically_with};
 pub use mountable::Placeholder;
 pub use pack::{PackProgress, PackRequest, PackedRelease};
 pub use partial::{BeginOutcome, PreparedRelease};
 pub use portion_sender::PortionSink;
-pub use release_file::ReleaseFile;
-pub use release_file::write_release;
+pub use release_file::{ReleaseFile, release_file_head, write_release};
 pub use scrub::ScrubResult;
 pub use verify::{digest, read_digest};
 

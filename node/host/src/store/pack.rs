@@ -10,7 +10,6 @@ use std::time::SystemTime;
 use baton_base::codec;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{ReleaseId, Sequence, ServiceName, Version};
-use baton_base::level::Level;
 use baton_base::path::SafePath;
 use baton_base::time::UnixTime;
 use baton_mesh::chunker::ChunkParams;
@@ -20,11 +19,9 @@ use baton_release::header::Header;
 use baton_release::header::ReadHeader as _;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_release::origin::Origin;
-use baton_spec::runtime;
-use baton_spec::service::ReadinessProbe;
-use baton_spec::service::ServiceSpec;
 
 use super::chunking::{OfferFn, copy_and_chunk, copy_small};
+use super::describe::{ReleaseDescription, describe, find_service, unsigned_header};
 use super::layout::{HEADER, MANIFEST, TREE};
 use super::portion_sender::{
     LARGE_FILE_BYTES, PORTIONS_TOTAL_BYTES_MIN, PortionSender, PortionSink,
@@ -36,7 +33,6 @@ use crate::dir_handle::DirHandle;
 use baton_files::error::{IoContext, path_in_tree};
 use baton_files::error::{SourceError, StoreError};
 use baton_files::parallel;
-use baton_files::runnable::load_service_file;
 use baton_files::walk::{SourceListing, walk};
 
 #[derive(Clone, Debug)]
@@ -174,9 +170,7 @@ impl Store {
     ) -> Result<PackedRelease, StoreError> {
         let tree = dir.join(TREE);
         make_dirs(&tree, &listing.entries)?;
-        let service_file = load_service_file(source)?;
-        let service = request.service.clone().or(service_file.service);
-        let service = service.ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
+        let (service, service_file) = find_service(request, source)?;
         let params = self.chunk_params(&service, listing.size_bytes);
         let counter =
             ProgressCounter { files: 0.into(), bytes: 0.into(), totals: listing, report: progress };
@@ -252,47 +246,11 @@ impl Store {
         }
         failpoint::reach(Failpoint::AllRead);
         let entries = entries.into_iter().flatten().collect();
-        let source_error = |error| StoreError::source(source, error);
-        let has_runtime =
-            service_file.runtime.is_shipped() && tree.join(runtime::DIRECTORY).is_dir();
-        let spec = service_file.spec.map(|spec| ServiceSpec { has_runtime, ..spec });
-        let manifest = Manifest::new(params, spec, entries).map_err(source_error)?;
-        let (frame, pieces) = manifest.to_frame().map_err(source_error)?;
-        let header = Header {
-            service,
-            version: request.version.clone(),
-            sequence: request.sequence,
-            expires: request.expires,
-            manifest_pieces: pieces,
-            size_bytes: manifest.size_bytes(),
-            file_count: manifest.file_count(),
-            ready_path: manifest.service().and_then(|spec| spec.ready.path()),
-            is_grpc: manifest
-                .service()
-                .is_some_and(|spec| matches!(spec.ready.probe, ReadinessProbe::Grpc(_))),
-            intended_responses: manifest
-                .service()
-                .map(|spec| spec.ready.intended.clone())
-                .unwrap_or_default(),
-            blocked_paths: manifest
-                .service()
-                .map(|spec| spec.site.closed.clone())
-                .unwrap_or_default(),
-            has_once_worker: manifest.service().is_some_and(|spec| !spec.once_workers.is_empty()),
-            has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
-            tasks: manifest.service().map(ServiceSpec::task_summaries).unwrap_or_default(),
-            origin: request.origin.clone(),
-            build: request.build.clone(),
-            jobs: manifest.service().map(ServiceSpec::job_summaries).unwrap_or_default(),
-        };
+        let ReleaseDescription { header, manifest, frame } =
+            describe(request, source, (service, service_file), params, entries)?;
         let signed = match find_known_version(&header, &request.known_releases, source)? {
             Some(known) => known.clone(),
-            None => {
-                // The header's level (its encoding version) shows which versions of baton can read
-                // the manifest.
-                let bytes = codec::encode_with_min_level(Level::for_frame(&frame), &header);
-                SignedHeader { bytes, signatures: Vec::new() }
-            }
+            None => unsigned_header(&header, &frame),
         };
         let packed = self.packed_release(signed, manifest, listing.dropped_bits.clone())?;
         let packed = match self.find_staged_version(source, &packed.header)? {

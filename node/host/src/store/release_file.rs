@@ -5,11 +5,11 @@
 //!   | length of the list: u32 | list of the distinct chunks that follow | these chunks
 //! ```
 //! The header names the pieces of the manifest with their lengths, and the manifest those of the
-//! chunks. All hashes are checked when the file is read. An upload leaves out the chunks that the
-//! receiver has in older releases.
+//! chunks. All hashes are checked when the file is read. The part before the list is the
+//! file's *head*. An upload sends the head, and the chunks separately.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read as _, Write as _};
+use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,10 +21,9 @@ use super::tree::Tree;
 use baton_base::codec;
 use baton_base::id::ReleaseId;
 use baton_base::limits::{COMMAND_BYTES_MAX, DECODE_BYTES_MAX};
-use baton_files::access::FileAccess;
+use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::Bitmap;
-use baton_release::dedup;
 use baton_release::header::Header;
 use baton_release::manifest::Manifest;
 
@@ -38,10 +37,9 @@ use baton_files::runnable::check_service;
 const MAGIC: &[u8; 16] = b"baton release 1\n";
 
 /// Release file that is being read.
-#[derive(Debug)]
 pub struct ReleaseFile {
     path: PathBuf,
-    reader: BufReader<File>,
+    reader: Box<dyn io::Read + Send + Sync>,
     header: Header,
     /// The header and its signature. The caller must check whether the mesh trusts it.
     pub signed: SignedHeader,
@@ -50,8 +48,21 @@ pub struct ReleaseFile {
 impl ReleaseFile {
     /// Opens a release file, and reads its header.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
+        Self::from_reader(path, Box::new(BufReader::new(File::open(path).at("open", path)?)))
+    }
+
+    /// Opens the head of a release file, as if no chunks followed. Errors call it "the release".
+    pub fn from_head(mut head: Vec<u8>) -> Result<Self, StoreError> {
+        let name = Path::new("the release");
+        head.extend(length_prefixed(&codec::encode(&Bitmap::empty(0))));
+        Self::from_reader(name, Box::new(io::Cursor::new(head)))
+    }
+
+    fn from_reader(
+        path: &Path,
+        mut reader: Box<dyn io::Read + Send + Sync>,
+    ) -> Result<Self, StoreError> {
         let invalid_file_error = || StoreError::source(path, SourceError::NoReleaseFile);
-        let mut reader = BufReader::new(File::open(path).at("open", path)?);
         let mut magic = [0; MAGIC.len()];
         reader.read_exact(&mut magic).map_err(|_| invalid_file_error())?;
         if magic != *MAGIC {
@@ -63,8 +74,18 @@ impl ReleaseFile {
         Ok(Self { path: path.to_owned(), reader, header, signed })
     }
 
+    /// Reads and verifies the manifest, which follows the header. Also returns its encoded form.
+    pub fn read_manifest(&mut self) -> Result<(Manifest, Vec<u8>), StoreError> {
+        let (release, mut frame) = (self.signed.id(), Vec::new());
+        for piece in self.header.manifest_pieces.clone() {
+            frame.extend(self.read(piece.len)?);
+        }
+        let manifest = Manifest::decode_for_header(&self.header, &frame);
+        Ok((manifest.map_err(|cause| StoreError::Manifest { release, cause })?, frame))
+    }
+
     /// Reads the list of the chunks that follow.
-    fn read_chunk_list(&mut self) -> Result<Bitmap, StoreError> {
+    pub fn read_chunk_list(&mut self) -> Result<Bitmap, StoreError> {
         let list = read_length_prefixed(&mut self.reader, &self.path, DECODE_BYTES_MAX)?;
         codec::decode(&list).map_err(|_| StoreError::source(&self.path, SourceError::NoReleaseFile))
     }
@@ -88,9 +109,19 @@ fn read_length_prefixed(
     read_part(reader, path, length)
 }
 
-fn length_prefixed(part: Vec<u8>) -> io::Result<Vec<u8>> {
-    let length = u32::try_from(part.len()).map_err(io::Error::other)?;
-    Ok([&length.to_le_bytes(), part.as_slice()].concat())
+fn length_prefixed(part: &[u8]) -> Vec<u8> {
+    [&u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes(), part].concat()
+}
+
+/// Returns the bytes of a release file up to its chunks. Without `chunks`, the result ends before
+/// their list.
+pub fn release_file_head(
+    signed: &SignedHeader,
+    manifest_frame: &[u8],
+    chunks: Option<&Bitmap>,
+) -> Vec<u8> {
+    let list = chunks.map(|chunks| length_prefixed(&codec::encode(chunks))).unwrap_or_default();
+    [&MAGIC[..], &length_prefixed(&codec::encode(signed)), manifest_frame, &list].concat()
 }
 
 fn read_part(
@@ -108,13 +139,11 @@ fn read_part(
     }
 }
 
-/// Writes the release staged at `tree` as a release file, with all chunks or only those in
-/// `chunks`. Each chunk is verified. This needs no open store, so another process can do it. `path`
+/// Writes the release staged at `tree` as a release file. Each chunk is verified. This needs no open store, so another process can do it. `path`
 /// is only used in errors.
 pub fn write_release(
     release: ReleaseId,
     tree: &Path,
-    chunks: Option<&Bitmap>,
     to: &mut impl io::Write,
     path: &Path,
 ) -> Result<(), StoreError> {
@@ -125,72 +154,19 @@ pub fn write_release(
     let manifest = manifest.map_err(|cause| StoreError::Manifest { release, cause })?;
     let (tree, files) =
         (Tree::new(release, tree.to_owned(), Arc::new(manifest)), FileCache::default());
-    let chunks = chunks.cloned().unwrap_or_else(|| Bitmap::full(tree.chunk_count()));
+    let chunks = Bitmap::full(tree.chunk_count());
     let mut write = |bytes: &[u8]| to.write_all(bytes).at("write", path);
-    write(MAGIC)?;
-    write(&length_prefixed(codec::encode(&signed)).at("write", path)?)?;
-    write(&frame)?;
-    write(&length_prefixed(codec::encode(&chunks)).at("write", path)?)?;
+    write(&release_file_head(&signed, &frame, Some(&chunks)))?;
     chunks.iter().try_for_each(|index| write(&read_intact_chunk(&tree, &files, index)?))
 }
 
 impl Store {
-    /// Writes a staged release to a file, with all of its chunks.
-    pub fn export(&self, release: ReleaseId, path: &Path) -> Result<(), StoreError> {
-        self.export_to(release, None, path)
-    }
-
-    /// Writes a staged release to a file, with only the given chunks.
-    pub fn export_chunks(
-        &self,
-        release: ReleaseId,
-        chunks: &Bitmap,
-        path: &Path,
-    ) -> Result<(), StoreError> {
-        self.export_to(release, Some(chunks), path)
-    }
-
-    fn export_to(
-        &self,
-        release: ReleaseId,
-        chunks: Option<&Bitmap>,
-        path: &Path,
-    ) -> Result<(), StoreError> {
-        let tree = self.tree(release)?;
-        let mut file = BufWriter::new(FileAccess::Private.create_file(path).at("create", path)?);
-        write_release(release, &tree, chunks, &mut file, path)?;
-        file.flush().at("write", path)
-    }
-
-    /// Returns the chunks of the file's release that no older release on this host has. The file
-    /// itself need not contain any chunks.
-    pub fn missing_chunks(&self, mut file: ReleaseFile) -> Result<Bitmap, StoreError> {
-        let release = file.signed.id();
-        let mut frame = Vec::new();
-        for piece in file.header.manifest_pieces.clone() {
-            frame.extend(file.read(piece.len)?);
-        }
-        let manifest = Manifest::decode_for_header(&file.header, &frame);
-        let manifest = manifest.map_err(|cause| StoreError::Manifest { release, cause })?;
-        let indexes = manifest.chunk_indexes();
-        let mut missing = Bitmap::full(u32::try_from(indexes.len()).unwrap_or(u32::MAX));
-        // Consider only releases of the same service: the sender may not be allowed to learn what
-        // other services contain.
-        let service_releases =
-            self.list().into_iter().filter(|staged| staged.service == file.header.service);
-        for old_manifest in service_releases.filter_map(|staged| self.manifest(staged.id).ok()) {
-            dedup::shared_chunks(&indexes, &old_manifest)
-                .iter()
-                .for_each(|(index, _)| _ = missing.remove(*index));
-        }
-        Ok(missing)
-    }
-
     /// Stages the release in a file, whose signature the caller has checked. If a `known_releases`
     /// release has the same version and content, that release is staged instead. Returns the staged
     /// header, and whether the release was already staged.
     ///
     /// `has_unit` means that a systemd unit may start the service, so the release needs no command.
+    /// `find_chunk` supplies the chunks that neither the file nor another release has.
     ///
     /// # Errors
     /// The file is damaged, another release has the same version, nothing could run the service, or
@@ -200,13 +176,14 @@ impl Store {
         mut file: ReleaseFile,
         known_releases: &[SignedHeader],
         has_unit: bool,
+        find_chunk: &dyn Fn(ChunkRef) -> Option<Vec<u8>>,
     ) -> Result<(SignedHeader, bool), StoreError> {
         let known_header = find_known_version(&file.header, known_releases, &file.path)?;
         let signed = known_header.unwrap_or(&file.signed).clone();
         let release = signed.id();
         // Otherwise a concurrent `retain` could remove the release halfway through.
         self.state().unacknowledged.insert(release);
-        let was_staged = self.fill_from(&mut file, &signed, has_unit);
+        let was_staged = self.fill_from(&mut file, &signed, has_unit, find_chunk);
         if was_staged.is_err() {
             self.state().unacknowledged.remove(&release);
         }
@@ -219,6 +196,7 @@ impl Store {
         file: &mut ReleaseFile,
         signed: &SignedHeader,
         has_unit: bool,
+        find_chunk: &dyn Fn(ChunkRef) -> Option<Vec<u8>>,
     ) -> Result<bool, StoreError> {
         let release = signed.id();
         let BeginOutcome::Partial { pieces } = self.retry_after_purge(|| self.begin(signed))?
@@ -242,7 +220,12 @@ impl Store {
                     self.write_chunk(release, index, &bytes)?;
                 }
             } else if !is_present {
-                return Err(StoreError::source(&file.path, SourceError::Incomplete));
+                let incomplete_error = || StoreError::source(&file.path, SourceError::Incomplete);
+                self.write_chunk(
+                    release,
+                    index,
+                    &find_chunk(*chunk).ok_or_else(incomplete_error)?,
+                )?;
             }
         }
         self.seal(release)?;
@@ -272,7 +255,8 @@ mod tests {
         let store = Store::open(data.path()).unwrap();
         let packed = pack(&store, source.path(), "v1", sequence);
         let path = dir.join(format!("{sequence}.release"));
-        store.export(packed.id, &path).unwrap();
+        let tree = store.tree(packed.id).unwrap();
+        write_release(packed.id, &tree, &mut File::create(&path).unwrap(), &path).unwrap();
         assert!(path.metadata().unwrap().len() < 3_100_000, "equal chunks are written once");
         (path, packed.id)
     }
@@ -283,7 +267,8 @@ mod tests {
         fill(source.path());
         let (path, id) = exported(dir.path(), 5);
         let store = Store::open(data.path()).unwrap();
-        let import = || store.import(ReleaseFile::open(&path).unwrap(), &[], true).unwrap();
+        let import =
+            || store.import(ReleaseFile::open(&path).unwrap(), &[], true, &|_| None).unwrap();
         let (signed, was_staged) = import();
         assert_eq!((signed.id(), was_staged, import().1), (id, false, true));
         assert_eq!(listing(&store.tree(id).unwrap()), listing(source.path()));
@@ -298,7 +283,7 @@ mod tests {
         let known = ReleaseFile::open(&first).unwrap().signed;
         let store = Store::open(data.path()).unwrap();
         let (signed, _) =
-            store.import(ReleaseFile::open(&second).unwrap(), &[known], true).unwrap();
+            store.import(ReleaseFile::open(&second).unwrap(), &[known], true, &|_| None).unwrap();
         assert_eq!(signed.id(), id);
         assert!(store.is_staged(id) && !store.is_staged(other));
     }
@@ -312,7 +297,10 @@ mod tests {
         let error = |bytes: &[u8]| {
             fs::write(&path, bytes).unwrap();
             let opened = ReleaseFile::open(&path);
-            opened.and_then(|file| store.import(file, &[], true)).unwrap_err().to_string()
+            opened
+                .and_then(|file| store.import(file, &[], true, &|_| None))
+                .unwrap_err()
+                .to_string()
         };
         assert!(error(b"PK\x03\x04").contains("nor a release file"));
         assert!(error(&whole[..whole.len() - 1]).contains("ends too early"));
@@ -321,6 +309,6 @@ mod tests {
         assert!(error(&flipped).contains("do not match its hash"));
         assert!(!store.is_staged(id));
         fs::write(&path, &whole).unwrap();
-        assert!(!store.import(ReleaseFile::open(&path).unwrap(), &[], true).unwrap().1);
+        assert!(!store.import(ReleaseFile::open(&path).unwrap(), &[], true, &|_| None).unwrap().1);
     }
 }

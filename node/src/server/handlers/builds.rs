@@ -7,14 +7,19 @@ use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::codec;
 use baton_base::id::{GroupName, LogIndex};
+use baton_base::level::Level;
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_rollout::cluster::build_request::{BuildRejection, SignedBuildRequest};
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param};
+use crate::driver::NodeHandle;
 use crate::monitor::build_inputs;
 use crate::monitor::query::NodeQuery;
+use crate::server::request_stream::RequestStream;
 use baton_api::build_job::{BuildMessage, BuilderView};
 use baton_api::error::ApiError;
+use baton_api::exit::CommandError;
+use baton_api::upload::UploadResponse;
 use baton_service::systemd;
 
 /// A call must fit into one message to the builder.
@@ -69,14 +74,40 @@ pub(crate) async fn call_builder(
     Path(group): Path<String>,
     Body(message): Body<BuildMessage>,
 ) -> Reply<BuildMessage> {
-    let frame = message.frame();
+    forward_call(&node, &group, message.frame()).await.map(Json)
+}
+
+/// Forwards a stream of signed upload requests to the builder, one at a time.
+pub(crate) async fn upload_sources(
+    State(node): NodeExtractor,
+    Path(group): Path<String>,
+    body: axum::body::Body,
+) -> Reply<UploadResponse> {
+    let level = inspect(&node, |node_state, _| node_state.cluster().level()).await?.0;
+    let (node, group) = (&node, &group);
+    let forward = move |frame| async move {
+        if level < Level::SEVENTH {
+            return Err(ApiError::unknown("a mesh below level 7 takes sources only in calls"));
+        }
+        let response = forward_call(node, group, frame).await?.frame();
+        let response: Result<_, CommandError> =
+            codec::decode(&response).map_err(ApiError::refused)?;
+        response.map_err(ApiError::from)
+    };
+    RequestStream::new(body).handle_messages(CALL_BYTES_MAX, forward).await.map(Json)
+}
+
+async fn forward_call(
+    node: &NodeHandle,
+    group: &str,
+    frame: Vec<u8>,
+) -> Result<BuildMessage, ApiError> {
     let call: SignedBuildRequest = codec::decode(&frame).map_err(ApiError::refused)?;
     if frame.len() > CALL_BYTES_MAX || call.group.as_str() != group {
         return Err(ApiError::refused("the call is too large, or for another group"));
     }
-    let response = node
-        .query_node(call.builder, NodeQuery::Build(frame.to_vec()).encode(), BUILDER_TIMEOUT)
-        .await;
+    let response =
+        node.query_node(call.builder, NodeQuery::Build(frame).encode(), BUILDER_TIMEOUT).await;
     let response = response.ok_or_else(|| {
         ApiError::busy(format!("the server that builds for {group} does not answer"))
     })?;
@@ -93,7 +124,7 @@ pub(crate) async fn call_builder(
         local_applied.wait_for(|local_applied| *local_applied >= Some(builder_applied)),
     )
     .await;
-    Ok(Json(response))
+    Ok(response)
 }
 
 /// Returns the directory in which a group's releases are built. It is the service's directory,

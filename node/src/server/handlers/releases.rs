@@ -24,7 +24,7 @@ pub(crate) async fn seed(
     let SeedRequest { source, service, version, origin, build, job } = body;
     seed_and_register(
         &node,
-        SeedSpec { source, service, version, origin, build, job: job.map(BuildJob) },
+        SeedSpec { source, service, version, origin, build, job: job.map(BuildJob), upload: None },
     )
     .await
 }
@@ -34,15 +34,24 @@ pub(crate) async fn seed_and_register(
     node: &NodeHandle,
     seed: SeedSpec,
 ) -> Reply<view::SeedResult> {
+    try_seed_and_register(node, seed).await.map_err(|error| match error {
+        SeedError::ShuttingDown | SeedError::Unsigned => ApiError::busy(error),
+        SeedError::Incomplete(_) => ApiError::new(ApiErrorKind::Conflict, error),
+        _ => ApiError::refused(error),
+    })?
+}
+
+/// Like [`seed_and_register`], but keeps the reason why this server could not make the release.
+pub(crate) async fn try_seed_and_register(
+    node: &NodeHandle,
+    seed: SeedSpec,
+) -> Result<Reply<view::SeedResult>, SeedError> {
     let mut attempts_left =
         if seed.version.is_none() && seed.source.is_dir() { VERSION_ATTEMPTS } else { 1 };
     let (seeded, header, registration) = loop {
-        let seeded = node.seed(seed.clone()).await.map_err(|error| match error {
-            SeedError::ShuttingDown | SeedError::Unsigned => ApiError::busy(error),
-            SeedError::Incomplete(_) => ApiError::new(ApiErrorKind::Conflict, error),
-            _ => ApiError::refused(error),
-        })?;
-        let header = seeded.header.header().map_err(ApiError::refused)?;
+        let seeded = node.seed(seed.clone()).await?;
+        let header =
+            seeded.header.header().map_err(|error| SeedError::Source(error.to_string()))?;
         attempts_left -= 1;
         match node.submit(Operation::Register { header: seeded.header.clone() }).await {
             // Another server has derived the same version from the time, in the same second.
@@ -54,9 +63,9 @@ pub(crate) async fn seed_and_register(
     let blocker = match registration {
         Ok(_) => None,
         Err(OperationError::NoQuorum(reason)) => Some(format!("no quorum: {reason}")),
-        Err(other) => return Err(other.into()),
+        Err(other) => return Ok(Err(other.into())),
     };
-    Ok(Json(view::SeedResult {
+    Ok(Ok(Json(view::SeedResult {
         release: seeded.header.id().to_string(),
         service: header.service.to_string(),
         version: header.version.to_string(),
@@ -65,7 +74,7 @@ pub(crate) async fn seed_and_register(
         known: seeded.already_staged,
         registered: blocker.is_none(),
         obstacle: blocker,
-    }))
+    })))
 }
 
 pub(crate) async fn seeds(State(node): NodeExtractor) -> Json<Vec<view::SeedProgress>> {

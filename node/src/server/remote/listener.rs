@@ -15,8 +15,8 @@ use libp2p::tls;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
+use super::legacy_upload::UploadDir;
 use super::routes::{self, KeyLimits, RemoteClient};
-use super::upload::UploadDir;
 use crate::driver::NodeHandle;
 use baton_host::connection::{TlsStream, accept, tls_config};
 use baton_host::connection_limit::ConnectionLimiter;
@@ -79,8 +79,8 @@ pub async fn serve(
     data_dir: &Path,
     node: NodeHandle,
 ) -> Result<impl Future<Output = ()> + use<>, RemoteListenerError> {
-    let uploads =
-        UploadDir::open(data_dir.join("uploads")).map_err(RemoteListenerError::Uploads)?;
+    let uploads = UploadDir::open(data_dir.join(baton_upload::cache::RELEASE_UPLOADS_DIR))
+        .map_err(RemoteListenerError::Uploads)?;
     let tls = tls_config(seed).map_err(RemoteListenerError::Certificate)?;
     let bind_result = TcpListener::bind(address).await;
     let tcp_listener =

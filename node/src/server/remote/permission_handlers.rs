@@ -16,6 +16,7 @@ use baton_api::error::ApiError;
 use baton_api::output::OutputPage;
 use baton_api::remote_request::{LogSources, RemoteOutputRequest};
 use baton_api::request::RolloutCommandRequest;
+use baton_api::upload::UploadResponse;
 use baton_api::view::{self, PastRolloutView};
 
 /// Parses the group's name, and checks that the client has `permission` for that group.
@@ -99,4 +100,14 @@ pub(super) async fn call_builder(
 ) -> Reply<BuildMessage> {
     require_permission(&node, client, Permission::Build, &group).await?;
     builds::call_builder(State(node), Path(group), body).await
+}
+
+pub(super) async fn upload_sources(
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
+    Path(group): Path<String>,
+    body: axum::body::Body,
+) -> Reply<UploadResponse> {
+    require_permission(&node, client, Permission::Build, &group).await?;
+    builds::upload_sources(State(node), Path(group), body).await
 }

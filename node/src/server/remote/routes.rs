@@ -2,44 +2,28 @@
 
 use std::time::Duration;
 
-use axum::body::Body as HttpBody;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use baton_base::id::{GroupName, KeyId, ServiceName};
-use baton_base::limits::{COMMAND_BYTES_MAX, MANIFEST_BYTES_MAX};
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::credential::Credential;
 use baton_protocol::node::Operation;
-use baton_release::header::Header;
-use baton_release::header::ReadHeader as _;
-use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::signed_command::ExternallySignedCommand;
 
 use super::key_locks::KeyLocks;
-use super::permission_handlers;
-use super::upload::{UploadDir, UploadedFile};
-use crate::driver::{NodeHandle, SeedSpec};
+use super::{legacy_upload, permission_handlers, upload};
+use crate::driver::NodeHandle;
 use crate::server::endpoints::RecordingRouter;
 use crate::server::handlers::plans::build_plan;
 use crate::server::handlers::rollouts;
-use crate::server::handlers::{
-    Body, NodeExtractor, Query, Reply, inspect, parse_param, releases, submit,
-};
+use crate::server::handlers::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};
 use baton_api::error::ApiError;
-use baton_api::remote_request::{CommandDraft, DraftRequest, OfferResponse, RemotePlanRequest};
+use baton_api::remote_request::{CommandDraft, DraftRequest, RemotePlanRequest};
 use baton_api::request::{Accepted, RolloutQuery};
 use baton_api::routes;
 use baton_api::view::SiteView;
-use baton_api::view::{self, PlannedRelease, RolloutPlan, RolloutView, SeedResult};
-use baton_host::store::ReleaseFile;
+use baton_api::view::{self, PlannedRelease, RolloutPlan, RolloutView};
 use baton_host::{clock, keys};
-
-/// Largest offer: the header and the manifest of a release, and an empty list of chunks.
-const OFFER_BYTES_MAX: u64 = (MANIFEST_BYTES_MAX + COMMAND_BYTES_MAX + 1024) as u64;
-
-/// One upload may fill the free disk space divided by this number. Its release needs as much space
-/// again, and up to four keys upload at the same time.
-const UPLOAD_SPACE_DIVISOR: u64 = 8;
 
 /// Minimum time between two operator commands of the same key. More would only fill the audit log.
 const COMMAND_INTERVAL: Duration = Duration::from_secs(2);
@@ -58,15 +42,16 @@ pub(super) type ClientExtractor = Extension<RemoteClient>;
 /// Each key may run one upload and one operator command at a time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyLimits {
-    uploads: KeyLocks,
+    pub(super) uploads: KeyLocks,
     commands: KeyLocks,
 }
 
 pub(super) fn all() -> RecordingRouter<NodeHandle> {
     RecordingRouter::new()
         .add(routes::member(), membership_proof)
-        .add(routes::offer(), offer)
-        .add(routes::upload(), upload)
+        .add(routes::upload(), upload::receive)
+        .add(routes::legacy_offer(), legacy_upload::offer)
+        .add(routes::legacy_upload(), legacy_upload::receive)
         .add(routes::plan_from_outside(), plan)
         .add(routes::draft(), draft)
         .add(routes::order_from_outside(), submit_signed)
@@ -78,6 +63,7 @@ pub(super) fn all() -> RecordingRouter<NodeHandle> {
         .add(routes::output_from_outside(), permission_handlers::log_page)
         .add(routes::builder(), permission_handlers::find_builder)
         .add(routes::call_builder(), permission_handlers::call_builder)
+        .add(routes::upload_sources(), permission_handlers::upload_sources)
 }
 
 /// Looks up a key. Waits briefly if the daemon has just started, because it may not have applied
@@ -134,7 +120,7 @@ pub(super) async fn check_group(
 }
 
 /// Checks that the client may release a service.
-async fn check_service(
+pub(super) async fn check_service(
     node: &NodeHandle,
     client: RemoteClient,
     service: &ServiceName,
@@ -153,88 +139,6 @@ async fn membership_proof(
 ) -> Reply<NodeCertificate> {
     authorize(&node, client).await?;
     inspect(&node, |node_state, _| node_state.config().certificate.clone()).await
-}
-
-/// Reports which chunks of a release this server is missing. The body is a release file without
-/// chunks.
-async fn offer(
-    State(node): NodeExtractor,
-    Extension(client): ClientExtractor,
-    Extension(uploads): Extension<UploadDir>,
-    Extension(limits): Extension<KeyLimits>,
-    body: HttpBody,
-) -> Reply<OfferResponse> {
-    authorize(&node, client).await?;
-    let guard = limits.uploads.acquire(client.key).await?;
-    let uploaded_file = uploads.receive(guard, body, OFFER_BYTES_MAX).await?;
-    let opened = ReleaseFile::open(uploaded_file.path()).map_err(ApiError::refused);
-    let file = opened.map_err(|error| uploaded_file.strip_path(error))?;
-    let header = file.signed.header().map_err(ApiError::refused)?;
-    check_service(&node, client, &header.service).await?;
-    if let Some(known_release) =
-        inspect(&node, move |node_state, _| find_equivalent_release(node_state.cluster(), &header))
-            .await?
-            .0
-    {
-        return Ok(Json(known_release));
-    }
-    let store = node.store();
-    let missing = tokio::task::spawn_blocking(move || store.missing_chunks(file)).await;
-    let missing = missing.map_err(ApiError::busy)?.map_err(ApiError::refused);
-    missing
-        .map(|it| Json(OfferResponse::Missing(it)))
-        .map_err(|error| uploaded_file.strip_path(error))
-}
-
-/// Returns the registered release of the same version, if it has the same contents or comes from
-/// the same commit. Builds are rarely reproducible, and a CI system rolls back by rerunning the job
-/// of an earlier commit.
-fn find_equivalent_release(cluster: &ClusterState, new_header: &Header) -> Option<OfferResponse> {
-    let release = cluster.find_release(&new_header.service, &new_header.version)?;
-    let old_header = &cluster.releases().get(&release)?.header;
-    let commit = |header: &Header| {
-        let origin = header.origin.as_ref().filter(|origin| !origin.is_modified);
-        origin.map(|origin| origin.commit.clone())
-    };
-    let is_identical = old_header.manifest_pieces == new_header.manifest_pieces;
-    let is_same =
-        is_identical || (commit(old_header).is_some() && commit(old_header) == commit(new_header));
-    is_same.then_some(OfferResponse::Known { release, is_identical })
-}
-
-/// Receives a release file that contains at least the missing chunks.
-async fn upload(
-    State(node): NodeExtractor,
-    Extension(client): ClientExtractor,
-    Extension(uploads): Extension<UploadDir>,
-    Extension(limits): Extension<KeyLimits>,
-    body: HttpBody,
-) -> Reply<SeedResult> {
-    authorize(&node, client).await?;
-    let guard = limits.uploads.acquire(client.key).await?;
-    let free_bytes = node.store().free_bytes().map_err(ApiError::refused)?;
-    let uploaded_file = uploads.receive(guard, body, free_bytes / UPLOAD_SPACE_DIVISOR).await?;
-    // Runs in a separate task, so that the key's lock is held until the import ends even if the
-    // client disconnects.
-    tokio::spawn(import(node, client, uploaded_file)).await.map_err(ApiError::busy)?
-}
-
-async fn import(
-    node: NodeHandle,
-    client: RemoteClient,
-    uploaded_file: UploadedFile,
-) -> Reply<SeedResult> {
-    // The key may have been revoked meanwhile.
-    authorize(&node, client).await?;
-    let opened = ReleaseFile::open(uploaded_file.path()).map_err(ApiError::refused);
-    let file = opened.map_err(|error| uploaded_file.strip_path(error))?;
-    let header = file.signed.header().map_err(ApiError::refused)?;
-    check_service(&node, client, &header.service).await?;
-    let source = uploaded_file.path().to_owned();
-    let seed =
-        SeedSpec { source, service: None, version: None, origin: None, build: None, job: None };
-    let seeded = releases::seed_and_register(&node, seed).await;
-    seeded.map_err(|error| uploaded_file.strip_path(error))
 }
 
 async fn plan(

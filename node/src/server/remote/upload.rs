@@ -1,115 +1,146 @@
-//! Receives release files from outside the mesh into temporary files, with limits on size and on
-//! slow uploads.
+//! Receives a signed release from outside the mesh, and seeds it.
 
-use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use axum::body::Body;
-use futures::StreamExt as _;
-use tokio::fs::File;
-use tokio::io::AsyncWriteExt as _;
-use tokio::time::{Instant, timeout_at};
-
-use super::key_locks::KeyLockGuard;
+use axum::extract::State;
+use axum::{Extension, Json};
 use baton_api::error::ApiError;
-use baton_files::access::FileAccess;
+use baton_api::upload::{REQUEST_BYTES_MAX, UploadRequest, UploadResponse};
+use baton_base::id::ReleaseId;
+use baton_host::store::ReleaseFile;
+use baton_release::header::{Header, ReadHeader as _};
+use baton_rollout::cluster::ClusterState;
+use baton_upload::UploadReceiver;
+use baton_upload::cache::UploadCache;
 
-/// An upload must deliver at least [`PROGRESS_BYTES`] in this time.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+use super::routes::{ClientExtractor, KeyLimits, RemoteClient, authorize, check_service};
+use crate::driver::{NodeHandle, SeedError, SeedSpec, UploadedRelease};
+use crate::server::handlers::{NodeExtractor, Reply, inspect, releases};
+use crate::server::request_stream::RequestStream;
 
-/// Far less than the slowest useful connection delivers in [`PROGRESS_TIMEOUT`].
-const PROGRESS_BYTES: u64 = 64 * 1024;
-
-/// Directory for files that are being received.
-#[derive(Clone, Debug)]
-pub(super) struct UploadDir {
-    directory: PathBuf,
-    next_number: Arc<AtomicU64>,
+/// Handles a stream of upload requests.
+pub(super) async fn receive(
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
+    Extension(limits): Extension<KeyLimits>,
+    body: Body,
+) -> Reply<UploadResponse> {
+    let key = authorize(&node, client).await?;
+    if key.rights.services.is_empty() {
+        return Err(ApiError::refused(format!("the key may sign {}, and no releases", key.rights)));
+    }
+    let guard = limits.uploads.acquire(client.key).await?;
+    let receiver = Arc::new(UploadReceiver::for_releases(node.store().root(), &key)?);
+    // Runs in a separate task, so that the key's lock is held until an import ends even if the
+    // client disconnects.
+    let task = tokio::spawn(async move {
+        let _guard = guard;
+        let handle = |message| handle_request(&node, client, Arc::clone(&receiver), message);
+        RequestStream::new(body).handle_messages(REQUEST_BYTES_MAX, handle).await
+    });
+    task.await.map_err(ApiError::busy)?.map(Json)
 }
 
-/// The file is deleted when this is dropped.
-#[derive(Debug)]
-pub(super) struct UploadedFile {
-    path: PathBuf,
-    _guard: KeyLockGuard,
-}
-
-impl UploadDir {
-    /// Creates the directory, or deletes the uploads that an earlier daemon has left in it.
-    pub(super) fn open(directory: PathBuf) -> io::Result<Self> {
-        // An admin may have linked or mounted a larger disk here, so delete only baton's own files.
-        if !directory.is_dir() {
-            FileAccess::Private.create_new_directory(&directory)?;
+async fn handle_request(
+    node: &NodeHandle,
+    client: RemoteClient,
+    receiver: Arc<UploadReceiver>,
+    message: Vec<u8>,
+) -> Result<UploadResponse, ApiError> {
+    let request = UploadReceiver::decode_request(&message)?;
+    if let UploadRequest::Offer(pieces) | UploadRequest::Finish(pieces) = &request {
+        let (reader, pieces) = (Arc::clone(&receiver), pieces.clone());
+        let Some(head) = run_blocking(move || reader.release_head(&pieces)).await?? else {
+            return Ok(UploadResponse::Incomplete);
+        };
+        let file = ReleaseFile::from_head(head.clone()).map_err(ApiError::refused)?;
+        let known_release = check_release(node, client, &file).await?;
+        if matches!(request, UploadRequest::Finish(_)) {
+            return seed(node, receiver, head).await;
         }
-        for entry in directory.read_dir()? {
-            let path = entry?.path();
-            let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".release"));
-            if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
-                std::fs::remove_file(path)?;
-            }
+        if let Some((release, is_identical)) = known_release {
+            return Ok(UploadResponse::Known { release, is_identical });
         }
-        Ok(Self { directory, next_number: Arc::default() })
     }
+    Ok(run_blocking(move || receiver.handle(&request)).await??)
+}
 
-    /// Writes the body of a request to a file of at most `bytes_max` bytes.
-    pub(super) async fn receive(
-        &self,
-        guard: KeyLockGuard,
-        body: Body,
-        bytes_max: u64,
-    ) -> Result<UploadedFile, ApiError> {
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let path = self.directory.join(format!("{number}.release"));
-        let uploaded_file = UploadedFile { path, _guard: guard };
-        let upload_error =
-            |error: io::Error| ApiError::refused(format!("the upload failed: {error}"));
-        let mut file = FileAccess::Private
-            .create_file(&uploaded_file.path)
-            .map(File::from_std)
-            .map_err(upload_error)?;
-        let mut parts = body.into_data_stream();
-        let (mut bytes, mut next_milestone) = (0, PROGRESS_BYTES);
-        let mut deadline = Instant::now() + PROGRESS_TIMEOUT;
-        while let Some(part) = timeout_at(deadline, parts.next())
-            .await
-            .map_err(|_| ApiError::refused("the upload is too slow, or has stopped"))?
-        {
-            let part = part.map_err(|error| upload_error(io::Error::other(error)))?;
-            bytes += part.len() as u64;
-            if bytes > bytes_max {
-                return Err(ApiError::refused(format!(
-                    "the upload has more than {bytes_max} bytes, which is all that this server takes at once: free some space there"
-                )));
-            }
-            if bytes >= next_milestone {
-                (deadline, next_milestone) =
-                    (Instant::now() + PROGRESS_TIMEOUT, bytes + PROGRESS_BYTES);
-            }
-            file.write_all(&part).await.map_err(upload_error)?;
+/// Checks that the key may still release this service. Returns the equivalent release that the mesh
+/// has, and whether its files are identical.
+pub(super) async fn check_release(
+    node: &NodeHandle,
+    client: RemoteClient,
+    file: &ReleaseFile,
+) -> Result<Option<(ReleaseId, bool)>, ApiError> {
+    let header = file.signed.header().map_err(ApiError::refused)?;
+    check_service(node, client, &header.service).await?;
+    Ok(inspect(node, move |node_state, _| find_equivalent_release(node_state.cluster(), &header))
+        .await?
+        .0)
+}
+
+/// Returns the registered release of the same version, if it has the same contents or comes from
+/// the same commit. Builds are rarely reproducible, and a CI system rolls back by rerunning the job
+/// of an earlier commit.
+fn find_equivalent_release(
+    cluster: &ClusterState,
+    new_header: &Header,
+) -> Option<(ReleaseId, bool)> {
+    let release = cluster.find_release(&new_header.service, &new_header.version)?;
+    let old_header = &cluster.releases().get(&release)?.header;
+    let commit = |header: &Header| {
+        let origin = header.origin.as_ref().filter(|origin| !origin.is_modified);
+        origin.map(|origin| origin.commit.clone())
+    };
+    let is_identical = old_header.manifest_pieces == new_header.manifest_pieces;
+    let is_same =
+        is_identical || (commit(old_header).is_some() && commit(old_header) == commit(new_header));
+    is_same.then_some((release, is_identical))
+}
+
+async fn seed(
+    node: &NodeHandle,
+    receiver: Arc<UploadReceiver>,
+    head: Vec<u8>,
+) -> Result<UploadResponse, ApiError> {
+    let find =
+        move || receiver.find_release(head.clone()).map(|chunks| UploadedRelease { head, chunks });
+    let release = Arc::new(run_blocking(find).await??);
+    let seed =
+        SeedSpec { upload: Some(Arc::clone(&release)), ..release_file_seed("the release".into()) };
+    let Json(seeded) = match releases::try_seed_and_register(node, seed).await {
+        Ok(registration) => registration?,
+        Err(SeedError::Incomplete(_)) => return Ok(UploadResponse::Incomplete),
+        Err(error @ SeedError::NoRoom { .. }) => {
+            return Ok(UploadResponse::DiskFull(error.to_string()));
         }
-        file.flush().await.map_err(upload_error)?;
-        Ok(uploaded_file)
+        Err(error @ SeedError::ShuttingDown) => return Err(ApiError::busy(error)),
+        Err(error) => return Err(ApiError::refused(error)),
+    };
+    let data_dir = node.store().root().to_owned();
+    tokio::task::spawn_blocking(move || {
+        release.chunks.remove_from_cache();
+        UploadCache::trim_keys(&data_dir);
+    });
+    Ok(UploadResponse::Seeded(seeded))
+}
+
+/// Returns the request to import a release that is signed already.
+pub(super) fn release_file_seed(source: std::path::PathBuf) -> SeedSpec {
+    SeedSpec {
+        source,
+        service: None,
+        version: None,
+        origin: None,
+        build: None,
+        job: None,
+        upload: None,
     }
 }
 
-impl UploadedFile {
-    pub(super) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Removes the file's path from an error, because the path means nothing to the client.
-    pub(super) fn strip_path(&self, mut error: ApiError) -> ApiError {
-        let path = format!("{}: ", self.path.display());
-        error.error = error.error.replace(&path, "the release: ");
-        error
-    }
-}
-
-impl Drop for UploadedFile {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
-    }
+pub(super) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    tokio::task::spawn_blocking(work).await.map_err(ApiError::busy)
 }

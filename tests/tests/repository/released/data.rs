@@ -233,7 +233,7 @@ fn assert_opens_intact(frozen: &ReleasedData) {
     let trusted =
         baton_release::trust::release::verify(&file.signed, mesh, cluster.credentials()).unwrap();
     assert_eq!(trusted.publisher, *key.credential());
-    Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true).unwrap();
+    Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true, &|_| None).unwrap();
 }
 
 /// This pins the rules of each released level, including the wording of the audit log.

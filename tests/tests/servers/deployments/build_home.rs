@@ -84,5 +84,8 @@ fn admin_files_and_mounts_in_the_build_home_survive_cache_clearing() {
     );
     web.output("dpkg --purge baton");
     has_all();
-    assert_eq!(web.output("cd /var/cache/baton/blog && find . -mindepth 1"), "./.ssh\n./.ssh/key");
+    assert_eq!(
+        web.output("cd /var/cache/baton/blog && find . -mindepth 1 | sort"),
+        "./.ssh\n./.ssh/key"
+    );
 }

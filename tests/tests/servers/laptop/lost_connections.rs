@@ -48,25 +48,18 @@ fn deploy_resumes_after_a_lost_connection_in_upload_build_and_rollout() {
         0,
     );
     let releases = || web1.output("baton release list -o json | grep -o '\"sequence\"' | wc -l");
-    // Returns the megabytes that the only connection of a deployment has sent.
+    // Returns the megabytes that each connection of a deployment has sent.
     let deploy = |code| {
         let output = run_as_user(laptop, "rm -f /tmp/sent/* /tmp/cut; baton deploy", code);
-        (
-            laptop.output("stat -c %s /tmp/sent/*").parse::<u64>().expect("one connection")
-                / 1_000_000,
-            output,
-        )
+        let sizes = laptop.output("stat -c %s /tmp/sent/* | sort -rn");
+        (Vec::from_iter(sizes.lines().map(|size| size.parse::<u64>().unwrap() / 1_000_000)), output)
     };
 
     run_as_user(laptop, "head -c 12M /dev/urandom >video; echo 9000000 >/tmp/most", 0);
-    assert_contains_all(
-        &deploy(1).1,
-        &["the connection to dev@web1 was lost", "repeat this command"],
-    );
-    assert_eq!(releases(), "0");
-    run_as_user(laptop, "rm /tmp/most", 0);
     let (sent, output) = deploy(0);
-    assert!((3..=6).contains(&sent), "{sent} MB: {output}");
+    assert!(matches!(sent[..], [9, 3..=6]), "{sent:?} MB: {output}");
+    assert_contains_all(&output, &["the connection to dev@web1 was lost", "resume the upload"]);
+    run_as_user(laptop, "rm /tmp/most", 0);
     web1.output(&format!(
         "echo {} | sha256sum -c",
         laptop
@@ -103,7 +96,7 @@ fn deploy_resumes_after_a_lost_connection_in_upload_build_and_rollout() {
     assert_serves("v1", "1");
     web1.output("systemctl is-active baton-build@web && rm /srv/hold");
     lb1.wait_for("curl -sf web1:8000 web2:8000 | grep v2");
-    assert_eq!(deploy(0).0, 0);
+    assert_eq!(deploy(0).0, [0]);
     assert_serves("v2", "2");
 
     web1.output("touch /srv/hold");

@@ -1,0 +1,35 @@
+//! Uploads files from a laptop or a CI runner to a server: sources to build, finished files, or a
+//! signed release.
+//!
+//! An upload has a *list*, which names the chunks of all its files. The list travels as chunks too,
+//! so an update of many files sends only the changed part of it. The client streams
+//! [requests](baton_api::upload::UploadRequest), and waits for a response three times:
+//!
+//! ```text
+//! Begin(list)             ->  which chunks of the list are missing
+//! Put… Offer(list)        ->  which chunks of the files are missing
+//! Put… Finish(list)       ->  done
+//! ```
+//!
+//! The server keeps no state but its [`cache`] of chunks, so an interrupted upload just begins
+//! again, and skips what has arrived. A chunk in one of the server's releases is not missing either.
+//!
+//! A [`UploadTransport`] carries the requests: [`pipe`] for ssh, and HTTP for a client with a key.
+//!
+//! - `sender`, `receiver`: the two sides of the protocol
+//! - `file_list`: the list of an upload that is not signed yet
+//! - [`legacy`]: uploads to and from versions below level 7
+
+pub mod cache;
+mod file_list;
+pub mod legacy;
+pub mod pipe;
+mod receiver;
+mod sender;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+pub use receiver::{UploadReceiver, UploadedChunks};
+pub use sender::{SentUpload, UploadObserver, UploadStats, UploadTransport};
+pub use upload::Upload;

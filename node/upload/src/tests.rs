@@ -1,0 +1,247 @@
+//! Tests of uploads, with pipes in place of ssh.
+
+use std::io::{self, BufReader, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use baton_api::context::{Console, ProgressIndicator, RolloutReporter};
+use baton_api::exit::CommandError;
+use baton_api::upload::{UploadError, UploadRequest, UploadResponse};
+use baton_base::id::Sequence;
+use baton_host::store::{PackRequest, Store};
+use baton_mesh::compression::{Encoding, compress};
+use baton_mesh::trust::credential::Scope;
+use baton_source::ReleaseSource;
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+
+use crate::cache::{CacheKind, UploadCache};
+use crate::{Upload, UploadObserver, UploadReceiver, UploadStats, UploadTransport, legacy, pipe};
+
+fn shell(directory: &Path, script: &str) {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[derive(Default)]
+struct Warnings(Mutex<Vec<String>>);
+
+impl Console for Warnings {
+    fn is_human_readable(&self) -> bool {
+        true
+    }
+    fn print(&self, _: &str) {}
+    fn warn(&self, line: &str) {
+        self.0.lock().unwrap().push(line.to_owned());
+    }
+    fn confirm(&self, _: &str) -> bool {
+        false
+    }
+    fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>> {
+        None
+    }
+    fn rollout_reporter(&self) -> Box<dyn RolloutReporter> {
+        unreachable!("an upload starts no rollout")
+    }
+}
+
+/// A site with 4 MB of random bytes and 2 MB of text, and a server that is reached through pipes.
+struct Fixture {
+    root: TempDir,
+    site: PathBuf,
+    receiver: UploadReceiver,
+    /// Number of bytes after which each connection ends.
+    cut_after: u64,
+    wire_bytes: u64,
+    exchanges: usize,
+}
+
+impl UploadTransport for Fixture {
+    async fn exchange(
+        &mut self,
+        requests: mpsc::Receiver<Vec<u8>>,
+    ) -> Result<UploadResponse, UploadError> {
+        let ((input, mut server), (responses, output)) = (io::pipe().unwrap(), io::pipe().unwrap());
+        let (receiver, mut input) = (self.receiver.clone(), input.take(self.cut_after));
+        let thread = std::thread::spawn(move || {
+            let _ = pipe::serve(&receiver, BufReader::new(&mut input), output);
+            input.limit()
+        });
+        server.write_all(pipe::GREETING).unwrap();
+        let mut responses = BufReader::new(b"Welcome, without a line break".chain(responses));
+        let response = pipe::exchange(&mut server, &mut responses, requests).await;
+        drop(server);
+        self.wire_bytes += self.cut_after - thread.join().unwrap();
+        self.exchanges += 1;
+        response.map_err(|error| UploadError::Interrupted(CommandError::error(error)))
+    }
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let root = tempfile::tempdir().unwrap();
+        shell(
+            root.path(),
+            "mkdir -p site/empty site/.git 'site/a b'; cd site; echo 'exclude = [\".env\"]' >baton.toml; echo secret >.env; \
+             touch .git/x none 'a b/ä'; chmod +x none; ln -s none link; \
+             seq 70000 | sed 's/.*/{\"id\": &, \"kind\": \"order\"}/' | split -l 100 - order-",
+        );
+        let (site, mut noise) = (root.path().join("site"), vec![0; 4_000_000]);
+        blake3::Hasher::new().finalize_xof().fill(&mut noise);
+        std::fs::write(site.join("large"), noise).unwrap();
+        let cache = UploadCache::open(&root.path().join("cache"), CacheKind::Admins).unwrap();
+        let receiver =
+            UploadReceiver { cache, data_dir: root.path().join("data"), services: Scope::All };
+        Self { root, site, receiver, cut_after: u64::MAX, wire_bytes: 0, exchanges: 0 }
+    }
+
+    fn read_site(&self) -> Arc<Upload> {
+        let source = ReleaseSource::from_local_path(self.site.to_str().unwrap()).unwrap();
+        Arc::new(Upload::from_source(&source).unwrap())
+    }
+
+    async fn try_send(
+        &mut self,
+        upload: &Arc<Upload>,
+        console: &Warnings,
+    ) -> Result<UploadStats, UploadError> {
+        (self.wire_bytes, self.exchanges) = (0, 0);
+        Ok(upload.send(self, &UploadObserver { console, approve: &|_| Ok(()) }).await?.stats)
+    }
+
+    /// Uploads the site, and checks that the server can unpack it.
+    async fn send(&mut self) -> UploadStats {
+        let upload = self.read_site();
+        let stats = self.try_send(&upload, &Warnings::default()).await.unwrap();
+        self.assert_unpacks(&upload);
+        stats
+    }
+
+    fn assert_unpacks(&self, upload: &Upload) {
+        let files = self.receiver.assemble(&[upload.id()]).unwrap();
+        let script = "diff -r --no-dereference -x .git -x .env site FILES; cd FILES; test -x none -a ! -e .env -a ! -e .git";
+        shell(self.root.path(), &script.replace("FILES", files.path.to_str().unwrap()));
+    }
+
+    /// Makes a release of the site in the server's store, and returns its directory.
+    fn stage_site(&self, service: &str) -> PathBuf {
+        let request = PackRequest {
+            source: self.site.clone(),
+            service: Some(service.parse().unwrap()),
+            version: "v1".parse().unwrap(),
+            sequence: Sequence(1),
+            expires: None,
+            origin: None,
+            build: None,
+            excluded_paths: Vec::new(),
+            known_releases: Vec::new(),
+        };
+        let store = Store::open(&self.receiver.data_dir).unwrap();
+        store.tree(store.pack(&request, &|_| {}).unwrap().id).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn upload_is_compressed_and_waits_for_three_responses() {
+    let mut fixture = Fixture::new();
+    let stats = fixture.send().await;
+    assert!(stats.missing_bytes > 6_000_000 && stats.saved_bytes > 1_800_000, "{stats:?}");
+    assert!(fixture.wire_bytes < 4_300_000, "{}", fixture.wire_bytes);
+    assert_eq!(fixture.exchanges, 3);
+    assert!(stats.describe(" to web1").ends_with("MiB saved by compression)"));
+}
+
+#[tokio::test]
+async fn update_sends_only_new_or_damaged_chunks() {
+    let mut fixture = Fixture::new();
+    fixture.send().await;
+    assert_eq!(fixture.send().await.missing_bytes, 0);
+    assert!(fixture.wire_bytes < 1000, "the list is not sent again: {}", fixture.wire_bytes);
+    shell(
+        fixture.root.path(),
+        "(echo; cat site/large) >moved; mv moved site/large; for file in $(find cache/chunks -size -100c -type f); do echo >$file; done",
+    );
+    assert!((1..600_000).contains(&fixture.send().await.missing_bytes));
+}
+
+#[tokio::test]
+async fn upload_resumes_after_each_lost_connection() {
+    let (mut fixture, console) = (Fixture::new(), Warnings::default());
+    fixture.cut_after = 1_600_000;
+    let upload = fixture.read_site();
+    fixture.try_send(&upload, &console).await.unwrap();
+    fixture.assert_unpacks(&upload);
+    assert!(fixture.wire_bytes < 5_300_000, "{}", fixture.wire_bytes);
+    assert!(console.0.lock().unwrap()[0].contains("Trying to resume the upload"));
+}
+
+#[tokio::test]
+async fn store_supplies_its_intact_chunks_but_only_from_permitted_services() {
+    let mut fixture = Fixture::new();
+    let tree = fixture.stage_site("shop");
+    assert_eq!(fixture.send().await.missing_bytes, 0);
+    shell(&tree, "printf damage | dd of=large conv=notrunc");
+    assert!((1..300_000).contains(&fixture.send().await.missing_bytes));
+    fixture.receiver.services = Scope::Only(["blog".parse().unwrap()].into());
+    assert!(fixture.receiver.assemble(&[fixture.read_site().id()]).is_err());
+    assert!(fixture.send().await.missing_bytes > 5_700_000);
+}
+
+#[tokio::test]
+async fn file_that_changes_during_the_upload_is_named() {
+    let mut fixture = Fixture::new();
+    let upload = fixture.read_site();
+    shell(&fixture.site, "echo changed >order-ab");
+    let error = fixture.try_send(&upload, &Warnings::default()).await.unwrap_err();
+    assert!(
+        matches!(&error, UploadError::Failed(error) if error.message.contains("order-ab has changed")),
+        "{error:?}"
+    );
+}
+
+#[tokio::test]
+async fn cache_keeps_recent_chunks_and_deletes_old_ones() {
+    let mut fixture = Fixture::new();
+    fixture.send().await;
+    let (cache, day) = (&fixture.receiver.cache, Duration::from_secs(24 * 3600));
+    assert!(cache.trim(SystemTime::now() + day * 29).unwrap() > 6_000_000);
+    assert_eq!(cache.trim(SystemTime::now() + day * 31).unwrap(), 0);
+}
+
+#[test]
+fn request_that_decodes_to_more_than_it_declares_stores_nothing() {
+    let fixture = Fixture::new();
+    let payload = compress(&vec![0; 64 << 20]).unwrap();
+    for lens in [vec![1000], vec![64 << 20], vec![1; 2000]] {
+        let request =
+            UploadRequest::Put { lens, encoding: Encoding::Zstd, payload: payload.clone() };
+        assert!(fixture.receiver.handle(&request).is_err());
+    }
+    assert_eq!(fixture.receiver.cache.trim(SystemTime::now()).unwrap(), 0);
+}
+
+#[test]
+fn quota_of_a_key_counts_what_is_in_its_cache() {
+    let root = tempfile::tempdir().unwrap();
+    let cache = UploadCache::open(root.path(), CacheKind::SourcesOfKey).unwrap();
+    let large_file = root.path().join("chunks/large");
+    std::fs::File::create(&large_file).unwrap().set_len((2 << 30) - 8192).unwrap();
+    cache.put(&[b"one", b"two"]).unwrap();
+    assert!(cache.put(&[b"three"]).unwrap_err().to_string().contains("a key may upload 2.0 GiB"));
+    std::fs::remove_file(large_file).unwrap();
+    cache.put(&[b"three"]).unwrap();
+}
+
+#[test]
+fn laptop_below_level_seven_still_uploads() {
+    let fixture = Fixture::new();
+    let ((input, mut server), (responses, output)) = (io::pipe().unwrap(), io::pipe().unwrap());
+    let upload = fixture.read_site();
+    std::thread::scope(|scope| {
+        scope.spawn(|| pipe::serve(&fixture.receiver, BufReader::new(input), output).unwrap());
+        legacy::send_over_pipe(&upload, &mut server, &mut BufReader::new(responses)).unwrap();
+    });
+    fixture.assert_unpacks(&upload);
+}
