@@ -14,10 +14,11 @@ pub struct Artifact {
     versions: [&'static str; 2],
 }
 
-/// The virtual environment is installed anew for each version, as a build would do.
+/// The virtual environment is installed anew for each version, as a build would do. It has a copy of
+/// `python`, because a release has no absolute links.
 pub const VENV: Artifact = Artifact {
     name: "venv",
-    fetch: "python3 -m venv files && files/bin/pip install --quiet django==$1 djangorestframework==3.15.2 gunicorn==23.0.0 \
+    fetch: "python3 -m venv --copies files && files/bin/pip install --quiet django==$1 djangorestframework==3.15.2 gunicorn==23.0.0 \
             'psycopg[binary]==3.2.3' pillow==11.0.0 requests==2.32.3 celery==5.4.0",
     versions: ["5.1.4", "5.1.5"],
 };
