@@ -131,7 +131,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
         Mutant::StaleSettingsStay => return scenario!("missed-secret.toml"),
         Mutant::StaleServes => return scenario!("rollback-past-the-dead.toml"),
         Mutant::TooManyAbsent | Mutant::AbsentWhileUsed => return scenario!("absent-servers.toml"),
-        Mutant::AnyRolloutReplaced => (6, false),
+        Mutant::AnyRolloutReplaced | Mutant::PatchByAnybody => (6, false),
         Mutant::OldEvidence => (9, false),
         _ => (20, false),
     };
@@ -139,7 +139,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
 }
 
 /// Deliberate bugs that the simulator must catch.
-pub const MUTANTS: [Mutant; 109] = [
+pub const MUTANTS: [Mutant; 110] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -171,6 +171,7 @@ pub const MUTANTS: [Mutant; 109] = [
     Mutant::SignatureUnchecked,
     Mutant::PortionByAnybody,
     Mutant::QuotaIgnored,
+    Mutant::PatchByAnybody,
     Mutant::GateWithoutResult,
     Mutant::GateTooEarly,
     Mutant::WeightIgnored,

@@ -11,7 +11,7 @@ use baton_api::exit::{CommandResult, Exit};
 use baton_api::request::Accepted;
 use baton_api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutTaskState, RolloutView, first_line,
-    format_duration,
+    format_bytes, format_duration,
 };
 use baton_base::id::GroupName;
 use baton_deploy::wait::wait;
@@ -256,7 +256,14 @@ impl RolloutReporter for RolloutPrinter {
         }
         match self.format {
             OutputFormat::Json => print_line(&serde_json::to_string(view).unwrap_or_default()),
-            OutputFormat::Text => print_line(&final_report(view)),
+            OutputFormat::Text => {
+                if let Some(transfer) = view.transfer.filter(|_| view.phase == RolloutState::Done) {
+                    let (sent, total) =
+                        (format_bytes(transfer.bytes_sent), format_bytes(transfer.bytes_total));
+                    print_line(&format!("sent {sent} of {total} between the servers"));
+                }
+                print_line(&final_report(view));
+            }
         }
     }
 }

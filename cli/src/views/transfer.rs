@@ -105,7 +105,7 @@ fn describe(
     let peers = if peers == 1 { "1 peer".to_owned() } else { format!("{peers} peers") };
     let saving = match latest_sample.bytes_saved_receiving {
         0 => String::new(),
-        bytes => format!(" ({} saved by compression)", format_bytes(bytes)),
+        bytes => format!(" ({} saved by compression and patches)", format_bytes(bytes)),
     };
     format!(
         "{progress_text}{saving}, {}/s from {peers}, {time_left} left",
@@ -169,7 +169,11 @@ mod tests {
         assert_eq!(message, "20.0 MiB of 100.0 MiB, 2.0 MiB/s from 1 peer, 40 seconds left");
         let compressed = ReleaseTransferView { bytes_saved_receiving: 15 << 20, ..with(10, 10) };
         let message = describe(&with(10, 4), &compressed, WINDOW);
-        assert!(message.starts_with("20.0 MiB of 100.0 MiB (15.0 MiB saved by compression), 2.0"));
+        assert!(
+            message.starts_with(
+                "20.0 MiB of 100.0 MiB (15.0 MiB saved by compression and patches), 2.0"
+            )
+        );
         assert!(
             describe(&with(1, 1), &with(1, 1), WINDOW)
                 .ends_with("waiting for a server that has it")

@@ -28,8 +28,8 @@ impl World {
             }
             Output::Admit(_) | Output::Query { .. } | Output::QueryResponse { .. } => {}
             Output::Send { to, frame } => self.send(host, to, frame),
-            Output::Transfer(TransferCommand::Upload { to, object, chunks, compression }) => {
-                self.upload(host, to, object, chunks, compression)
+            Output::Transfer(TransferCommand::Upload { to, object, chunks, policy }) => {
+                self.upload(host, to, object, chunks, policy)
             }
             Output::Transfer(TransferCommand::CancelUpload { to, object, chunks }) => {
                 self.cancel_upload(host, to, object, chunks);

@@ -111,6 +111,7 @@ fn claim_all_chunks(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
         is_origin: origin,
         wants_response: answer,
         unit,
+        refuses_patches,
         ..
     })) = codec::decode(frame)
     else {
@@ -124,6 +125,7 @@ fn claim_all_chunks(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
         is_origin: origin,
         wants_response: answer,
         unit,
+        refuses_patches,
     })))
 }
 

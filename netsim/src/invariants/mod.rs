@@ -38,6 +38,7 @@ mod maintenance;
 mod once;
 mod operators;
 mod ownership;
+pub(crate) mod patches;
 mod port;
 pub(crate) mod portions;
 mod presence;

@@ -5,6 +5,7 @@ use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
+use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::swarm::ObjectId;
@@ -21,13 +22,28 @@ pub(crate) struct Transfer {
     pub(crate) object: ObjectId,
     pub(crate) chunks: ChunkSet,
     pub(crate) wire_bytes: u32,
+    /// Base of the patch, if the chunks travel as one.
+    pub(crate) patch_base: Option<ReleaseId>,
     /// Data still to be sent, in thousandths of a byte.
     remaining: u64,
 }
 
 impl Transfer {
-    pub(crate) fn new(conn: ConnId, object: ObjectId, chunks: ChunkSet, bytes: u32) -> Self {
-        Self { conn, object, chunks, wire_bytes: bytes, remaining: u64::from(bytes) * 1000 }
+    pub(crate) fn new(
+        conn: ConnId,
+        object: ObjectId,
+        chunks: ChunkSet,
+        bytes: u32,
+        patch_base: Option<ReleaseId>,
+    ) -> Self {
+        Self {
+            conn,
+            object,
+            chunks,
+            wire_bytes: bytes,
+            patch_base,
+            remaining: u64::from(bytes) * 1000,
+        }
     }
 }
 

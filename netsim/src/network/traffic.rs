@@ -7,18 +7,24 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::chunk::ChunkSet;
 use baton_mesh::membership::{ConnectionEvent, NodeAddress};
-use baton_mesh::swarm::{CompressionPolicy, ObjectId, ReleasePart, TransferEvent};
+use baton_mesh::swarm::{
+    CompressionPolicy, ObjectId, PatchPolicy, ReleasePart, TransferEvent, UploadPolicy,
+};
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
 
 use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
+use crate::invariants::patches;
 use crate::network::bulk::Transfer;
 use crate::network::link::ConnId;
 
 /// Time after which a dial to an unreachable host fails.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Factor by which a patch is smaller than its chunks.
+const PATCH_RATIO: u32 = 4;
 
 impl World {
     fn host_at(&self, address: &NodeAddress) -> Option<Host> {
@@ -153,19 +159,20 @@ impl World {
         node: NodeId,
         object: ObjectId,
         chunks: ChunkSet,
-        compression: CompressionPolicy,
+        policy: UploadPolicy,
     ) {
         let Some(to) = self.host_by_node.get(&node).copied() else { return };
         if self.sabotage_upload(from, to, object, chunks) {
             return;
         }
         let is_readable = self.hosts[to].config.level >= Level::SEVENTH
-            || (compression == CompressionPolicy::Off && chunks.mask() == 1);
+            || (policy == UploadPolicy { patch: None, compression: CompressionPolicy::Off }
+                && chunks.mask() == 1);
         assert!(is_readable, "host {from} sends a frame of level 7 to the older host {to}");
         let list = self.catalog.get(&object.release).map(|release| release.chunks(object.part));
         let list = list.or_else(|| self.portions.get(&object.release));
         let sizes = list.map(|list| chunks.iter().filter_map(|index| list.get(index as usize)));
-        let bytes = sizes.map(|chunks| chunks.map(|chunk| chunk.len).sum());
+        let bytes = sizes.map(|chunks| chunks.map(|chunk| chunk.len).sum::<u32>());
         let bytes = bytes.filter(|_| self.intact_chunks(from, object, chunks).is_some());
         let Some((conn, bytes)) = self.net.between(from, to).zip(bytes) else {
             let delay = Duration::from_millis(1);
@@ -174,8 +181,17 @@ impl World {
                 Event::Daemon(from, DaemonEvent::UploadFailed { to: node, object, chunks }),
             );
         };
+        self.checker.check(patches::check(
+            from,
+            &self.hosts[from].store,
+            object.release,
+            policy.patch,
+        ));
+        // Some chunks have no predecessor, and some patches have left the cache of a forwarder.
+        let patch_base = policy.patch.filter(|_| self.rng.chance(7, 8)).map(PatchPolicy::base);
+        let bytes: u32 = if patch_base.is_some() { bytes / PATCH_RATIO } else { bytes };
         self.advance_transfers(); // transfers in progress have had their old share until now
-        self.bulk.push(from, to, Transfer::new(conn, object, chunks, bytes));
+        self.bulk.push(from, to, Transfer::new(conn, object, chunks, bytes, patch_base));
         self.advance_transfers();
     }
 
@@ -266,7 +282,7 @@ impl World {
         from: NodeId,
         transfer: Transfer,
     ) -> Option<Input> {
-        let Transfer { object, chunks, wire_bytes, .. } = transfer;
+        let Transfer { object, chunks, wire_bytes, patch_base, .. } = transfer;
         let machine = &mut self.hosts[host];
         if machine.daemon_run != daemon_run {
             return None;
@@ -278,7 +294,14 @@ impl World {
         if self.portions.contains_key(&object.release) {
             self.tally.record("chunk before its release");
         }
-        let verified = TransferEvent::Verified { from, object, chunks, wire_bytes };
+        if let Some(base) = patch_base {
+            if !machine.store.is_sealed(base) || machine.store.is_corrupt(base) {
+                self.tally.record("patch without an intact base");
+                return Some(Input::Transfer(TransferEvent::BaseUnusable { object, chunks, from }));
+            }
+            self.tally.record("patch applied");
+        }
+        let verified = TransferEvent::Verified { from, object, chunks, wire_bytes, patch_base };
         chunks
             .iter()
             .all(|index| machine.store.put(object, index))

@@ -254,6 +254,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::VariablesByAnyOperator
         | Mutant::PortionByAnybody
         | Mutant::QuotaIgnored
+        | Mutant::PatchByAnybody
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires
@@ -305,6 +306,16 @@ fn quick_mutants_are_caught() {
     };
     let missed = Vec::from_iter(MUTANTS.into_iter().filter(is_quick).filter(|it| !is_caught(*it)));
     assert!(missed.is_empty(), "not caught within their seeds: {missed:?}");
+}
+
+#[test]
+fn every_property_holds_while_updates_travel_as_patches() {
+    let options = SimulationOptions { hosts: 6, ..SimulationOptions::default() };
+    let events =
+        Vec::from_iter((1..=12).map(|seed| run(seed, &options).unwrap().tally.notable_events));
+    for event in ["patch applied", "patch without an intact base"] {
+        assert!(events.iter().any(|of_seed| of_seed.contains_key(event)), "no seed has: {event}");
+    }
 }
 
 #[test]

@@ -27,6 +27,7 @@ pub mod memory;
 pub mod modified_files;
 pub mod mounts;
 pub mod nginx;
+pub mod priority;
 pub mod processes;
 pub mod provisioning_records;
 pub mod shutdown;

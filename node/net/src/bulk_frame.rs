@@ -22,6 +22,7 @@ pub(super) const MASK_BYTES: usize = size_of::<u128>();
 const IS_CONTENT: u8 = 1;
 const HAS_MASK: u8 = 2;
 const IS_ZSTD: u8 = 4;
+const IS_PATCH: u8 = 8;
 
 /// Chunks as sent over the network.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +53,7 @@ impl BulkFrame {
             0 => (Encoding::Plain, 1),
             HAS_MASK => (Encoding::Plain, read_mask()?),
             bits if bits == HAS_MASK | IS_ZSTD => (Encoding::Zstd, read_mask()?),
+            bits if bits == HAS_MASK | IS_PATCH => (Encoding::Patch, read_mask()?),
             _ => return None,
         };
         let part =
@@ -70,6 +72,7 @@ impl BulkFrame {
             (Encoding::Plain, 1) => (0, 0),
             (Encoding::Plain, _) => (HAS_MASK, MASK_BYTES),
             (Encoding::Zstd, _) => (HAS_MASK | IS_ZSTD, MASK_BYTES),
+            (Encoding::Patch, _) => (HAS_MASK | IS_PATCH, MASK_BYTES),
         };
         let length = BULK_HEADER_BYTES + mask_len + self.payload.len();
         let mut header = u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes().to_vec();
@@ -98,6 +101,7 @@ mod tests {
             (&[300][..], Encoding::Plain, format!("2f000000{release}012c010000")),
             (&[300, 302], Encoding::Plain, format!("3f000000{release}032c01000005{zeros}")),
             (&[300], Encoding::Zstd, format!("3f000000{release}072c01000001{zeros}")),
+            (&[300], Encoding::Patch, format!("3f000000{release}0b2c01000001{zeros}")),
         ] {
             let chunks = ChunkSet::from_indexes(indexes.iter().copied()).unwrap();
             let frame = BulkFrame { object, chunks, encoding, payload: vec![1; 10].into() };

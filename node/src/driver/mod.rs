@@ -8,6 +8,7 @@ mod address_watch;
 mod background;
 mod connectivity;
 mod error;
+mod frames;
 mod gates;
 mod handle;
 mod housekeeping;
@@ -15,8 +16,10 @@ mod identity;
 mod local_addresses;
 mod network;
 mod pack_progress;
+mod patches;
 mod payload_cache;
 mod pending_queries;
+mod receiving;
 mod requests;
 mod scrub;
 mod seeding;
@@ -25,6 +28,8 @@ mod startup;
 mod storage;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod transfer_tests;
 mod upgrade_time;
 mod uploads;
 
@@ -180,7 +185,8 @@ pub async fn start(
         storage::start(Arc::clone(&store), engines, bulk, Arc::clone(&payloads))?;
     let (service_tx, service_events) = mpsc::channel(SERVICE_EVENTS_MAX);
     let (gate_tx, gate_results) = mpsc::channel(GATE_RESULTS_MAX);
-    let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone(), payloads);
+    let (uploads, failed_uploads) =
+        Uploads::new(frames::FrameBuilder::new(Arc::clone(&store), payloads), net.clone());
     let poll_now = Arc::new(Notify::new());
     let samples =
         watch_balancer(&config.balancer, &config.data_dir, init_system, Arc::clone(&poll_now))
@@ -543,8 +549,8 @@ impl Driver {
             }
             Output::Admit(node) => self.resources.net.admit(node),
             Output::Send { to, frame } => self.resources.net.send_control(to, frame),
-            Output::Transfer(TransferCommand::Upload { to, object, chunks, compression }) => {
-                self.uploads.start(Upload { to, object, chunks }, compression);
+            Output::Transfer(TransferCommand::Upload { to, object, chunks, policy }) => {
+                self.uploads.start(Upload { to, object, chunks }, policy);
             }
             Output::Transfer(TransferCommand::CancelUpload { to, object, chunks }) => {
                 self.uploads.cancel(Upload { to, object, chunks });

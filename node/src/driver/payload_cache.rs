@@ -1,12 +1,12 @@
 //! Caches the payloads of uploads. A node often sends the same chunks to many neighbors, and with
-//! this cache it reads, hashes and compresses them only once. Chunks that arrive compressed are not
-//! compressed again.
+//! this cache it reads, hashes and compresses them only once. Chunks that arrive compressed, or as
+//! a patch, are forwarded as they came.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use baton_base::id::ReleaseId;
 use baton_mesh::chunk::ChunkSet;
-use baton_mesh::compression;
 use baton_mesh::swarm::ObjectId;
 
 /// Plain bytes are quick to read again, so they stay only while a block is being forwarded.
@@ -19,7 +19,9 @@ const COMPRESSED_BYTES_MAX: usize = 32 * 1024 * 1024;
 const ENTRY_BYTES: usize = 512;
 
 pub(super) type Payload = Arc<Vec<u8>>;
-type Key = (ObjectId, ChunkSet);
+
+/// Chunks of an object, and the base if they are a patch.
+pub(super) type Key = (ObjectId, ChunkSet, Option<ReleaseId>);
 
 /// Holds `None` if the chunks do not compress. It is empty while a thread compresses them.
 type Compressed = Arc<OnceLock<Option<Payload>>>;
@@ -57,12 +59,16 @@ impl PayloadCache {
         lock(&self.compressed).insert(key, entry, payload.len());
     }
 
-    /// Compresses the chunks, or waits for the thread that does. Returns `None` if they do not
-    /// compress.
-    pub(super) fn compress(&self, key: Key, plain: &[u8]) -> Option<Payload> {
+    /// Compresses the chunks with `encode`, or waits for the thread that does. Returns `None` if they
+    /// do not compress.
+    pub(super) fn compress(
+        &self,
+        key: Key,
+        encode: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> Option<Payload> {
         let entry = lock(&self.compressed).insert(key, Compressed::default(), 0);
         let compress = || {
-            let payload = Arc::new(compression::compress(plain)?);
+            let payload = Arc::new(encode()?);
             lock(&self.compressed).charge(key, payload.len());
             Some(payload)
         };
@@ -117,7 +123,7 @@ impl<T: Clone> FifoCache<T> {
 
 #[cfg(test)]
 mod tests {
-    use baton_base::id::ReleaseId;
+    use baton_mesh::compression::compress;
     use baton_mesh::swarm::ReleasePart;
 
     use super::*;
@@ -126,6 +132,7 @@ mod tests {
         (
             ObjectId { release: ReleaseId([1; 32]), part: ReleasePart::Content },
             ChunkSet::single(index),
+            None,
         )
     }
 
@@ -134,13 +141,13 @@ mod tests {
         let (cache, plain) = (PayloadCache::default(), vec![7; 100_000]);
         let payloads = std::thread::scope(|scope| {
             [(); 4]
-                .map(|()| scope.spawn(|| cache.compress(key(0), &plain)))
+                .map(|()| scope.spawn(|| cache.compress(key(0), || compress(&plain))))
                 .map(|thread| thread.join().unwrap().unwrap())
         });
         assert!(payloads.iter().all(|payload| Arc::ptr_eq(payload, &payloads[0])));
         let received = Arc::new(vec![1, 2, 3]);
         cache.add_compressed(key(1), &received);
-        assert_eq!(cache.compress(key(1), &plain), Some(received));
+        assert_eq!(cache.compress(key(1), || compress(&plain)), Some(received));
     }
 
     #[test]

@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use baton_base::id::ReleaseId;
-use baton_base::limits::CHUNK_BYTES_MAX;
-use baton_mesh::compression::Encoding;
 use baton_mesh::swarm::{ObjectId, ReleasePart, TransferEvent};
 use baton_release::manifest::Manifest;
 use baton_release::portion::{PortionCommand, PortionEvent};
@@ -15,9 +13,10 @@ use baton_rollout::agent::releases::{CheckScope, ManifestContents, StoreCommand,
 use tokio::sync::mpsc;
 
 use super::payload_cache::PayloadCache;
+use super::receiving::{DecodedFrame, PatchApplier};
 use baton_files::error::StoreError;
 use baton_host::store::{BeginOutcome, Store};
-use baton_net::{BulkEvent, BulkFrame};
+use baton_net::BulkEvent;
 use baton_service::container::ContainerEngines;
 
 /// Capacity of the result queue to the node's loop. When it is full the store blocks, which also
@@ -38,6 +37,7 @@ pub(super) enum StoreResult {
 enum StoreJob {
     Command(StoreCommand),
     Chunk(BulkEvent),
+    Patched(DecodedFrame),
 }
 
 /// Starts the thread that does all writing, in order. Returns the channels for its commands and its
@@ -53,14 +53,24 @@ pub(super) fn start(
     let (commands, mut command_rx) = mpsc::unbounded_channel::<StoreCommand>();
     let (result_tx, result_rx) = mpsc::channel(RESULTS_MAX);
     let check_tx = start_checker(Arc::clone(&store), result_tx.clone())?;
+    let (patch_applier, mut patched) = PatchApplier::start(Arc::clone(&store))?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     std::thread::Builder::new().name("store".to_owned()).spawn(move || {
-        while let Some(job) = runtime.block_on(next_job(&mut command_rx, &mut chunks)) {
+        while let Some(job) = runtime.block_on(next_job(&mut command_rx, &mut chunks, &mut patched))
+        {
+            let write = |frame: DecodedFrame| frame.write(&store, &payloads);
             let results = match job {
                 StoreJob::Command(command) => {
                     Vec::from_iter(apply(&store, &engines, &check_tx, command))
                 }
-                StoreJob::Chunk(chunk) => write_batch(&store, &payloads, chunk, &mut chunks),
+                StoreJob::Chunk(first) => {
+                    let frames = with_queued(first, &mut chunks)
+                        .filter_map(|event| patch_applier.pass_on(event));
+                    frames.filter_map(|event| write(DecodedFrame::new(&store, event))).collect()
+                }
+                StoreJob::Patched(first) => {
+                    with_queued(first, &mut patched).filter_map(write).collect()
+                }
             };
             if results.into_iter().any(|result| result_tx.blocking_send(result).is_err()) {
                 return;
@@ -75,11 +85,20 @@ pub(super) fn start(
 async fn next_job(
     commands: &mut mpsc::UnboundedReceiver<StoreCommand>,
     chunks: &mut mpsc::Receiver<BulkEvent>,
+    patched: &mut mpsc::Receiver<DecodedFrame>,
 ) -> Option<StoreJob> {
     tokio::select! {
         command = commands.recv() => command.map(StoreJob::Command),
         chunk = chunks.recv() => chunk.map(StoreJob::Chunk),
+        frame = patched.recv() => frame.map(StoreJob::Patched),
     }
+}
+
+/// Returns `first` and some of the frames queued behind it.
+fn with_queued<T>(first: T, queue: &mut mpsc::Receiver<T>) -> impl Iterator<Item = T> {
+    std::iter::once(first)
+        .chain(std::iter::from_fn(|| queue.try_recv().ok()))
+        .take(WRITE_BATCH_FRAMES)
 }
 
 /// Starts the thread that checks releases. It only reads, so chunks need not wait for it.
@@ -219,70 +238,6 @@ fn prepare(
     Ok(StoreEvent::Prepared { release, contents: contents(store, release)?, have })
 }
 
-/// Writes `first` and some of the chunks queued behind it.
-fn write_batch(
-    store: &Store,
-    payloads: &PayloadCache,
-    first: BulkEvent,
-    chunks: &mut mpsc::Receiver<BulkEvent>,
-) -> Vec<StoreResult> {
-    let queued = std::iter::from_fn(|| chunks.try_recv().ok());
-    let batch = std::iter::once(first).chain(queued).take(WRITE_BATCH_FRAMES);
-    batch.filter_map(|event| receive(store, payloads, event)).collect()
-}
-
-/// Decodes a frame and writes its chunks. The store, and not the sender, says how many bytes it may
-/// decode to.
-fn write_frame(store: &Store, frame: &BulkFrame) -> Result<(), StoreError> {
-    let ObjectId { release, part } = frame.object;
-    let corrupt_error = || StoreError::ChunkHashMismatch { release, index: frame.chunks.first() };
-    let lens = store.chunk_lens(frame.object, frame.chunks)?;
-    let plain_len = lens.iter().map(|len| *len as usize).sum();
-    if plain_len > CHUNK_BYTES_MAX {
-        return Err(corrupt_error());
-    }
-    let plain = frame.encoding.decode(&frame.payload, plain_len).map_err(|_| corrupt_error())?;
-    let mut rest = &plain[..];
-    for (index, len) in frame.chunks.iter().zip(lens) {
-        let bytes = rest.split_off(..len as usize).ok_or_else(corrupt_error)?;
-        match part {
-            ReleasePart::Manifest => store.write_manifest_piece(release, index, bytes)?,
-            ReleasePart::Content => store.write_chunk(release, index, bytes)?,
-        };
-    }
-    Ok(())
-}
-
-fn receive(store: &Store, payloads: &PayloadCache, event: BulkEvent) -> Option<StoreResult> {
-    // The frame keeps its share of the queue's capacity until it is written.
-    let BulkEvent { from, frame, queue_permit: _queue_permit } = event;
-    let (object, chunks, wire_bytes) = (frame.object, frame.chunks, frame.wire_bytes());
-    match write_frame(store, &frame) {
-        Ok(()) => {
-            if frame.encoding == Encoding::Zstd {
-                payloads.add_compressed((object, chunks), &frame.payload);
-            }
-            Some(StoreResult::Transfer(TransferEvent::Verified {
-                object,
-                chunks,
-                wire_bytes,
-                from,
-            }))
-        }
-        Err(StoreError::ChunkHashMismatch { .. } | StoreError::NoChunk { .. }) => {
-            Some(StoreResult::Transfer(TransferEvent::Corrupt { object, chunks, from }))
-        }
-        // The release was dropped, so nobody waits for it.
-        Err(StoreError::Unknown(_) | StoreError::NoManifest(_)) => None,
-        // A full disk gets no special handling here: many chunks fail at once, and the next attempt
-        // finds out how much space is missing.
-        Err(error) => {
-            let (release, reason) = (object.release, error.to_string());
-            Some(StoreResult::Event(StoreEvent::Failed { release, reason }))
-        }
-    }
-}
-
 /// Reads a chunk and verifies it. Does blocking I/O.
 pub(super) fn read_chunk(
     store: &Store,
@@ -292,90 +247,5 @@ pub(super) fn read_chunk(
     match object.part {
         ReleasePart::Manifest => store.read_manifest_piece(object.release, index),
         ReleasePart::Content => store.read_chunk(object.release, index),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use baton_base::id::{NodeId, Sequence};
-    use baton_mesh::chunk::ChunkSet;
-    use baton_mesh::compression::compress;
-    use tempfile::TempDir;
-    use tokio::sync::Semaphore;
-
-    use super::*;
-    use baton_host::store::PackRequest;
-
-    /// Returns a store with a release of two files: a thousand times `a`, and as many `b`.
-    fn staged_release() -> (Store, ReleaseId, TempDir) {
-        let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        for name in ["a", "b"] {
-            std::fs::write(source.path().join(name), name.repeat(1000)).unwrap();
-        }
-        let store = Store::open(data.path()).unwrap();
-        let request = PackRequest {
-            source: source.path().to_owned(),
-            service: Some("web".parse().unwrap()),
-            version: "v1".parse().unwrap(),
-            sequence: Sequence(1),
-            expires: None,
-            origin: None,
-            build: None,
-            excluded_paths: Vec::new(),
-            known_releases: Vec::new(),
-        };
-        let release = store.pack(&request, &|_| {}).unwrap().id;
-        (store, release, data)
-    }
-
-    /// Returns whether the frame is verified. Otherwise it must count as corrupt.
-    fn is_verified(store: &Store, payloads: &PayloadCache, frame: BulkFrame) -> bool {
-        let queue_permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        match receive(store, payloads, BulkEvent { from: NodeId([1; 32]), frame, queue_permit }) {
-            Some(StoreResult::Transfer(TransferEvent::Verified { .. })) => true,
-            Some(StoreResult::Transfer(TransferEvent::Corrupt { .. })) => false,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// Without a receipt the sender would send the chunk again, until the release is deleted.
-    #[test]
-    fn chunk_of_a_staged_release_gets_a_receipt() {
-        let ((store, release, _data), payloads) = (staged_release(), PayloadCache::default());
-        for part in [ReleasePart::Manifest, ReleasePart::Content] {
-            let (object, chunks) = (ObjectId { release, part }, ChunkSet::single(0));
-            let frame = |bytes: Vec<u8>| BulkFrame {
-                object,
-                chunks,
-                encoding: Encoding::Plain,
-                payload: bytes.into(),
-            };
-            assert!(is_verified(&store, &payloads, frame(read_chunk(&store, object, 0).unwrap())));
-            assert!(!is_verified(&store, &payloads, frame(b"others".to_vec())));
-        }
-    }
-
-    #[test]
-    fn frame_that_decodes_to_more_or_other_bytes_is_corrupt_and_is_not_forwarded() {
-        let ((store, release, _data), payloads) = (staged_release(), PayloadCache::default());
-        let object = ObjectId { release, part: ReleasePart::Content };
-        let frame = |indexes: [u32; 2], a_count: usize, b_count: usize| BulkFrame {
-            object,
-            chunks: ChunkSet::from_indexes(indexes).unwrap(),
-            encoding: Encoding::Zstd,
-            payload: compress(("a".repeat(a_count) + &"b".repeat(b_count)).as_bytes())
-                .unwrap()
-                .into(),
-        };
-        for bad in
-            [frame([0, 1], 1000, 20_000_000), frame([0, 1], 1001, 999), frame([0, 2], 1000, 1000)]
-        {
-            let key = (object, bad.chunks);
-            assert!(!is_verified(&store, &payloads, bad));
-            assert_eq!(payloads.compressed(key), None);
-        }
-        let good = frame([0, 1], 1000, 1000);
-        assert!(is_verified(&store, &payloads, good.clone()));
-        assert_eq!(payloads.compressed((object, good.chunks)), Some(Some(good.payload)));
     }
 }

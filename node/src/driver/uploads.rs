@@ -1,20 +1,18 @@
-//! Sends chunks to other nodes. A small pool of threads reads them from disk and compresses them.
+//! Sends chunks to other nodes. Small pools of threads build their frames: one for patches, at low
+//! priority, and one for all others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
+use baton_host::priority::spawn_low_priority;
 use baton_mesh::chunk::ChunkSet;
-use baton_mesh::compression::Encoding;
-use baton_mesh::swarm::{CompressionPolicy, ObjectId};
+use baton_mesh::swarm::{ObjectId, PatchPolicy, UploadPolicy};
+use baton_net::{BulkFrame, NetHandle};
 use tokio::sync::mpsc;
 
-use super::payload_cache::{Payload, PayloadCache};
-use super::storage;
-use baton_files::error::StoreError;
-use baton_host::store::Store;
-use baton_net::{BulkFrame, NetHandle};
+use super::frames::FrameBuilder;
 
 /// One more thread starts for this many queued reads. Waking a thread costs more than reading a
 /// small chunk from the cache, but a slow disk needs several requests at once.
@@ -40,85 +38,47 @@ pub(super) struct Uploads {
 
 /// Moves chunks from the disk to the network. Shared by the node's loop and the reader threads.
 struct ChunkSender {
-    store: Arc<Store>,
+    frames: FrameBuilder,
     net: NetHandle,
-    cache: Arc<PayloadCache>,
     read_queue: Mutex<ReadQueue>,
+    patch_queue: Mutex<ReadQueue>,
     failed_tx: mpsc::UnboundedSender<u64>,
+}
+
+#[derive(Clone, Copy)]
+enum Pool {
+    Reads,
+    Patches,
 }
 
 /// Uploads that wait for their bytes, and the number of threads that read them.
 #[derive(Default)]
 struct ReadQueue {
-    waiting: VecDeque<(u64, Upload, CompressionPolicy)>,
+    waiting: VecDeque<(u64, Upload, UploadPolicy)>,
     threads: usize,
 }
 
 impl ChunkSender {
-    fn lock_read_queue(&self) -> MutexGuard<'_, ReadQueue> {
-        self.read_queue.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_queue(&self, pool: Pool) -> MutexGuard<'_, ReadQueue> {
+        let queue = match pool {
+            Pool::Reads => &self.read_queue,
+            Pool::Patches => &self.patch_queue,
+        };
+        queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends waiting uploads until none is left. Does blocking I/O.
-    fn drain_queue(&self) {
+    fn drain_queue(&self, pool: Pool) {
         let take_next = || {
-            let mut reads = self.lock_read_queue();
+            let mut reads = self.lock_queue(pool);
             let next = reads.waiting.pop_front();
             // A thread exits when it finds the queue empty, so uncount it under the same lock.
             reads.threads -= usize::from(next.is_none());
             next
         };
-        while let Some((ticket, upload, compression)) = take_next() {
-            let frame = self.cached_frame(upload, compression);
-            self.send(ticket, upload.to, frame.or_else(|| self.build_frame(upload, compression)));
+        while let Some((ticket, Upload { to, object, chunks }, policy)) = take_next() {
+            self.send(ticket, to, self.frames.build(object, chunks, policy));
         }
-    }
-
-    /// Returns the frame of an upload if that needs neither the disk nor the compressor.
-    fn cached_frame(&self, upload: Upload, compression: CompressionPolicy) -> Option<BulkFrame> {
-        let Upload { object, chunks, .. } = upload;
-        let (encoding, payload) = match (compression, self.cache.compressed((object, chunks))) {
-            (CompressionPolicy::On, None) => return None,
-            (CompressionPolicy::On | CompressionPolicy::ForwardOnly, Some(Some(payload))) => {
-                (Encoding::Zstd, payload)
-            }
-            _ => (Encoding::Plain, self.cache.plain((object, chunks))?),
-        };
-        Some(BulkFrame { object, chunks, encoding, payload })
-    }
-
-    fn build_frame(&self, upload: Upload, compression: CompressionPolicy) -> Option<BulkFrame> {
-        let Upload { object, chunks, .. } = upload;
-        let cached_plain = self.cache.plain((object, chunks)).map(|plain| (chunks, plain));
-        let (chunks, plain) = cached_plain.or_else(|| self.read(object, chunks))?;
-        if compression == CompressionPolicy::On
-            && let Some(payload) = self.cache.compress((object, chunks), &plain)
-        {
-            return Some(BulkFrame { object, chunks, encoding: Encoding::Zstd, payload });
-        }
-        self.cache.add_plain((object, chunks), &plain);
-        Some(BulkFrame { object, chunks, encoding: Encoding::Plain, payload: plain })
-    }
-
-    /// Reads those of the chunks that are intact. Another neighbor may have the rest of the block.
-    fn read(&self, object: ObjectId, chunks: ChunkSet) -> Option<(ChunkSet, Payload)> {
-        let mut plain = Vec::new();
-        let read_chunk = |index: &u32| {
-            match storage::read_chunk(&self.store, object, *index) {
-                Ok(bytes) if plain.is_empty() => plain = bytes,
-                Ok(bytes) => plain.extend(bytes),
-                // A portion (chunks that are offered early, while their release is still being
-                // packed) may be deleted while its chunks wait here.
-                Err(StoreError::Unknown(_)) => return false,
-                Err(error) => {
-                    tracing::warn!(%error, "a chunk cannot be served; to repair it: baton release scrub");
-                    return false;
-                }
-            }
-            true
-        };
-        let intact_chunks = ChunkSet::from_indexes(chunks.iter().filter(read_chunk))?;
-        Some((intact_chunks, Arc::new(plain)))
     }
 
     fn send(&self, ticket: u64, to: NodeId, mut frame: Option<BulkFrame>) {
@@ -136,47 +96,60 @@ impl Uploads {
     /// Also returns a channel with the tickets of chunks that could not be read or queued. The
     /// swarm allows only a few hundred uploads, which bounds this channel and the read queue.
     pub(super) fn new(
-        store: Arc<Store>,
+        frames: FrameBuilder,
         net: NetHandle,
-        cache: Arc<PayloadCache>,
     ) -> (Self, mpsc::UnboundedReceiver<u64>) {
-        let (failed, failures) = mpsc::unbounded_channel();
-        let (reads, in_progress) = Default::default();
-        let sender =
-            Arc::new(ChunkSender { store, net, cache, read_queue: reads, failed_tx: failed });
+        let (failed_tx, failures) = mpsc::unbounded_channel();
+        let (read_queue, patch_queue, in_progress) = Default::default();
+        let sender = Arc::new(ChunkSender { frames, net, read_queue, patch_queue, failed_tx });
         (Self { sender, in_progress, last_ticket: 0 }, failures)
     }
 
     /// Sends chunks, from memory or from the disk.
-    pub(super) fn start(&mut self, upload: Upload, compression: CompressionPolicy) {
+    pub(super) fn start(&mut self, upload: Upload, policy: UploadPolicy) {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         self.in_progress.insert(ticket, upload);
-        if let Some(frame) = self.sender.cached_frame(upload, compression) {
+        if let Some(frame) = self.sender.frames.cached(upload.object, upload.chunks, policy) {
             return self.sender.send(ticket, upload.to, Some(frame));
         }
-        let mut reads = self.sender.lock_read_queue();
-        reads.waiting.push_back((ticket, upload, compression));
+        let pool = if matches!(policy.patch, Some(PatchPolicy::Make { .. })) {
+            Pool::Patches
+        } else {
+            Pool::Reads
+        };
+        let mut reads = self.sender.lock_queue(pool);
+        reads.waiting.push_back((ticket, upload, policy));
         if reads.waiting.len() > reads.threads * READS_PER_THREAD && reads.threads < THREADS_MAX {
             reads.threads += 1;
             drop(reads);
-            let sender = Arc::clone(&self.sender);
-            tokio::task::spawn_blocking(move || sender.drain_queue());
+            self.start_thread(pool);
+        }
+    }
+
+    fn start_thread(&self, pool: Pool) {
+        let drain = |sender: Arc<ChunkSender>| move || sender.drain_queue(pool);
+        // A thread of the runtime is used again, so it must keep its priority.
+        let has_own_thread = matches!(pool, Pool::Patches)
+            && spawn_low_priority("patch", drain(Arc::clone(&self.sender))).is_ok();
+        if !has_own_thread {
+            tokio::task::spawn_blocking(drain(Arc::clone(&self.sender)));
         }
     }
 
     /// Stops an upload, unless it has ended.
     pub(super) fn cancel(&mut self, upload: Upload) {
-        let ticket =
-            self.in_progress.iter().find(|(_, it)| **it == upload).map(|(ticket, _)| *ticket);
-        if let Some(ticket) = ticket {
-            self.in_progress.remove(&ticket);
-            let mut reads = self.sender.lock_read_queue();
-            match reads.waiting.iter().position(|(it, ..)| *it == ticket) {
-                Some(at) => _ = reads.waiting.remove(at),
-                None => self.sender.net.cancel_bulk(upload.to, ticket),
+        let entry = self.in_progress.iter().find(|(_, it)| **it == upload);
+        let Some(ticket) = entry.map(|(ticket, _)| *ticket) else { return };
+        self.in_progress.remove(&ticket);
+        for pool in [Pool::Reads, Pool::Patches] {
+            let mut reads = self.sender.lock_queue(pool);
+            if let Some(position) = reads.waiting.iter().position(|(it, ..)| *it == ticket) {
+                reads.waiting.remove(position);
+                return;
             }
         }
+        self.sender.net.cancel_bulk(upload.to, ticket);
     }
 
     /// Removes and returns an upload. Returns `None` if it was canceled or its receiver is gone.
@@ -186,12 +159,14 @@ impl Uploads {
 
     /// Returns whether the cache was cleared.
     pub(super) fn clear_cache_if_idle(&self) -> bool {
-        self.in_progress.is_empty().then(|| self.sender.cache.clear()).is_some()
+        self.in_progress.is_empty().then(|| self.sender.frames.clear()).is_some()
     }
 
     /// Drops the uploads to a node that is gone.
     pub(super) fn cancel_all_to(&mut self, node: NodeId) {
         self.in_progress.retain(|_, upload| upload.to != node);
-        self.sender.lock_read_queue().waiting.retain(|(_, upload, _)| upload.to != node);
+        for pool in [Pool::Reads, Pool::Patches] {
+            self.sender.lock_queue(pool).waiting.retain(|(_, upload, _)| upload.to != node);
+        }
     }
 }

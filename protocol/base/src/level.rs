@@ -123,7 +123,7 @@ const FEATURES: [(Level, &str); 27] = [
         "a new key for a CI system builds, steers its own rollouts, and can have --promote, --logs and --dockerfile",
     ),
     (Level::SEVENTH, "a second server gets no users until it shares the files of persist"),
-    (Level::SEVENTH, "releases travel compressed between servers"),
+    (Level::SEVENTH, "releases travel compressed between servers, and updates as patches"),
 ];
 
 impl Default for Level {

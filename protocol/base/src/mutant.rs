@@ -125,6 +125,8 @@ pub enum Mutant {
     PortionByAnybody,
     /// A server takes portions beyond its quota.
     QuotaIgnored,
+    /// A server makes patches of a release that it has not seeded.
+    PatchByAnybody,
     /// An operator command takes effect without the signature of an operator.
     OrderByAnybody,
     /// A daemon skips a log entry of a level that it does not understand.

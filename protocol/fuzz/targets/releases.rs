@@ -11,6 +11,7 @@ mod check_request;
 use baton_base::codec;
 use baton_base::id::{GroupName, MeshId};
 use baton_mesh::compression;
+use baton_mesh::patch::Patch;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::KnownCredentials;
 use baton_release::header::Header;
@@ -32,6 +33,10 @@ fuzz_target!(|data: &[u8]| {
         if let Ok(plain) = frame.encoding.decode(&frame.payload, plain_len) {
             assert!(plain.len() == plain_len && frame.wire_bytes() as usize <= plain_len);
         }
+    }
+    if let Ok(patch) = Patch::decode(data, 64 * 1024) {
+        let plain = patch.apply(data, 64 * 1024);
+        assert!(plain.is_err() || plain.is_ok_and(|plain| plain.len() == 64 * 1024));
     }
     // Random input rarely is a zstd frame, so valid frames with one changed byte are decoded too.
     if let (Some(mut compressed), [offset, bits, ..]) = (compression::compress(data), data) {

@@ -68,6 +68,7 @@ fn deliver_interest(swarm: &mut Swarm, have: &Bitmap) {
             is_origin: false,
             wants_response: false,
             unit: TransferUnit::Chunk,
+            refuses_patches: false,
         };
         deliver(swarm, Instant::ZERO, peer, message);
     }
@@ -102,6 +103,7 @@ fn receive(chunks: u32) -> Duration {
                 swarm.handle(
                     now,
                     Input::Transfer(TransferEvent::Verified {
+                        patch_base: None,
                         object: OBJECT,
                         chunks: ChunkSet::single(index),
                         wire_bytes: 1,

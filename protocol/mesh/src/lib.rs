@@ -14,6 +14,7 @@ pub mod consensus;
 mod golden;
 pub mod gossip;
 pub mod membership;
+pub mod patch;
 pub mod signed_header;
 pub mod swarm;
 pub mod trust;

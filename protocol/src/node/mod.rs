@@ -42,6 +42,7 @@ mod levels;
 mod local_voter;
 mod messages;
 mod operations;
+mod patches;
 mod portions;
 mod proposals;
 mod registration;

@@ -101,9 +101,11 @@ impl Node {
     pub(super) fn handle_portion_event(&mut self, now: Instant, event: PortionEvent) {
         match event {
             PortionEvent::Cut(signed, portion) => {
-                let level_supports_portions = self.cluster().level() >= Level::FIFTH;
+                // A portion cannot travel as a patch, which saves far more on a slow link.
+                let awaits_patches = portion.base.is_some() && self.swarm.prefers_patches();
+                let is_offered = self.cluster().level() >= Level::FIFTH && !awaits_patches;
                 if let Some(service_portions) =
-                    self.portions.charge_quota(now, &portion).filter(|_| level_supports_portions)
+                    self.portions.charge_quota(now, &portion).filter(|_| is_offered)
                 {
                     service_portions.unoffered.push_back((signed, portion));
                 }

@@ -241,8 +241,12 @@ impl Node {
                 agent::Output::Want(wanted_object) => {
                     // An earlier request for the object may be based on another state, so it is
                     // dropped first.
-                    self.swarm.handle(now, swarm::Input::Forget { object: wanted_object.object });
+                    let (object, is_origin) = (wanted_object.object, wanted_object.is_origin);
+                    self.swarm.handle(now, swarm::Input::Forget { object });
                     self.swarm.handle(now, swarm::Input::Want(wanted_object));
+                    if is_origin && let Some(base) = self.patch_base(object.release) {
+                        self.swarm.handle(now, swarm::Input::PatchBase { object, base });
+                    }
                 }
                 agent::Output::Unwant(release) => self.cancel_fetch(now, release),
                 agent::Output::Publish(header) => {

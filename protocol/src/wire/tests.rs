@@ -77,6 +77,7 @@ fn swarm_messages() -> Vec<(&'static str, Message)> {
         is_origin: true,
         wants_response: false,
         unit: Default::default(),
+        refuses_patches: false,
     };
     let indexes = vec![1, 300];
     let all = [

@@ -67,10 +67,10 @@ pub struct ReleaseTransferView {
     pub bytes_duplicate: u64,
     /// Bytes sent to other nodes.
     pub bytes_sent: u64,
-    /// Bytes of `bytes_received` and `bytes_duplicate` that compression has kept off the wire.
+    /// Bytes of `bytes_received` and `bytes_duplicate` that compression and patches have kept off the wire.
     #[serde(default)]
     pub bytes_saved_receiving: u64,
-    /// Bytes of `bytes_sent` that compression has kept off the wire.
+    /// Bytes of `bytes_sent` that compression and patches have kept off the wire.
     #[serde(default)]
     pub bytes_saved_sending: u64,
     /// Whether the release is complete, verified and synced.
@@ -205,6 +205,42 @@ pub fn transfers(local_node: &Node) -> Vec<ReleaseTransferView> {
         transfer
     };
     release_manager.headers().map(view).collect()
+}
+
+/// Size of a release, and of one copy of it on its way between the servers.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct RolloutTransfer {
+    /// Bytes that this node has sent as the seed, or else has received, after compression and patches.
+    pub bytes_sent: u64,
+    /// Bytes of the release's files.
+    pub bytes_total: u64,
+}
+
+/// Returns the transfer of a rollout's release, unless an earlier rollout of the group had it.
+pub fn rollout_transfer(
+    local_node: &Node,
+    group: &GroupName,
+    rollout_id: &str,
+) -> Option<RolloutTransfer> {
+    let rollouts = &local_node.cluster().groups().get(group)?.rollouts;
+    let release = rollouts.iter().find(|rollout| rollout.id.to_string() == rollout_id)?.release;
+    let (swarm, is_first) = (
+        local_node.swarm(),
+        rollouts.iter().filter(|rollout| rollout.release == release).count() == 1,
+    );
+    let wire_bytes = |part| {
+        let object = ObjectId { release, part };
+        let progress = swarm.progress(object)?;
+        let received = progress.bytes_received.values().sum::<u64>() + progress.bytes_duplicate;
+        Some(match swarm.is_origin(object) {
+            true => progress.bytes_sent.saturating_sub(progress.bytes_saved_sending),
+            false => received.saturating_sub(progress.bytes_saved_receiving),
+        })
+    };
+    let bytes_sent = wire_bytes(ReleasePart::Manifest)? + wire_bytes(ReleasePart::Content)?;
+    let bytes_total = local_node.cluster().releases().get(&release)?.header.size_bytes;
+    (is_first && bytes_sent > 0).then_some(RolloutTransfer { bytes_sent, bytes_total })
 }
 
 /// Finds a release by its version or id.

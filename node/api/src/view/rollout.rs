@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::action::{RolloutAction, available_actions};
 use super::distribution::{DistributionProgress, distribution_progress};
 use super::plan::{PlannedStage, planned_stages};
+use super::release::RolloutTransfer;
 use super::site::SiteView;
 use super::traffic::{self, ErrorGuardView, RolloutTraffic};
 
@@ -36,6 +37,9 @@ pub struct RolloutView {
     pub group: String,
     /// Version to install.
     pub version: String,
+    /// Bytes that the release took between the servers. Absent if this node has neither seeded nor fetched it for this rollout.
+    #[serde(default)]
+    pub transfer: Option<RolloutTransfer>,
     /// Version to roll back to.
     pub previous: Option<String>,
     /// Whether services are restarted on the version that they already run.
@@ -559,6 +563,7 @@ pub fn rollout_summary(
         id: rollout.id.to_string(),
         group: name.to_string(),
         version: cluster.version_of(rollout.release),
+        transfer: None,
         previous: rollout.previous.map(|release| cluster.version_of(release)),
         restart: rollout.is_restart,
         catches_up: rollout.is_catch_up,

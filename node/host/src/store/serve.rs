@@ -4,8 +4,8 @@
 use std::fs::File;
 use std::sync::PoisonError;
 
-use baton_base::id::ReleaseId;
-use baton_mesh::chunk::{ChunkRef, ChunkSet};
+use baton_base::id::{ReleaseId, ServiceName};
+use baton_mesh::chunk::ChunkRef;
 use baton_mesh::swarm::{ObjectId, ReleasePart};
 
 use super::file_cache::FileCache;
@@ -43,25 +43,53 @@ impl Store {
     ///
     /// # Errors
     /// The object is unknown, or does not have one of the chunks.
-    pub fn chunk_lens(&self, object: ObjectId, chunks: ChunkSet) -> Result<Vec<u32>, StoreError> {
+    pub fn chunk_lens(
+        &self,
+        object: ObjectId,
+        indexes: impl Iterator<Item = u32>,
+    ) -> Result<Vec<u32>, StoreError> {
         let release = object.release;
-        let lens = |chunk_at: &dyn Fn(u32) -> Option<ChunkRef>| {
-            let len =
-                |index| Ok(chunk_at(index).ok_or(StoreError::NoChunk { release, index })?.len);
-            chunks.iter().map(len).collect()
+        let len_of = |chunk: Option<&ChunkRef>, index| {
+            chunk.map(|chunk| chunk.len).ok_or(StoreError::NoChunk { release, index })
         };
-        if object.part == ReleasePart::Manifest {
-            let pieces = match self.partial(release) {
-                Ok(partial) => partial.header.manifest_pieces.clone(),
-                Err(_) => decode_header(release, &self.header(release)?)?.manifest_pieces,
-            };
-            return lens(&|index| pieces.get(index as usize).copied());
-        }
         if self.find_portion_chunk(release, 0).is_some() {
-            return lens(&|index| Some(self.find_portion_chunk(release, index)?.chunk));
+            let chunk_at =
+                |index| self.find_portion_chunk(release, index).map(|location| location.chunk);
+            return indexes.map(|index| len_of(chunk_at(index).as_ref(), index)).collect();
         }
-        let manifest = self.manifest(release)?;
-        lens(&|index| manifest.unique_chunks().get(index as usize).copied())
+        self.with_chunk_list(object, |list| {
+            indexes.map(|index| len_of(list.get(index as usize), index)).collect()
+        })?
+    }
+
+    /// Calls `read` with the chunks of a release's manifest or content.
+    pub fn with_chunk_list<T>(
+        &self,
+        object: ObjectId,
+        read: impl FnOnce(&[ChunkRef]) -> T,
+    ) -> Result<T, StoreError> {
+        let release = object.release;
+        let _move_guard = self.move_lock.read().unwrap_or_else(PoisonError::into_inner);
+        let offered = self.state().offered.get(&release).cloned();
+        Ok(match (object.part, self.partial(release), offered) {
+            (ReleasePart::Content, _, Some(tree)) => read(tree.manifest.unique_chunks()),
+            (ReleasePart::Content, ..) => read(self.manifest(release)?.unique_chunks()),
+            (ReleasePart::Manifest, Ok(partial), _) => read(&partial.header.manifest_pieces),
+            (ReleasePart::Manifest, Err(_), offered) => {
+                let dir = offered.map_or_else(
+                    || self.release_dir(release),
+                    |tree| Ok(tree.dir.with_file_name("")),
+                )?;
+                read(&decode_header(release, &read_header(&dir, release)?)?.manifest_pieces)
+            }
+        })
+    }
+
+    /// Returns the service of a release that is staged or being received.
+    pub fn service_of(&self, release: ReleaseId) -> Option<ServiceName> {
+        let state = self.state();
+        let staged_service = state.staged.get(&release).map(|staged| &staged.service);
+        staged_service.or_else(|| Some(&state.partial.get(&release)?.header.service)).cloned()
     }
 
     /// Reads and verifies a piece of a release's manifest.

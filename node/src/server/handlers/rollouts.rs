@@ -31,11 +31,15 @@ pub(crate) async fn rollout(
     let name: GroupName = parse_param(&group)?;
     let id = selector.id.as_deref().map(parse_param::<RolloutId>).transpose()?;
     let query = LeaderQuery::Rollout(name.clone(), id);
-    if let Some(Some(view)) = node.query_leader::<Option<view::RolloutView>>(&query).await {
-        return Ok(Json(view));
-    }
-    let Json(rollout_view) =
-        inspect(&node, move |node_state, now| view::rollout(node_state, now, &name, id)).await?;
+    let view_of_leader = node.query_leader::<Option<view::RolloutView>>(&query).await.flatten();
+    let Json(rollout_view) = inspect(&node, move |node_state, now| {
+        let view = view_of_leader.or_else(|| view::rollout(node_state, now, &name, id))?;
+        Some(view::RolloutView {
+            transfer: view::rollout_transfer(node_state, &name, &view.id),
+            ..view
+        })
+    })
+    .await?;
     let not_found_error = || match id {
         Some(id) => ApiError::unknown(format!("there is no rollout {id} on {group}")),
         None => ApiError::unknown(format!("there was no rollout on {group} yet")),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub use link_monitor::LinkMonitor;
 
 /// zstd's default. Level 6 saves 7 % more of real artifacts, and takes three times as long.
-const LEVEL: i32 = 3;
+pub(crate) const LEVEL: i32 = 3;
 
 /// Compression must save this fraction of the bytes, to be worth the receivers' time.
 const SAVING_MIN_DIVISOR: usize = 64;
@@ -32,6 +32,8 @@ pub struct DecompressError;
 pub enum Encoding {
     Plain,
     Zstd,
+    /// A [`Patch`](crate::patch::Patch), which only a node with its base can decode.
+    Patch,
 }
 
 impl Encoding {
@@ -46,7 +48,7 @@ impl Encoding {
     ) -> Result<Cow<'_, [u8]>, DecompressError> {
         match self {
             Self::Plain if payload.len() == plain_len => Ok(Cow::Borrowed(payload)),
-            Self::Plain => Err(DecompressError),
+            Self::Plain | Self::Patch => Err(DecompressError),
             Self::Zstd => decompress(payload, plain_len).map(Cow::Owned),
         }
     }
@@ -60,7 +62,11 @@ pub fn compress(plain: &[u8]) -> Option<Vec<u8>> {
     let mut compressed = zstd::bulk::compress(plain, LEVEL).ok()?;
     // The result may stay in a cache, which counts only its length.
     compressed.shrink_to_fit();
-    (compressed.len() < plain.len() - plain.len() / SAVING_MIN_DIVISOR).then_some(compressed)
+    is_worthwhile(compressed.len(), plain.len()).then_some(compressed)
+}
+
+pub(crate) fn is_worthwhile(encoded_len: usize, plain_len: usize) -> bool {
+    encoded_len < plain_len - plain_len / SAVING_MIN_DIVISOR
 }
 
 /// Decodes bytes that must have exactly `plain_len` bytes when plain. It allocates that much and a

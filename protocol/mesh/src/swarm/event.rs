@@ -29,7 +29,16 @@ pub struct WantedObject {
 pub enum TransferEvent {
     /// Chunks with the right hashes arrived and were written. The driver can serve them from now
     /// on. Also reported for chunks that were here already, which count as duplicates.
-    Verified { object: ObjectId, chunks: ChunkSet, wire_bytes: u32, from: NodeId },
+    Verified {
+        object: ObjectId,
+        chunks: ChunkSet,
+        wire_bytes: u32,
+        from: NodeId,
+        /// Base of the patch in which they came, if they did.
+        patch_base: Option<ReleaseId>,
+    },
+    /// A patch for these chunks arrived, but its base is gone or damaged here.
+    BaseUnusable { object: ObjectId, chunks: ChunkSet, from: NodeId },
     /// Bytes arrived that do not decode to these chunks.
     Corrupt { object: ObjectId, chunks: ChunkSet, from: NodeId },
     /// The connection has accepted all bytes of an upload.
@@ -43,9 +52,32 @@ pub enum TransferEvent {
 pub enum TransferCommand {
     /// Read chunks and send them in one frame on the bulk connection, then report `Uploaded` or
     /// `UploadFailed`. Chunks that are damaged on the disk are left out.
-    Upload { to: NodeId, object: ObjectId, chunks: ChunkSet, compression: CompressionPolicy },
+    Upload { to: NodeId, object: ObjectId, chunks: ChunkSet, policy: UploadPolicy },
     /// Cancel an upload if it has not ended. No result needs to be reported afterwards.
     CancelUpload { to: NodeId, object: ObjectId, chunks: ChunkSet },
+}
+
+/// Forms in which an upload may travel. Without a patch, `compression` decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UploadPolicy {
+    pub patch: Option<PatchPolicy>,
+    pub compression: CompressionPolicy,
+}
+
+/// How the driver gets a patch against a base that the receiver has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PatchPolicy {
+    /// Make one, unless the chunks have no predecessor.
+    Make { base: ReleaseId },
+    /// Use the one in which the chunks have arrived, if it is still in memory.
+    Forward { base: ReleaseId },
+}
+
+impl PatchPolicy {
+    pub const fn base(self) -> ReleaseId {
+        let (Self::Make { base } | Self::Forward { base }) = self;
+        base
+    }
 }
 
 /// Whether an upload is compressed.
@@ -63,6 +95,8 @@ pub enum Input {
     /// The node wants or serves an object. Ignored if the object is known, if `have` does not fit
     /// `chunks`, or if [`OBJECTS_MAX`](super::OBJECTS_MAX) objects are known already.
     Want(WantedObject),
+    /// An object that was seeded here may travel as patches against the same part of this release.
+    PatchBase { object: ObjectId, base: ReleaseId },
     /// The node neither wants nor serves the object any more.
     Forget { object: ObjectId },
     /// Releases that take priority over all others from now on, because groups are rolling back to
@@ -136,8 +170,8 @@ pub struct TransferProgress {
     pub bytes_duplicate: u64,
     /// Bytes of completed uploads.
     pub bytes_sent: u64,
-    /// Bytes by which compression has shrunk the chunks that arrived.
+    /// Bytes by which compression and patches have shrunk the chunks that arrived.
     pub bytes_saved_receiving: u64,
-    /// Bytes by which compression has shrunk the completed uploads.
+    /// Bytes by which compression and patches have shrunk the completed uploads.
     pub bytes_saved_sending: u64,
 }

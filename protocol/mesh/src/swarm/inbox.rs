@@ -39,6 +39,7 @@ impl Swarm {
                 have,
                 is_origin: origin,
                 wants_response: answer,
+                refuses_patches,
                 ..
             } => {
                 if origin {
@@ -47,7 +48,7 @@ impl Swarm {
                 let has_missed_announcements = self.missed_announcements(object, from);
                 let is_new =
                     self.objects.get(&object).is_some_and(|it| !it.views.contains_key(&from));
-                self.on_interest(now, object, from, have, origin);
+                self.on_interest(now, object, from, have, origin, refuses_patches);
                 self.send_interest_if(object, from, answer || has_missed_announcements);
                 if is_new {
                     self.supply_new_zone(now, object, from);
@@ -84,6 +85,7 @@ impl Swarm {
         from: NodeId,
         chunks: Bitmap,
         origin: bool,
+        refuses_patches: bool,
     ) {
         let Some(object) = self.objects.get_mut(&object_id) else { return };
         if chunks.len() != object.chunks.len() {
@@ -92,7 +94,7 @@ impl Swarm {
         }
         let (have, is_incomplete) = (object.blocks.complete_in(&chunks), object.is_incomplete());
         let view = object.views.entry(from).or_insert_with(|| NeighborView::new(have.len()));
-        (view.is_origin, view.chunks) = (origin, chunks);
+        (view.is_origin, view.chunks, view.refuses_patches) = (origin, chunks, refuses_patches);
         // The origin reveals its blocks for the first time.
         if origin && is_incomplete && view.have.count() == 0 && have.count() > 0 {
             object.origin_hold_off.start(now, from);
@@ -200,10 +202,14 @@ impl Swarm {
         let Some(object) = self.objects.get_mut(&object_id) else { return };
         object.record_have(now, node, index);
         let Some(link) = self.neighbors.get_mut(&node) else { return };
-        let (was_unacked, is_uploading) =
-            (link.acknowledge(object_id, index), link.upload_parts > 0);
-        if let Some(view) = object.views.get_mut(&node).filter(|_| was_unacked) {
+        let (sent_block, is_uploading) =
+            (link.take_unacked(object_id, index), link.upload_parts > 0);
+        if let Some((view, sent)) = object.views.get_mut(&node).zip(sent_block) {
             view.failed_pushes = 0;
+            // Only an origin gets its acknowledgments at once.
+            if object.is_origin {
+                self.link_speed.record_ack(now, sent.at, sent.plain_bytes, sent.wire_bytes);
+            }
         }
         if is_uploading {
             self.cancel_upload((node, object_id, index));

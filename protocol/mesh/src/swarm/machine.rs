@@ -14,6 +14,7 @@ use super::event::{Input, Misbehavior, Output, TransferEvent, TransferProgress, 
 use super::flow_control::FlowControl;
 use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::ObjectState;
+use super::patching::LinkSpeed;
 use super::peer_penalty::PeerPenalties;
 use super::uploads::Uploads;
 use super::{CHUNKS_MAX, OBJECTS_MAX, ObjectId, SwarmMessage, TransferUnit};
@@ -52,6 +53,7 @@ pub struct Swarm {
     pub(super) mesh_size: usize,
     pub(super) unit: TransferUnit,
     pub(super) link_monitor: LinkMonitor,
+    pub(super) link_speed: LinkSpeed,
     pub(super) neighbors: SwarmNeighbors,
     pub(super) objects: BTreeMap<ObjectId, ObjectState>,
     /// Objects by priority, highest first.
@@ -80,6 +82,7 @@ impl Swarm {
             mesh_size: 0,
             unit: TransferUnit::default(),
             link_monitor: LinkMonitor::default(),
+            link_speed: LinkSpeed::new(),
             neighbors: BTreeMap::new(),
             objects: BTreeMap::new(),
             objects_by_priority: Vec::new(),
@@ -101,6 +104,11 @@ impl Swarm {
     /// Returns the progress of an object, or `None` if this node does not know it.
     pub fn progress(&self, object: ObjectId) -> Option<&TransferProgress> {
         self.objects.get(&object).map(|object| &object.progress)
+    }
+
+    /// Returns whether an object was seeded here since this node started.
+    pub fn is_origin(&self, object: ObjectId) -> bool {
+        self.objects.get(&object).is_some_and(|object| object.is_origin)
     }
 
     /// Returns whether an object was seeded here, and some of its blocks have not reached a first
@@ -245,8 +253,15 @@ impl Swarm {
 
     fn on_transfer_event(&mut self, now: Instant, event: TransferEvent) {
         match event {
-            TransferEvent::Verified { object, chunks, wire_bytes, from } => {
+            TransferEvent::Verified { object, chunks, wire_bytes, from, patch_base } => {
+                if let Some(state) = self.objects.get_mut(&object).filter(|state| !state.is_origin)
+                {
+                    state.patch_base = patch_base.or(state.patch_base);
+                }
                 self.on_chunks_verified(now, object, chunks, wire_bytes, from);
+            }
+            TransferEvent::BaseUnusable { object, chunks, from } => {
+                self.on_base_unusable(object, chunks, from)
             }
             TransferEvent::Corrupt { object, chunks, from } => {
                 self.on_chunks_corrupt(now, object, chunks, from);
@@ -381,6 +396,9 @@ impl Machine for Swarm {
     fn handle(&mut self, now: Instant, input: Input) {
         match input {
             Input::Want(wanted_object) => self.add_object(now, wanted_object),
+            Input::PatchBase { object, base } => {
+                self.objects.entry(object).and_modify(|object| object.patch_base = Some(base));
+            }
             Input::Forget { object } => self.remove_object(now, object),
             Input::Urgent(releases) => {
                 self.urgent_releases = releases;

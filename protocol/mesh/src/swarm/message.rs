@@ -57,6 +57,9 @@ pub enum SwarmMessage {
         /// How the sender divides the object into the blocks that its other messages name.
         #[serde(with = "Field::<7>")]
         unit: TransferUnit,
+        /// Whether the sender has failed to read the base of a patch, and wants no more of them.
+        #[serde(with = "Field::<7>")]
+        refuses_patches: bool,
     },
     /// The sender no longer serves or wants the object.
     Leave { object: ObjectId },

@@ -25,6 +25,7 @@
 //! - `origin_hold_off`, `peer_penalty`: peers that get no requests for a while (new origins, and
 //!   senders of corrupt chunks)
 //! - `uploads`, `serve`: outgoing blocks
+//! - `patching`: when a block travels as a [patch](crate::patch)
 //! - `zones`: how a block enters each zone
 //! - `bandwidth`: rate limits
 //! - `neighbor`, `inbox`, `announce`, `flow_control`: neighbors, their messages, announcements to
@@ -48,6 +49,7 @@ pub mod message;
 mod neighbor;
 mod object;
 mod origin_hold_off;
+mod patching;
 mod peer_penalty;
 mod pending_requests;
 mod rarest;
@@ -65,8 +67,8 @@ pub use bandwidth::{Bandwidth, Rate, RateError};
 pub use bitmap::{Bitmap, BitmapError};
 pub use blocks::TransferUnit;
 pub use event::{
-    CompressionPolicy, Input, Misbehavior, Output, TransferCommand, TransferEvent,
-    TransferProgress, WantedObject,
+    CompressionPolicy, Input, Misbehavior, Output, PatchPolicy, TransferCommand, TransferEvent,
+    TransferProgress, UploadPolicy, WantedObject,
 };
 pub use machine::{Swarm, SwarmConfig};
 pub use message::{ObjectId, ReleasePart, SwarmMessage};

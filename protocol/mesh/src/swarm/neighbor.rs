@@ -38,6 +38,15 @@ const FLOOD_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after a neighbor's last request during which new blocks are announced sooner to it.
 const RECENT_REQUEST_WINDOW: Duration = Duration::from_secs(2);
 
+/// Upload that its receiver has not acknowledged yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SentBlock {
+    pub at: Instant,
+    pub plain_bytes: u32,
+    /// Zero until the connection has taken the upload.
+    pub wire_bytes: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct SwarmNeighbor {
     pub zone: ZoneName,
@@ -61,8 +70,8 @@ pub(super) struct SwarmNeighbor {
     /// Sequence number of the last upload to the neighbor.
     pub last_upload: u64,
     credit: u64,
-    /// Send time and length of each unacknowledged block, by object and block index.
-    unacked: BTreeMap<(ObjectId, u32), (Instant, u32)>,
+    /// Unacknowledged blocks, by object and block index.
+    unacked: BTreeMap<(ObjectId, u32), SentBlock>,
     unacked_bytes: u64,
     /// Credit that this node last granted to the neighbor.
     pub granted_credit: u32,
@@ -179,7 +188,8 @@ impl SwarmNeighbor {
     /// Records that a block is being sent to the neighbor.
     pub fn record_sent(&mut self, now: Instant, object: ObjectId, index: u32, len: u32) {
         let is_full = self.unacked.len() >= UNACKED_MAX;
-        if !is_full && self.unacked.insert((object, index), (now, len)).is_none() {
+        let sent = SentBlock { at: now, plain_bytes: len, wire_bytes: 0 };
+        if !is_full && self.unacked.insert((object, index), sent).is_none() {
             self.unacked_bytes += u64::from(len);
         }
     }
@@ -187,9 +197,23 @@ impl SwarmNeighbor {
     /// Records that the neighbor has the block or cannot use it. Returns true if the block was sent
     /// and not yet acknowledged.
     pub fn acknowledge(&mut self, object: ObjectId, index: u32) -> bool {
-        let unacked_entry = self.unacked.remove(&(object, index));
-        self.unacked_bytes -= unacked_entry.map_or(0, |(_, len)| u64::from(len));
-        unacked_entry.is_some()
+        self.take_unacked(object, index).is_some()
+    }
+
+    /// Like [`Self::acknowledge`], but returns the block.
+    pub fn take_unacked(&mut self, object: ObjectId, index: u32) -> Option<SentBlock> {
+        let sent = self.unacked.remove(&(object, index))?;
+        self.unacked_bytes -= u64::from(sent.plain_bytes);
+        Some(sent)
+    }
+
+    pub fn record_wire_bytes(&mut self, object: ObjectId, index: u32, wire_bytes: u32) {
+        self.unacked.entry((object, index)).and_modify(|sent| sent.wire_bytes = wire_bytes);
+    }
+
+    /// Returns whether bytes to the neighbor leave the zone, or count against its download limit.
+    pub fn is_costly(&self) -> bool {
+        self.is_remote_zone || !self.accepts_pushes()
     }
 
     /// Frees the credit that an object's blocks use, because no ack can come for them any more.
@@ -204,7 +228,7 @@ impl SwarmNeighbor {
     /// Removes and returns the blocks whose ack is long overdue, which frees their credit.
     pub fn expire(&mut self, now: Instant) -> Vec<(ObjectId, u32)> {
         let is_overdue = |sent_at: &Instant| now.since(*sent_at) >= UNACKED_AGE_MAX;
-        let expired = self.unacked.iter().filter(|(_, (sent_at, _))| is_overdue(sent_at));
+        let expired = self.unacked.iter().filter(|(_, sent)| is_overdue(&sent.at));
         let expired: Vec<(ObjectId, u32)> = expired.map(|(&key, _)| key).collect();
         for &(object, index) in &expired {
             self.acknowledge(object, index);

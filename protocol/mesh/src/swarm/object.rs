@@ -19,7 +19,7 @@ use super::zones::ImportState;
 use super::{Bitmap, ObjectId, SwarmMessage};
 use crate::chunk::ChunkSet;
 use baton_base::backoff::Backoff;
-use baton_base::id::NodeId;
+use baton_base::id::{NodeId, ReleaseId};
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 
@@ -60,6 +60,7 @@ pub(super) struct NeighborView {
     pub have: Bitmap,
     /// Chunks in the neighbor's last `Interest`. They matter for the blocks that it has in part.
     pub chunks: Bitmap,
+    pub refuses_patches: bool,
     /// Whether the object was seeded on the neighbor.
     pub is_origin: bool,
     /// Whether the neighbor's blocks count as available copies. They do unless the neighbor has a
@@ -81,6 +82,7 @@ impl NeighborView {
         Self {
             have: Bitmap::empty(block_count),
             chunks: Bitmap::empty(0),
+            refuses_patches: false,
             is_origin: false,
             is_eligible_source: false,
             requests: VecDeque::new(),
@@ -107,6 +109,9 @@ pub(super) struct ObjectState {
     pub have: Bitmap,
     pub is_origin: bool,
     pub priority: u8,
+    /// Release against which this origin makes patches, or against which patches have arrived.
+    pub patch_base: Option<ReleaseId>,
+    pub refuses_patches: bool,
     pub missing_blocks: RarestFirst,
     pub requests: BlockRequests,
     /// Only on an origin: its progress in sending each block once.
@@ -167,6 +172,8 @@ impl ObjectState {
             have,
             is_origin: origin,
             priority,
+            patch_base: None,
+            refuses_patches: false,
         }
     }
 
@@ -208,8 +215,8 @@ impl ObjectState {
     pub fn interest(&self, object: ObjectId, wants_response: bool) -> SwarmMessage {
         let empty_bitmap = || Bitmap::empty(self.chunks.len());
         let have = if self.revealed { self.chunks.clone() } else { empty_bitmap() };
-        let (is_origin, unit) = (self.is_origin, self.unit);
-        SwarmMessage::Interest { object, have, is_origin, wants_response, unit }
+        let Self { is_origin, unit, refuses_patches, .. } = *self;
+        SwarmMessage::Interest { object, have, is_origin, wants_response, unit, refuses_patches }
     }
 
     /// Returns the average length of a block, in bytes.

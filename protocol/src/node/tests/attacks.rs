@@ -284,6 +284,7 @@ impl Mesh {
                     self.feed(
                         other,
                         Input::Transfer(TransferEvent::Verified {
+                            patch_base: None,
                             from,
                             object,
                             chunks,
@@ -539,6 +540,7 @@ fn a_server_gets_only_the_releases_of_its_groups() {
             is_origin: origin,
             wants_response: response,
             unit: TransferUnit::Block,
+            refuses_patches: false,
         };
         mesh.send(number, 0, &Message::Swarm(interest));
         let request = SwarmMessage::Request { object, indexes: vec![0] };

@@ -40,6 +40,7 @@ fn interest(swarm: &mut Swarm, node: usize, have: Bitmap) {
             is_origin: false,
             wants_response: false,
             unit: TransferUnit::Chunk,
+            refuses_patches: false,
         },
     );
 }
@@ -83,6 +84,7 @@ fn chunk_that_overtakes_the_first_message_is_still_acknowledged() {
     connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(3));
     let chunk = Input::Transfer(TransferEvent::Verified {
+        patch_base: None,
         object: object(),
         chunks: ChunkSet::single(2),
         wire_bytes: 1,
@@ -127,6 +129,7 @@ fn leaving_an_object_frees_its_credit_for_other_objects() {
                 is_origin: false,
                 wants_response: false,
                 unit: TransferUnit::Chunk,
+                refuses_patches: false,
             },
         );
         let is_upload =
@@ -340,6 +343,7 @@ fn large_mesh_resends_the_credit_with_an_interest_response() {
             is_origin: false,
             wants_response: true,
             unit: TransferUnit::Chunk,
+            refuses_patches: false,
         },
     );
     let credit = |output: &Output| {
@@ -431,6 +435,7 @@ fn the_release_of_a_rollback_goes_first() {
             is_origin: false,
             wants_response: false,
             unit: TransferUnit::Chunk,
+            refuses_patches: false,
         },
     );
     interest(&mut swarm, 1, Bitmap::full(500));
@@ -444,6 +449,7 @@ fn the_release_of_a_rollback_goes_first() {
     assert_eq!(requested(&mut swarm), [old].into());
     for index in 0..2 {
         let chunk = TransferEvent::Verified {
+            patch_base: None,
             object: old,
             chunks: ChunkSet::single(index),
             wire_bytes: 1,

@@ -3,6 +3,7 @@
 mod blocks;
 mod cases;
 mod network;
+mod patches;
 mod scenarios;
 
 use super::{ObjectId, ReleasePart};

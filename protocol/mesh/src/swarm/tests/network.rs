@@ -11,13 +11,15 @@ use super::super::*;
 use super::object;
 use crate::chunk::{ChunkRef, ChunkSet};
 use baton_base::codec;
-use baton_base::id::{ChunkHash, NodeId, ZoneName};
+use baton_base::id::{ChunkHash, NodeId, ReleaseId, ZoneName};
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 
 /// Bandwidth of an ordinary link in bytes per second: 50 Mbit/s.
 pub const RATE: f64 = 6.25e6;
+/// Factor by which a patch is smaller than its chunks.
+pub const PATCH_RATIO: u32 = 20;
 /// Time until a dead neighbor is noticed.
 const DETECTION_DELAY: Duration = Duration::from_secs(1);
 
@@ -30,6 +32,8 @@ pub enum PeerBehavior {
     Leech,
     /// Sends corrupt chunks.
     Corrupter,
+    /// Is honest, but cannot read the base of any patch.
+    DamagedBase,
 }
 
 pub struct SwarmTestNode {
@@ -64,6 +68,7 @@ struct Flow {
     to: usize,
     chunks: ChunkSet,
     wire_bytes: u32,
+    patch_base: Option<ReleaseId>,
     left: f64,
     rate: f64,
 }
@@ -75,6 +80,7 @@ pub struct SwarmTestNetwork {
     pub compression_ratio: u32,
     /// Number of uploads so far.
     pub uploads: u64,
+    pub patches_made: u64,
     pub now: Instant,
     pub trace: blake3::Hasher,
     pub misbehaved: BTreeSet<(usize, usize)>,
@@ -148,6 +154,7 @@ impl SwarmTestNetwork {
             chunks: chunks(count, seed),
             compression_ratio: 1,
             uploads: 0,
+            patches_made: 0,
             now: Instant::ZERO,
             trace: blake3::Hasher::new(),
             misbehaved: BTreeSet::new(),
@@ -307,15 +314,28 @@ impl SwarmTestNetwork {
                 let frame = Arc::new(message);
                 self.schedule(at, Event::Control { from: node, to: node_index(to), frame });
             }
-            Output::Transfer(TransferCommand::Upload { to, chunks, compression, .. }) => {
+            Output::Transfer(TransferCommand::Upload { to, chunks, policy, .. }) => {
                 let silent =
                     matches!(self.nodes[node].kind, PeerBehavior::Liar | PeerBehavior::Leech);
                 let bytes: u32 = chunks.iter().map(|index| self.chunks[index as usize].len).sum();
-                let is_compressed = compression == CompressionPolicy::On;
+                let is_compressed = policy.compression == CompressionPolicy::On;
+                let patch_base = policy.patch.map(PatchPolicy::base);
+                self.patches_made +=
+                    u64::from(matches!(policy.patch, Some(PatchPolicy::Make { .. })));
                 let wire_bytes = bytes / if is_compressed { self.compression_ratio } else { 1 };
+                let wire_bytes =
+                    if patch_base.is_some() { bytes / PATCH_RATIO } else { wire_bytes };
                 let (to, left) =
                     (node_index(to), if silent { f64::INFINITY } else { wire_bytes.into() });
-                self.flows.push(Flow { from: node, to, chunks, wire_bytes, left, rate: 0.0 });
+                self.flows.push(Flow {
+                    from: node,
+                    to,
+                    chunks,
+                    wire_bytes,
+                    patch_base,
+                    left,
+                    rate: 0.0,
+                });
                 self.uploads += 1;
                 self.changed = true;
             }
@@ -324,6 +344,7 @@ impl SwarmTestNetwork {
                 self.flows.retain(|flow| (flow.from, flow.to, flow.chunks) != (node, to, chunks));
                 self.changed = true;
             }
+            Output::Complete { object: complete } if complete != object() => {}
             Output::Complete { .. } => self.nodes[node].finished = Some(self.now),
             Output::Misbehaved { node: other, .. } => {
                 self.misbehaved.insert((node, node_index(other)));
@@ -340,6 +361,7 @@ impl SwarmTestNetwork {
                 is_origin: origin,
                 wants_response: answer,
                 unit,
+                refuses_patches,
             } if self.nodes[node].kind == PeerBehavior::Liar => {
                 let have = Bitmap::full(have.len());
                 SwarmMessage::Interest {
@@ -348,6 +370,7 @@ impl SwarmTestNetwork {
                     is_origin: origin,
                     wants_response: answer,
                     unit,
+                    refuses_patches,
                 }
             }
             SwarmMessage::Refuse { object, .. } if self.nodes[node].kind == PeerBehavior::Liar => {
@@ -491,7 +514,7 @@ impl SwarmTestNetwork {
         }
     }
 
-    fn arrive(&mut self, Flow { from, to, chunks, wire_bytes, .. }: Flow) {
+    fn arrive(&mut self, Flow { from, to, chunks, wire_bytes, patch_base, .. }: Flow) {
         if !self.connected(from, to) || self.now < self.nodes[to].deaf_until {
             return;
         }
@@ -503,9 +526,19 @@ impl SwarmTestNetwork {
             );
             return;
         }
+        if patch_base.is_some() && self.nodes[to].kind == PeerBehavior::DamagedBase {
+            let unusable = TransferEvent::BaseUnusable { object, chunks, from: from_id };
+            return self.input(to, Input::Transfer(unusable));
+        }
         self.input(
             to,
-            Input::Transfer(TransferEvent::Verified { object, chunks, wire_bytes, from: from_id }),
+            Input::Transfer(TransferEvent::Verified {
+                patch_base,
+                object,
+                chunks,
+                wire_bytes,
+                from: from_id,
+            }),
         );
     }
 
