@@ -16,11 +16,24 @@ pub struct Artifact {
 
 /// The virtual environment is installed anew for each version, as a build would do. It has a copy of
 /// `python`, because a release has no absolute links.
-pub const VENV: Artifact = Artifact {
-    name: "venv",
-    fetch: "python3 -m venv --copies files && files/bin/pip install --quiet django==$1 djangorestframework==3.15.2 gunicorn==23.0.0 \
-            'psycopg[binary]==3.2.3' pillow==11.0.0 requests==2.32.3 celery==5.4.0",
-    versions: ["5.1.4", "5.1.5"],
+macro_rules! install_venv {
+    () => {
+        "python3 -m venv --copies files && files/bin/pip install --quiet django==$1 djangorestframework==3.15.2 \
+         gunicorn==23.0.0 'psycopg[binary]==3.2.3' pillow==11.0.0 requests==2.32.3 celery==5.4.0"
+    };
+}
+
+pub const VENV: Artifact =
+    Artifact { name: "venv", fetch: install_venv!(), versions: ["5.1.4", "5.1.5"] };
+
+/// The layer that `pip install` adds to an image, as baton stores it: an uncompressed archive.
+pub const LAYER: Artifact = Artifact {
+    name: "layer",
+    fetch: concat!(
+        install_venv!(),
+        " && tar --sort=name -cf layer.tar files && rm -r files && mkdir files && mv layer.tar files/$1.tar"
+    ),
+    ..VENV
 };
 
 pub const NODE_MODULES: Artifact = Artifact {

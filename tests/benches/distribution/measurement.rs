@@ -117,7 +117,7 @@ fn inject_fault(site: &mut Testbed, elapsed: Duration) -> bool {
         WorkloadScenario::ReceiversKilled | WorkloadScenario::Restart if !is_half_way => {
             return false;
         }
-        WorkloadScenario::SeedKilled if !site.log(0).contains("every chunk was sent once") => {
+        WorkloadScenario::SeedKilled if !site.log(0).contains("every block was sent once") => {
             return false;
         }
         WorkloadScenario::ReceiversKilled => {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use baton_tests::shaped_network::HostLink;
 
-use crate::corpus::{Artifact, CORPUS, JAR, NODE_MODULES, VENV};
+use crate::corpus::{Artifact, CORPUS, JAR, LAYER, NODE_MODULES, VENV};
 use crate::tools::TransferTool::{
     self, Aria2, Aria2WithArchive, Rsync, RsyncCompressed, RsyncOverSsh,
 };
@@ -104,11 +104,12 @@ pub fn all() -> Vec<Workload> {
         other_tools: &[Aria2WithArchive],
         ..workload
     };
-    let real_workloads: [(Workload, &[Artifact]); 6] = [
+    let real_workloads: [(Workload, &[Artifact]); 7] = [
         (first, &CORPUS),
         (twenty("first-twenty", first), &[NODE_MODULES]),
         (unlimited("first-unlimited", first), &[VENV]),
         (next, &CORPUS),
+        (Workload { name: "next-image", ..next }, &[LAYER]),
         (twenty("next-twenty", next), &[JAR]),
         (unlimited("next-unlimited", next), &CORPUS),
     ];

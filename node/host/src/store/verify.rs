@@ -101,12 +101,13 @@ pub fn read_digest(
     chunks: &[ChunkRef],
     mut on_chunk: impl FnMut(&[u8]),
 ) -> io::Result<blake3::Hash> {
-    let mut bytes = Vec::new();
+    // `Vec::resize` would write its zeros one by one, at this crate's level of optimization.
+    let mut buffer = vec![0; chunks.iter().map(|chunk| chunk.len as usize).max().unwrap_or(0)];
     for (offset, chunk) in dedup::offsets(chunks) {
-        bytes.resize(chunk.len as usize, 0);
-        file.read_exact_at(&mut bytes, offset)?;
-        on_chunk(&bytes);
-        if !chunk.matches(&bytes) {
+        let (bytes, _) = buffer.split_at_mut(chunk.len as usize);
+        file.read_exact_at(bytes, offset)?;
+        on_chunk(bytes);
+        if !chunk.matches(bytes) {
             return Err(io::ErrorKind::InvalidData.into());
         }
     }

@@ -44,6 +44,7 @@ mod blocks;
 pub mod event;
 mod flow_control;
 mod inbox;
+mod link_speed;
 mod machine;
 pub mod message;
 mod neighbor;

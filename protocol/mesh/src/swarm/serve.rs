@@ -109,7 +109,7 @@ impl Swarm {
     fn compression_for(&self, now: Instant, to: NodeId) -> CompressionPolicy {
         if self.unit == TransferUnit::Chunk {
             CompressionPolicy::Off
-        } else if self.link_monitor.should_compress(now)
+        } else if (self.link_monitor.should_compress(now) && !self.link_speed.outruns_compressor())
             || self.bandwidth.upload.is_some()
             || self.neighbors.get(&to).is_some_and(SwarmNeighbor::is_costly)
         {
