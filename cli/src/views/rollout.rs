@@ -258,9 +258,12 @@ impl RolloutReporter for RolloutPrinter {
             OutputFormat::Json => print_line(&serde_json::to_string(view).unwrap_or_default()),
             OutputFormat::Text => {
                 if let Some(transfer) = view.transfer.filter(|_| view.phase == RolloutState::Done) {
+                    // With its list of files, a release may take more than its own size.
+                    let total = (transfer.bytes_sent < transfer.bytes_total)
+                        .then(|| format!(" of {}", format_bytes(transfer.bytes_total)));
                     let (sent, total) =
-                        (format_bytes(transfer.bytes_sent), format_bytes(transfer.bytes_total));
-                    print_line(&format!("sent {sent} of {total} between the servers"));
+                        (format_bytes(transfer.bytes_sent), total.unwrap_or_default());
+                    print_line(&format!("sent {sent}{total} between the servers"));
                 }
                 print_line(&final_report(view));
             }

@@ -38,7 +38,8 @@ impl Driver {
                 }
             }
             NetEvent::Control { from, bytes, .. } => Input::Control { from, frame: bytes },
-            NetEvent::BulkSent { ticket, wire_bytes, .. } => match self.uploads.finish(ticket) {
+            NetEvent::BulkSent { ticket, wire_bytes, .. } => match self.uploads.finish_sent(ticket)
+            {
                 Some(Upload { to, object, chunks }) => {
                     Input::Transfer(TransferEvent::Uploaded { to, object, chunks, wire_bytes })
                 }

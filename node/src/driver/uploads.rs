@@ -21,6 +21,9 @@ const READS_PER_THREAD: usize = 6;
 /// Limit on the reader threads, because hundreds of small files may be queued.
 const THREADS_MAX: usize = 4;
 
+/// Number of canceled uploads that are remembered, in case the network has sent them already.
+const CANCELED_MAX: usize = 256;
+
 /// Chunks on their way to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Upload {
@@ -33,6 +36,8 @@ pub(super) struct Upload {
 pub(super) struct Uploads {
     sender: Arc<ChunkSender>,
     in_progress: BTreeMap<u64, Upload>,
+    /// A receiver's acknowledgment can overtake the network's report, and cancel a finished upload.
+    canceled: BTreeMap<u64, Upload>,
     last_ticket: u64,
 }
 
@@ -100,9 +105,9 @@ impl Uploads {
         net: NetHandle,
     ) -> (Self, mpsc::UnboundedReceiver<u64>) {
         let (failed_tx, failures) = mpsc::unbounded_channel();
-        let (read_queue, patch_queue, in_progress) = Default::default();
+        let (read_queue, patch_queue, in_progress, canceled) = Default::default();
         let sender = Arc::new(ChunkSender { frames, net, read_queue, patch_queue, failed_tx });
-        (Self { sender, in_progress, last_ticket: 0 }, failures)
+        (Self { sender, in_progress, canceled, last_ticket: 0 }, failures)
     }
 
     /// Sends chunks, from memory or from the disk.
@@ -149,12 +154,22 @@ impl Uploads {
                 return;
             }
         }
+        self.canceled.insert(ticket, upload);
+        if self.canceled.len() > CANCELED_MAX {
+            self.canceled.pop_first();
+        }
         self.sender.net.cancel_bulk(upload.to, ticket);
     }
 
     /// Removes and returns an upload. Returns `None` if it was canceled or its receiver is gone.
     pub(super) fn finish(&mut self, ticket: u64) -> Option<Upload> {
         self.in_progress.remove(&ticket)
+    }
+
+    /// Like [`Self::finish`], but also returns a canceled upload, because its bytes have traveled.
+    pub(super) fn finish_sent(&mut self, ticket: u64) -> Option<Upload> {
+        let is_not_repeated = |upload: &Upload| self.in_progress.values().all(|it| it != upload);
+        self.canceled.remove(&ticket).filter(is_not_repeated).or_else(|| self.finish(ticket))
     }
 
     /// Returns whether the cache was cleared.

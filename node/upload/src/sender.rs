@@ -28,6 +28,9 @@ pub(crate) const QUEUED_REQUESTS_MAX: usize = 2;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1000 });
 
+/// A server that has not responded after this time is probably busy with another upload.
+const FIRST_RESPONSE_NOTICE_DELAY: Duration = Duration::from_secs(10);
+
 /// Smaller savings are not worth a mention.
 const REPORTED_SAVING_BYTES_MIN: u64 = 64 * 1024;
 
@@ -141,9 +144,9 @@ impl<T: UploadTransport> UploadRun<'_, T> {
     async fn attempt(&mut self) -> Result<UploadResponse, UploadError> {
         let upload = self.upload;
         let pieces = || upload.pieces.clone();
-        let UploadResponse::Missing(missing) =
-            self.exchange(Vec::new(), UploadRequest::Begin(pieces())).await?
-        else {
+        let console = self.observer.console;
+        let begin = self.exchange(Vec::new(), UploadRequest::Begin(pieces()));
+        let UploadResponse::Missing(missing) = with_notice_if_slow(console, begin).await? else {
             return Err(CommandError::error("the server's response does not fit the upload").into());
         };
         let missing = match self
@@ -165,7 +168,17 @@ impl<T: UploadTransport> UploadRun<'_, T> {
                 total_bytes: upload.total_bytes,
             });
         }
-        self.exchange(missing, UploadRequest::Finish(pieces())).await
+        let response = self.exchange(missing, UploadRequest::Finish(pieces())).await?;
+        // Only a warning, because a log file in the directory would prevent every deployment.
+        let upload = Arc::clone(upload);
+        if let Ok(Some(path)) = tokio::task::spawn_blocking(move || upload.find_grown_file()).await
+        {
+            console.warn(&format!(
+                "warning: {} has grown during the upload, and the server has only its earlier part",
+                path.display()
+            ));
+        }
+        Ok(response)
     }
 
     /// Sends chunks and then one more request, and returns the response to that request. Another
@@ -216,6 +229,15 @@ impl<T: UploadTransport> UploadRun<'_, T> {
             response => Ok(response),
         }
     }
+}
+
+async fn with_notice_if_slow<T>(console: &dyn Console, response: impl Future<Output = T>) -> T {
+    let mut response = std::pin::pin!(response);
+    if let Ok(response) = tokio::time::timeout(FIRST_RESPONSE_NOTICE_DELAY, &mut response).await {
+        return response;
+    }
+    console.warn("waiting for the server, which may be busy with other uploads");
+    response.await
 }
 
 /// Divides chunks into the runs that share a request.

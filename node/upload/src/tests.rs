@@ -202,6 +202,17 @@ async fn file_that_changes_during_the_upload_is_named() {
 }
 
 #[tokio::test]
+async fn file_that_grows_during_the_upload_gets_a_warning() {
+    let (mut fixture, console) = (Fixture::new(), Warnings::default());
+    let upload = fixture.read_site();
+    fixture.try_send(&upload, &console).await.unwrap();
+    assert_eq!(*console.0.lock().unwrap(), [""; 0]);
+    shell(&fixture.site, "echo more >>large");
+    fixture.try_send(&upload, &console).await.unwrap();
+    assert!(console.0.lock().unwrap().concat().contains("large has grown"));
+}
+
+#[tokio::test]
 async fn cache_keeps_recent_chunks_and_deletes_old_ones() {
     let mut fixture = Fixture::new();
     fixture.send().await;

@@ -18,13 +18,19 @@ use baton_mesh::chunker::ChunkParams;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::Bitmap;
 use baton_release::dedup;
-use baton_release::manifest::ManifestEntry;
+use baton_release::manifest::{EntryKind, ManifestEntry};
 use baton_source::ReleaseSource;
 
 use crate::file_list::FileList;
 
-/// File and offset of each chunk.
-type Locations = BTreeMap<ChunkRef, (Arc<Path>, u64)>;
+/// Where the content is on the client's disk.
+#[derive(Default)]
+struct Locations {
+    /// File and offset of each chunk.
+    chunks: BTreeMap<ChunkRef, (Arc<Path>, u64)>,
+    /// Each file, and its size when it was split.
+    files: Vec<(Arc<Path>, u64)>,
+}
 
 /// Files that have been split into chunks, ready to send.
 pub struct Upload {
@@ -81,8 +87,8 @@ impl Upload {
         let (chunks, path) = (manifest.unique_chunks().to_vec(), Arc::<Path>::from(path));
         let included =
             Vec::from_iter(included.iter().filter_map(|index| chunks.get(index as usize).copied()));
-        let mut locations = Locations::new();
-        locations.extend(
+        let mut locations = Locations::default();
+        locations.chunks.extend(
             dedup::offsets(&included)
                 .map(|(offset, chunk)| (chunk, (Arc::clone(&path), start + offset))),
         );
@@ -119,7 +125,7 @@ impl Upload {
         }
         let incomplete_error =
             || CommandError::refused("the release file lacks some of its chunks");
-        let (path, offset) = self.locations.get(chunk).ok_or_else(incomplete_error)?;
+        let (path, offset) = self.locations.chunks.get(chunk).ok_or_else(incomplete_error)?;
         let mut bytes = vec![0; chunk.len as usize];
         match File::open(path).and_then(|file| file.read_exact_at(&mut bytes, *offset)) {
             Ok(()) if chunk.matches(&bytes) => Ok(bytes),
@@ -128,6 +134,14 @@ impl Upload {
                 path.display()
             ))),
         }
+    }
+
+    /// Returns a file that has become longer since it was split. Its chunks would not show that.
+    pub(crate) fn find_grown_file(&self) -> Option<Arc<Path>> {
+        let has_grown = |(path, size): &&(Arc<Path>, u64)| {
+            path.metadata().is_ok_and(|metadata| metadata.len() > *size)
+        };
+        self.locations.files.iter().find(has_grown).map(|(path, _)| Arc::clone(path))
     }
 
     /// Returns the indexes of all chunks.
@@ -161,11 +175,14 @@ pub(crate) fn total_len(chunks: &[ChunkRef]) -> u64 {
 }
 
 fn locate<'a>(files: impl Iterator<Item = (&'a ManifestEntry, PathBuf)>) -> Locations {
-    let mut locations = Locations::new();
+    let mut locations = Locations::default();
     for (entry, path) in files {
         let path = Arc::<Path>::from(path);
         for (offset, chunk) in dedup::offsets(entry.kind.chunks()) {
-            locations.entry(chunk).or_insert_with(|| (Arc::clone(&path), offset));
+            locations.chunks.entry(chunk).or_insert_with(|| (Arc::clone(&path), offset));
+        }
+        if let EntryKind::File { size, .. } = entry.kind {
+            locations.files.push((path, size));
         }
     }
     locations

@@ -47,17 +47,25 @@ struct ServicePortions {
 
 /// Portions on one node.
 #[derive(Debug, Default)]
-pub(super) struct Portions(BTreeMap<ServiceName, ServicePortions>);
+pub(super) struct Portions {
+    by_service: BTreeMap<ServiceName, ServicePortions>,
+    /// For each service, the base of its latest portions, and the bytes on the wire of those that
+    /// have left the swarm.
+    wire_bytes: BTreeMap<ServiceName, (Option<ReleaseId>, u64)>,
+}
 
 impl Portions {
     /// Returns the service of a portion in the swarm.
     pub(super) fn service_of(&self, object: ObjectId) -> Option<&ServiceName> {
-        self.0.iter().find(|(_, it)| it.in_swarm.contains(&object)).map(|(service, _)| service)
+        self.by_service
+            .iter()
+            .find(|(_, it)| it.in_swarm.contains(&object))
+            .map(|(service, _)| service)
     }
 
     /// Counts a portion against the quota; `None` if the quota would be exceeded.
     fn charge_quota(&mut self, now: Instant, portion: &Portion) -> Option<&mut ServicePortions> {
-        let used_bytes: u64 = self.0.values().map(|it| it.bytes).sum();
+        let used_bytes: u64 = self.by_service.values().map(|it| it.bytes).sum();
         if used_bytes + portion.cost() > QUOTA_BYTES && !mutant::active(Mutant::QuotaIgnored) {
             return None;
         }
@@ -67,7 +75,8 @@ impl Portions {
             bytes: 0,
             expires_at: now,
         };
-        let service_portions = self.0.entry(portion.service.clone()).or_insert(empty_portions);
+        let service_portions =
+            self.by_service.entry(portion.service.clone()).or_insert(empty_portions);
         (service_portions.bytes, service_portions.expires_at) =
             (service_portions.bytes + portion.cost(), now.after(PORTION_TTL));
         Some(service_portions)
@@ -110,7 +119,8 @@ impl Node {
                     service_portions.unoffered.push_back((signed, portion));
                 }
             }
-            PortionEvent::ReadFinished(service) => match self.portions.0.get_mut(&service) {
+            PortionEvent::ReadFinished(service) => match self.portions.by_service.get_mut(&service)
+            {
                 Some(service_portions) => {
                     (service_portions.unoffered, service_portions.expires_at) =
                         (VecDeque::new(), now.after(LINGER_DURATION))
@@ -124,10 +134,12 @@ impl Node {
     /// Offers the next portions, and drops the expired ones. No timer is needed, because the wall
     /// clock input arrives every second.
     pub(super) fn wake_portions(&mut self, now: Instant) {
-        if self.portions.0.is_empty() {
+        if self.portions.by_service.is_empty() {
             return;
         }
-        while let Some((service, _)) = self.portions.0.iter().find(|(_, it)| it.expires_at <= now) {
+        while let Some((service, _)) =
+            self.portions.by_service.iter().find(|(_, it)| it.expires_at <= now)
+        {
             self.discard_portions(now, service.clone());
         }
         while let Some((signed, portion)) = self.next_offer() {
@@ -141,7 +153,7 @@ impl Node {
     }
 
     fn next_offer(&mut self) -> Option<(SignedPortion, Portion)> {
-        self.portions.0.values_mut().find_map(|service_portions| {
+        self.portions.by_service.values_mut().find_map(|service_portions| {
             let unsent =
                 service_portions.in_swarm.iter().filter(|it| self.swarm.is_in_first_pass(**it));
             if unsent.count() < UNSENT_MAX { service_portions.unoffered.pop_front() } else { None }
@@ -150,12 +162,18 @@ impl Node {
 
     fn add_portion_to_swarm(&mut self, now: Instant, id: ReleaseId, portion: Portion) {
         let object = ObjectId { release: id, part: ReleasePart::Content };
-        let Some(service_portions) = self.portions.0.get_mut(&portion.service) else { return };
+        let Some(service_portions) = self.portions.by_service.get_mut(&portion.service) else {
+            return;
+        };
+        let tally = self.portions.wire_bytes.entry(portion.service.clone()).or_default();
+        if tally.0 != portion.base {
+            *tally = (portion.base, 0);
+        }
         service_portions.in_swarm.push_back(object);
         if service_portions.in_swarm.len() > IN_SWARM_MAX
             && let Some(object) = service_portions.in_swarm.pop_front()
         {
-            self.swarm.handle(now, swarm::Input::Forget { object });
+            self.forget_portion(now, &portion.service, object);
         }
         let (is_origin, chunk_count) =
             (portion.seed == self.config.node, u32::try_from(portion.chunks.len()).unwrap_or(0));
@@ -179,11 +197,37 @@ impl Node {
     }
 
     fn discard_portions(&mut self, now: Instant, service: ServiceName) {
-        let Some(service_portions) = self.portions.0.remove(&service) else { return };
+        let Some(service_portions) = self.portions.by_service.remove(&service) else { return };
         for object in service_portions.in_swarm {
-            self.swarm.handle(now, swarm::Input::Forget { object });
+            self.forget_portion(now, &service, object);
         }
         self.send_portion_command(PortionCommand::Discard(service));
+    }
+
+    fn forget_portion(&mut self, now: Instant, service: &ServiceName, object: ObjectId) {
+        if let Some((_, bytes)) = self.portions.wire_bytes.get_mut(service) {
+            *bytes += self.swarm.wire_bytes(object).unwrap_or(0);
+        }
+        self.swarm.handle(now, swarm::Input::Forget { object });
+    }
+
+    /// Returns what one copy of a release's portions has taken on the wire. Portions do not name
+    /// their release, so they count for the one that follows their base.
+    pub fn portion_wire_bytes(&self, release: ReleaseId) -> u64 {
+        let releases = self.cluster().releases();
+        let Some(header) = releases.get(&release).map(|it| &it.header) else { return 0 };
+        let earlier_releases = releases.iter().filter(|(_, it)| {
+            it.header.service == header.service && it.header.sequence < header.sequence
+        });
+        let predecessor =
+            earlier_releases.max_by_key(|(_, it)| it.header.sequence).map(|(id, _)| *id);
+        let tally = self.portions.wire_bytes.get(&header.service);
+        let Some((_, forgotten_bytes)) = tally.filter(|(base, _)| *base == predecessor) else {
+            return 0;
+        };
+        let in_swarm =
+            self.portions.by_service.get(&header.service).into_iter().flat_map(|it| &it.in_swarm);
+        forgotten_bytes + in_swarm.filter_map(|it| self.swarm.wire_bytes(*it)).sum::<u64>()
     }
 
     fn send_portion_command(&mut self, command: PortionCommand) {

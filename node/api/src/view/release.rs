@@ -225,20 +225,11 @@ pub fn rollout_transfer(
 ) -> Option<RolloutTransfer> {
     let rollouts = &local_node.cluster().groups().get(group)?.rollouts;
     let release = rollouts.iter().find(|rollout| rollout.id.to_string() == rollout_id)?.release;
-    let (swarm, is_first) = (
-        local_node.swarm(),
-        rollouts.iter().filter(|rollout| rollout.release == release).count() == 1,
-    );
-    let wire_bytes = |part| {
-        let object = ObjectId { release, part };
-        let progress = swarm.progress(object)?;
-        let received = progress.bytes_received.values().sum::<u64>() + progress.bytes_duplicate;
-        Some(match swarm.is_origin(object) {
-            true => progress.bytes_sent.saturating_sub(progress.bytes_saved_sending),
-            false => received.saturating_sub(progress.bytes_saved_receiving),
-        })
-    };
-    let bytes_sent = wire_bytes(ReleasePart::Manifest)? + wire_bytes(ReleasePart::Content)?;
+    let is_first = rollouts.iter().filter(|rollout| rollout.release == release).count() == 1;
+    let wire_bytes = |part| local_node.swarm().wire_bytes(ObjectId { release, part });
+    let bytes_sent = wire_bytes(ReleasePart::Manifest)?
+        + wire_bytes(ReleasePart::Content)?
+        + local_node.portion_wire_bytes(release);
     let bytes_total = local_node.cluster().releases().get(&release)?.header.size_bytes;
     (is_first && bytes_sent > 0).then_some(RolloutTransfer { bytes_sent, bytes_total })
 }

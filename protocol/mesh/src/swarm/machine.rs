@@ -106,9 +106,16 @@ impl Swarm {
         self.objects.get(&object).map(|object| &object.progress)
     }
 
-    /// Returns whether an object was seeded here since this node started.
-    pub fn is_origin(&self, object: ObjectId) -> bool {
-        self.objects.get(&object).is_some_and(|object| object.is_origin)
+    /// Returns what one copy of an object has taken on the wire: the bytes that this node has sent
+    /// as its origin, or else received.
+    pub fn wire_bytes(&self, object: ObjectId) -> Option<u64> {
+        let ObjectState { progress, is_origin, .. } = self.objects.get(&object)?;
+        let received = progress.bytes_received.values().sum::<u64>() + progress.bytes_duplicate;
+        Some(if *is_origin {
+            progress.bytes_sent.saturating_sub(progress.bytes_saved_sending)
+        } else {
+            received.saturating_sub(progress.bytes_saved_receiving)
+        })
     }
 
     /// Returns whether an object was seeded here, and some of its blocks have not reached a first
