@@ -28,8 +28,6 @@ mod startup;
 mod storage;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod transfer_tests;
 mod upgrade_time;
 mod uploads;
 

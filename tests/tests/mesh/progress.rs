@@ -1,8 +1,11 @@
 //! Progress output during a slow deployment.
 
 use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
 
 use baton_tests::mesh::{TestMesh, wait};
+use serde_json::Value;
 
 #[test]
 fn slow_task_is_reported_and_second_deploy_suggests_waiting() {
@@ -29,4 +32,21 @@ fn slow_task_is_reported_and_second_deploy_suggests_waiting() {
     fs::write(end, "").unwrap();
     assert!(first.wait().unwrap().success());
     mesh.assert_version("v2");
+}
+
+#[test]
+fn bytes_sent_include_the_portions_of_a_large_file() {
+    let (mesh, size) = (TestMesh::start(2, "1"), 128 << 20);
+    let source = mesh.release("v1", "");
+    let mut noise = File::open("/dev/urandom").unwrap().take(size);
+    io::copy(&mut noise, &mut File::create(Path::new(&source).join("large")).unwrap()).unwrap();
+    let arguments = ["deploy", &source, "-g", "web", "--version", "v1", "-o", "json"];
+    let output = mesh.cli(0, &arguments).assert_code(0).stdout;
+    let rollout: Value = serde_json::from_str(output.lines().last().unwrap()).unwrap();
+    assert!(rollout["transfer"]["bytes_sent"].as_u64().unwrap() >= size, "{rollout}");
+
+    let small =
+        mesh.cli(0, &["deploy", &mesh.release("v2", ""), "-g", "web"]).assert_code(0).stdout;
+    let line = small.lines().find(|line| line.starts_with("sent ")).unwrap();
+    assert!(line.ends_with("B between the servers") && !line.contains("MiB"), "{line}");
 }

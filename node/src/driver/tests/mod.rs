@@ -1,5 +1,7 @@
 //! Tests that start a real node in a temporary data directory.
 
+mod transfer;
+
 use std::path::Path;
 
 use baton_base::id::{MeshId, NodeId};

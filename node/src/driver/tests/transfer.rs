@@ -21,10 +21,10 @@ use baton_net::{BulkEvent, BulkFrame};
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
 
-use super::frames::FrameBuilder;
-use super::payload_cache::PayloadCache;
-use super::receiving::DecodedFrame;
-use super::storage::StoreResult;
+use crate::driver::frames::FrameBuilder;
+use crate::driver::payload_cache::PayloadCache;
+use crate::driver::receiving::DecodedFrame;
+use crate::driver::storage::StoreResult;
 
 type Tree = BTreeMap<String, Vec<u8>>;
 
@@ -374,7 +374,7 @@ fn patch_against_a_release_of_another_service_is_not_applied() {
     let object = ObjectId { release: pack("web", &new, 3), part: ReleasePart::Content };
     let is_applied = |base| {
         let patch = baton_mesh::patch::Patch::make(base, vec![0], &old, &new).unwrap();
-        super::patches::apply(&node.store, object, &patch, new.len()).is_ok()
+        crate::driver::patches::apply(&node.store, object, &patch, new.len()).is_ok()
     };
     assert_eq!([pack("web", &old, 1), pack("billing", &old, 2)].map(is_applied), [true, false]);
 }
