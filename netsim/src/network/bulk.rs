@@ -57,6 +57,8 @@ struct TransferQueue {
 
 #[derive(Debug)]
 pub(crate) struct BulkTransfers {
+    /// Whether releases share no content, so that patches save nothing.
+    pub(crate) are_releases_unrelated: bool,
     /// Default capacity of each link in bytes per millisecond, each way.
     pub(crate) default_capacity: u64,
     queues: BTreeMap<(Host, Host), TransferQueue>,
@@ -76,6 +78,7 @@ pub(crate) struct BulkTransfers {
 impl Default for BulkTransfers {
     fn default() -> Self {
         Self {
+            are_releases_unrelated: false,
             default_capacity: LINK_BYTES_PER_MS,
             queues: BTreeMap::new(),
             slow_links: BTreeMap::new(),
@@ -89,6 +92,11 @@ impl Default for BulkTransfers {
 }
 
 impl BulkTransfers {
+    /// Returns the factor by which a patch is smaller than its chunks.
+    pub(crate) fn patch_ratio(&self) -> u32 {
+        if self.are_releases_unrelated { 1 } else { 4 }
+    }
+
     pub(crate) fn push(&mut self, from: Host, to: Host, transfer: Transfer) {
         self.queues.entry((from, to)).or_default().queue.push_back(transfer);
     }

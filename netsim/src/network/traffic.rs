@@ -23,9 +23,6 @@ use crate::network::link::ConnId;
 /// Time after which a dial to an unreachable host fails.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Factor by which a patch is smaller than its chunks.
-const PATCH_RATIO: u32 = 4;
-
 impl World {
     fn host_at(&self, address: &NodeAddress) -> Option<Host> {
         self.addresses.get(address).copied()
@@ -189,7 +186,7 @@ impl World {
         ));
         // Some chunks have no predecessor, and some patches have left the cache of a forwarder.
         let patch_base = policy.patch.filter(|_| self.rng.chance(7, 8)).map(PatchPolicy::base);
-        let bytes: u32 = if patch_base.is_some() { bytes / PATCH_RATIO } else { bytes };
+        let bytes: u32 = if patch_base.is_some() { bytes / self.bulk.patch_ratio() } else { bytes };
         self.advance_transfers(); // transfers in progress have had their old share until now
         self.bulk.push(from, to, Transfer::new(conn, object, chunks, bytes, patch_base));
         self.advance_transfers();

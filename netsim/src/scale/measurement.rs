@@ -185,6 +185,8 @@ impl<'a> ScaleRun<'a> {
             ..MeshShape::calm(nodes)
         };
         let mut world = World::new(Rng::new(seed), &shape, false);
+        // The bound is that of a whole release.
+        world.bulk.are_releases_unrelated = true;
         world.checker.is_sampled = true;
         world.trace.skips_hashing = true;
         world.bulk.default_capacity = LINK_BYTES_PER_MS;
