@@ -30,7 +30,7 @@ const WRITE_BATCH_FRAMES: usize = 8;
 pub(super) enum StoreResult {
     /// A command is done.
     Event(StoreEvent),
-    /// Chunks were written, or are corrupt.
+    /// Chunks were written or are corrupt, or the base of their patch is unusable.
     Transfer(TransferEvent),
 }
 

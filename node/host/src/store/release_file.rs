@@ -139,8 +139,8 @@ fn read_part(
     }
 }
 
-/// Writes the release staged at `tree` as a release file. Each chunk is verified. This needs no open store, so another process can do it. `path`
-/// is only used in errors.
+/// Writes the release staged at `tree` as a release file. Each chunk is verified. This needs no open
+/// store, so another process can do it. `path` is only used in errors.
 pub fn write_release(
     release: ReleaseId,
     tree: &Path,

@@ -26,6 +26,7 @@
 //!   senders of corrupt chunks)
 //! - `uploads`, `serve`: outgoing blocks
 //! - `patching`: when a block travels as a [patch](crate::patch)
+//! - `link_speed`: whether an origin's link is too fast for patches or for compression
 //! - `zones`: how a block enters each zone
 //! - `bandwidth`: rate limits
 //! - `neighbor`, `inbox`, `announce`, `flow_control`: neighbors, their messages, announcements to
