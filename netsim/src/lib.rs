@@ -110,6 +110,8 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
         Mutant::GroupsCoupled
         | Mutant::SwitchOfProcess
         | Mutant::FilesDrained
+        | Mutant::ActivationWithoutPermit
+        | Mutant::RoomUnchecked
         | Mutant::TaskServerSkipped => {
             return SimulationOptions { hosts: 5, site: true, ..SimulationOptions::default() };
         }
@@ -139,7 +141,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
 }
 
 /// Deliberate bugs that the simulator must catch.
-pub const MUTANTS: [Mutant; 110] = [
+pub const MUTANTS: [Mutant; 112] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -230,6 +232,8 @@ pub const MUTANTS: [Mutant; 110] = [
     Mutant::GroupsCoupled,
     Mutant::SwitchOfProcess,
     Mutant::FilesDrained,
+    Mutant::ActivationWithoutPermit,
+    Mutant::RoomUnchecked,
     Mutant::TaskServerSkipped,
     Mutant::StaleServes,
     Mutant::TooManyAbsent,

@@ -24,7 +24,7 @@ use crate::terminal::output::show;
 use crate::terminal::signals::before_hangup;
 use crate::views::rollout::follow;
 
-/// Roll out a project, a directory, an image, a release file or a seeded version, and wait for the end.
+/// Roll out a project, a directory, a file, an image or a seeded version, and wait for the end.
 ///
 /// Without arguments, deploys the project in the current directory, after the [build] of its baton.toml if it has one. Only new parts are
 /// uploaded, and the build runs on a server. Ctrl-C ends a build. After a lost connection it goes on, and the same command finds it.
@@ -37,6 +37,8 @@ use crate::views::rollout::follow;
 ///   baton deploy
 ///
 ///   baton deploy ./build -g web --version v42
+///
+///   baton deploy model.safetensors -g models --version v2
 ///
 ///   baton deploy --image shop:v42 -g web
 ///
@@ -51,7 +53,7 @@ use crate::views::rollout::follow;
 /// A project can name a command or a Dockerfile that builds the release first: see [build] in `baton config example baton.toml`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH [default: the project in the current directory].
+    /// Directory, file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH [default: the project in the current directory].
     what: Option<String>,
     #[command(flatten)]
     group: GroupOption,

@@ -12,6 +12,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_provision::provisioning::server_template::ServerTemplate;
 use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
+use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 use clap::builder::TypedValueParser;
@@ -39,7 +40,7 @@ pub struct ConfirmOptions {
     /// Make the changes to the servers without asking.
     #[arg(long, short)]
     pub yes: bool,
-    /// Let --yes also write the group's own lines from the mesh, if they have this hash. Separate several by commas.
+    /// Let --yes also write the group's own lines, directory or activation command from the mesh, if they have this hash. Separate several by commas.
     #[arg(long, value_name = "HASH", value_delimiter = ',')]
     accept_lines: Vec<String>,
 }
@@ -61,7 +62,7 @@ impl ConfirmOptions {
             is_confirmed: self.yes,
             always_prompts: false,
             already_shown: BTreeSet::new(),
-            accepted_snippets: hashes.collect_set(),
+            accepted_hashes: hashes.collect_set(),
             pinned_generation: None,
         }
     }
@@ -162,9 +163,9 @@ pub struct ProvisionConfirmation {
     always_prompts: bool,
     /// Changes and notes that are already printed.
     already_shown: BTreeSet<String>,
-    /// Hashes of the snippets that may be written. Someone with a stolen key could have stored
-    /// other snippets in the mesh, and nginx reads them as root.
-    accepted_snippets: BTreeSet<String>,
+    /// Hashes of the snippets, directories and commands that may be written. Someone with a stolen key
+    /// could have stored others in the mesh, and they act as root.
+    accepted_hashes: BTreeSet<String>,
     /// The group and the generation from which the changes were computed.
     pinned_generation: Option<(MeshHandle, GroupName, u64)>,
 }
@@ -190,6 +191,12 @@ impl ProvisionConfirmation {
         Err(CommandError { exit: Exit::Conflict, message })
     }
 
+    /// Accepts the directory and the command that the admin has given to this command.
+    pub fn accepting(mut self, activation: &Activation) -> Self {
+        self.accepted_hashes.extend(activation.hashes());
+        self
+    }
+
     /// Prompts the admin even if no server changes.
     pub fn with_prompt(self) -> Self {
         Self { always_prompts: true, ..self }
@@ -213,10 +220,8 @@ impl ProvisionConfirmation {
         (new_machines, requests): (&ServerSetup, &[ProvisionRequest]),
         dead_server: Option<&NodeName>,
     ) -> Result<(), CommandError> {
-        let mut snippets = requests.iter().filter_map(|request| request.snippets.as_ref());
-        if self.is_confirmed
-            && snippets.all(|snippet_set| self.accepted_snippets.contains(&snippet_set.hash))
-        {
+        let mut hashes = requests.iter().flat_map(ProvisionRequest::hashes);
+        if self.is_confirmed && hashes.all(|hash| self.accepted_hashes.contains(&hash)) {
             return Ok(());
         }
         let (member_plans, mut new_plans) =
@@ -263,11 +268,11 @@ impl ProvisionConfirmation {
             plans.iter().flat_map(|(_, plan)| plan.changes.iter().chain(&plan.notes)).cloned(),
         );
         let hashes = plans.iter().flat_map(|(_, plan)| plan.snippet_hashes.clone()).collect_set();
-        let accept_option = (!hashes.is_subset(&self.accepted_snippets))
+        let accept_option = (!hashes.is_subset(&self.accepted_hashes))
             .then(|| format!(" --accept-lines {}", Vec::from_iter(hashes.clone()).join(",")));
         if let Some(accept) = accept_option.as_ref().filter(|_| self.is_confirmed) {
             return Err(CommandError::refused(format!(
-                "no server was prepared, because --yes alone writes no lines from the mesh. If those above are yours, add{accept}"
+                "no server was prepared, because --yes alone writes no lines, directory or command from the mesh. If those above are yours, add{accept}"
             )));
         }
         if !self.is_confirmed
@@ -285,7 +290,7 @@ impl ProvisionConfirmation {
                 )));
             }
             self.is_confirmed = true;
-            self.accepted_snippets.extend(hashes);
+            self.accepted_hashes.extend(hashes);
         }
         Ok(())
     }

@@ -256,7 +256,9 @@ impl ServiceInstance {
             }
             ServiceAction::Visit(request) => FollowUp::Visit(request.number),
             ServiceAction::RunHook(hook) => FollowUp::Hook(*hook),
-            ServiceAction::SetActive(_) | ServiceAction::CopyAhead { .. } => FollowUp::Nothing,
+            ServiceAction::SetActive(_)
+            | ServiceAction::CopyAhead { .. }
+            | ServiceAction::CheckRoom { .. } => FollowUp::Nothing,
             ServiceAction::SetWeight(weight) => {
                 self.weight = *weight;
                 FollowUp::Nothing

@@ -79,6 +79,8 @@ pub(crate) struct SimulatedHost {
     pub(crate) process_settings: ProcessSettings,
     /// Releases whose static files the service has.
     pub(crate) assets: BTreeSet<ReleaseId>,
+    /// Releases for which a check has found room in the site's directory.
+    pub(crate) fitting_releases: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
     pub(crate) tasks: BTreeMap<PermitId, HostTask>,
     /// Worker that may run on only one host of the group.
@@ -128,6 +130,7 @@ impl SimulatedHost {
             site: None,
             process_settings: ProcessSettings::default(),
             assets: BTreeSet::new(),
+            fitting_releases: BTreeSet::new(),
             tasks: BTreeMap::new(),
             job_run: None,
             once_worker: OnceWorker::default(),

@@ -33,6 +33,12 @@ impl World {
             ServiceAction::Stop => {
                 self.report_site_event(host, ServiceEvent::Exited { reason: "stopped".to_owned() })
             }
+            ServiceAction::CheckRoom { release } => {
+                let result =
+                    if self.rng.chance(1, 10) { Err("no room".to_owned()) } else { Ok(()) };
+                self.hosts[host].fitting_releases.extend(result.is_ok().then_some(release));
+                self.report_site_event(host, ServiceEvent::RoomChecked(release, result));
+            }
             ServiceAction::Visit(VisitRequest { number, .. }) => {
                 let result = VisitResult::from_front_page("/", VisitResponse::Status(200));
                 self.report_site_event(host, ServiceEvent::Visited(number, result));

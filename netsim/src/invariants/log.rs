@@ -16,8 +16,8 @@ use baton_rollout::cluster::permit::{Permit, PermitPhase};
 use baton_rollout::cluster::signed_command::VerifiedCommand;
 
 use super::{
-    InvariantChecker, assets, availability, cap, closing, first_alone, freeze, maintenance,
-    operators, rollback, site,
+    InvariantChecker, availability, cap, closing, first_alone, freeze, maintenance, operators,
+    preparation, rollback, site,
 };
 use crate::engine::event::Host;
 use crate::faults::triggered_actions::TriggerEvent;
@@ -220,7 +220,7 @@ impl InvariantChecker {
         self.check(self.weights.check(before, &self.newest_state));
         if let Some(entry) = entry {
             self.check(self.check_switch(hosts, before, entry));
-            self.check(assets::check(self, hosts, before, entry));
+            self.check(preparation::check(self, hosts, before, entry));
             self.check(self.check_absence(hosts, before, entry));
         }
         let mut results = vec![

@@ -13,7 +13,6 @@
 
 mod admission;
 mod agreement;
-mod assets;
 mod availability;
 mod canary;
 pub(crate) mod cap;
@@ -41,6 +40,7 @@ mod ownership;
 pub(crate) mod patches;
 mod port;
 pub(crate) mod portions;
+mod preparation;
 mod presence;
 mod proofs;
 mod publishers;

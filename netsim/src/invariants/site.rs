@@ -1,5 +1,6 @@
 //! Invariants of the static site that shares its hosts with the service:
 //! - Switch: a server stays in use, and switches its files only under a permit from the leader.
+//! - Activation: with an activation command, even a server's first release needs a permit.
 //! - Cap: one server switches at a time, or a tenth of the servers in a large group.
 //! - Tasks: a per-server task is done only when it has succeeded on each server.
 
@@ -56,9 +57,17 @@ impl InvariantChecker {
                 && (self.newest_state.permits().contains_key(&permit.id)
                     || self.overridden_permits.contains(&permit.id))
         });
+        let has_activation = machine.config.groups_with_activation.contains(&site());
         match action {
+            ServiceAction::Start { release }
+                if has_activation && !has_begun && machine.site != Some(*release) =>
+            {
+                self.fail(&format!(
+                    "rule Activation: host {host} activates a release without a permit"
+                ));
+            }
             ServiceAction::Balance(BalancerInstruction::Drain) | ServiceAction::Stop
-                if is_counted && has_begun =>
+                if is_counted && has_begun && !has_activation =>
             {
                 self.fail(&format!(
                     "rule Switch of files: host {host} takes its site out of use for a release of files"

@@ -177,7 +177,7 @@ fn run_to_end(
     if options.jobs {
         shape.job_timeout = Some(JOB_TIMEOUT);
     }
-    shape.has_site = options.site;
+    (shape.has_site, shape.has_activation) = (options.site, options.site && seed % 4 == 2);
     let mut world = World::new(rng, &shape, options.verbose);
     world.mesh.has_assets = shape.has_assets;
     world.mesh.job_timeout = shape.job_timeout;

@@ -76,6 +76,8 @@ pub(crate) struct MeshShape {
     pub(crate) has_assets: bool,
     /// Whether the hosts also have a site of files, in a group of its own.
     pub(crate) has_site: bool,
+    /// Whether the hosts run an activation command after each switch of that site.
+    pub(crate) has_activation: bool,
     /// Timeout of the job that releases have, if they have one.
     pub(crate) job_timeout: Option<Duration>,
     /// Compatibility level of the daemons that the hosts begin with.
@@ -108,6 +110,7 @@ impl MeshShape {
             side_by_side: Vec::new(),
             has_assets: false,
             has_site: false,
+            has_activation: false,
             job_timeout: None,
             level: Level::HIGHEST,
             has_quick_level_rise: false,
@@ -153,6 +156,7 @@ impl MeshShape {
             side_by_side: Vec::new(),
             has_assets: false,
             has_site: false,
+            has_activation: false,
             job_timeout: None,
             level: Level::HIGHEST,
             has_quick_level_rise: false,

@@ -61,7 +61,10 @@ pub(crate) fn found_mesh(
     for config in configs {
         let (group, incarnation) = (group(), config.first_incarnation());
         let ports = Ports::default();
-        writer.commit(config, ClusterCommand::JoinGroup { group, ports, incarnation })?;
+        writer.commit(
+            config,
+            ClusterCommand::JoinGroup { has_activation: false, group, ports, incarnation },
+        )?;
     }
     let change = shape.policy.clone();
     writer.commit(

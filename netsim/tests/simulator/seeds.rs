@@ -239,6 +239,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::GroupsCoupled
         | Mutant::SwitchOfProcess
         | Mutant::FilesDrained
+        | Mutant::ActivationWithoutPermit
+        | Mutant::RoomUnchecked
         | Mutant::TaskServerSkipped
         | Mutant::ForeignPortBelieved
         | Mutant::StaleServes

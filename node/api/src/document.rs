@@ -55,6 +55,8 @@ impl SettingsView {
         Self {
             port: document.port,
             kind: document.kind,
+            directory: document.directory.clone(),
+            activate: document.activate.clone(),
             domains: document.served_domains(),
             behind: document.external_balancer(),
             site: Some(document.site.clone()),

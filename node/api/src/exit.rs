@@ -16,13 +16,13 @@ pub enum Exit {
     Refused = 2,
     /// The release has failed, and was rolled back.
     RolledBack = 3,
-    /// A person must act: the rollout is paused or blocked, `baton doctor` or `baton status --check` has a finding, or the daemon is in no mesh yet.
+    /// A person must act: the rollout is paused or blocked, a seeded release does not reach a server, `baton doctor` or `baton status --check` has a finding, or the daemon is in no mesh yet.
     Paused = 4,
     /// Another rollout is in the way.
     Conflict = 5,
     /// Too few voters reach each other.
     NoQuorum = 6,
-    /// The wait timed out; the rollout continues.
+    /// The wait timed out; the rollout or the transfer continues.
     TimedOut = 7,
     /// The group is in a freeze window.
     Frozen = 8,

@@ -112,6 +112,19 @@ pub struct SeedRequest {
     /// Build job whose key signs the release, instead of the key of this server.
     #[serde(default)]
     pub job: Option<u64>,
+    /// Whether the directory has no `baton.toml`, and is released as plain files. It needs `service`.
+    #[serde(default)]
+    pub is_plain: bool,
+}
+
+/// Request to let a group without a service fetch a release.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct PrefetchRequest {
+    /// Id of the release.
+    pub release: String,
+    /// Person who acts.
+    pub person: String,
 }
 
 /// Request to announce the credential of a key.

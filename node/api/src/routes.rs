@@ -28,9 +28,9 @@ use super::remote_request::{
 use super::request::{
     Accepted, ActionRequest, AdminRequest, CredentialRequest, DeployRequest, EventsQuery,
     FetchRequest, GroupRequest, LimitsRequest, LogTailQuery, MaintenanceRequest, OverrideRequest,
-    PlanRequest, QuarantineRequest, RestartRequest, RightsRequest, RolloutCommandRequest,
-    RolloutQuery, SeedRequest, SuspensionRequest, TakeoverRequest, TaskRequest, TokenRequest,
-    WorkReport,
+    PlanRequest, PrefetchRequest, QuarantineRequest, RestartRequest, RightsRequest,
+    RolloutCommandRequest, RolloutQuery, SeedRequest, SuspensionRequest, TakeoverRequest,
+    TaskRequest, TokenRequest, WorkReport,
 };
 use super::requirements::{MissingRequirements, RequirementsRequest};
 use super::settings::{
@@ -42,7 +42,7 @@ use super::view::{
     AuditView, BalancerView, CredentialView, Deployers, FetchProgress, GateView, GroupView,
     JobView, MaintenanceView, MeshStatus, NodeView, Overview, PastRolloutView, PermitView,
     ReleaseTransferView, ReleaseView, RolloutPlan, RolloutView, SeedProgress, SeedResult,
-    ServerData, ServerRoles, SiteView, TokenView,
+    ServerData, ServerFetch, ServerRoles, SiteView, TokenView,
 };
 use crate::exit::CommandError;
 
@@ -130,6 +130,8 @@ routes! {
     GET "/v1/groups" groups() -> Vec<GroupView>;
     "List the releases"
     GET "/v1/releases" releases() -> Vec<ReleaseView>;
+    "Ask the servers that fetch a release how far they are"
+    GET "/v1/releases/{release}/servers" release_servers(release) -> Vec<ServerFetch>;
     "List the scheduled jobs"
     GET "/v1/jobs" jobs() -> Vec<JobView>;
     "List the open permits"
@@ -168,6 +170,8 @@ routes! {
     POST "/v1/seed" seed() with SeedRequest -> SeedResult;
     "Show the releases in the making"
     GET "/v1/seeds" seeds() -> Vec<SeedProgress>;
+    "Let a group fetch a release before its first rollout"
+    POST "/v1/groups/{group}/prefetch" prefetch(group) with PrefetchRequest -> Accepted;
     "Change a policy"
     POST "/v1/groups/{group}" set_group(group) with GroupRequest -> Accepted;
     "Remove a group, and stop its service"

@@ -120,6 +120,10 @@ pub struct SettingsView {
     pub port: Option<u16>,
     /// Port of the second slot.
     pub second_port: Option<u16>,
+    /// Directory in which each server shows a release of files.
+    pub directory: Option<String>,
+    /// Shell command that each server runs after each switch of that directory.
+    pub activate: Option<String>,
     /// Paths that outlast a release.
     pub persist: BTreeSet<String>,
     /// Kind for which commands prepare the servers.
@@ -255,6 +259,8 @@ impl SettingsView {
             domains: definition.domains.unwrap_or_default(),
             behind: definition.external_balancer,
             site: Some(definition.site),
+            directory: definition.activation.directory,
+            activate: definition.activation.command,
             leaving: names(&settings.edits.leaving),
             second_port: definition.layout.second_port,
             kind: definition.layout.kind,

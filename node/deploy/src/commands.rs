@@ -145,6 +145,7 @@ mod tests {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
+            is_plain: false,
             known_releases: Vec::new(),
         };
         let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();

@@ -4,7 +4,8 @@
 //! only in the key that signs.
 //!
 //! - [`input`] parses what is deployed, and [`plan`] shows what the deployment would do.
-//! - `release` makes the release, and [`seeding`] packs its files.
+//! - `release` makes the release, and [`seeding`] packs its files. [`plain`] recognizes files that
+//!   need no `baton.toml`, and [`spread`] follows a release that is only seeded.
 //! - [`commands`] starts and controls the rollout, and [`wait`] waits for its end.
 //! - `checks` finds what would fail in a release. `omissions` warns of files that the service will
 //!   not see.
@@ -24,6 +25,7 @@ pub mod follow;
 pub mod input;
 pub mod job;
 mod omissions;
+pub mod plain;
 pub mod plan;
 mod queue;
 mod release;
@@ -32,6 +34,7 @@ pub mod remote;
 mod repeated_command;
 pub mod seeding;
 pub mod signed;
+pub mod spread;
 pub mod wait;
 
 use std::time::Duration;
@@ -149,6 +152,9 @@ pub async fn deploy(
             Some(*upload),
         ),
     };
+    let mut options = options.clone();
+    let source = plain::select(context, source, &preflight.plan, &mut options.service)?;
+    let options = &options;
     let release = match context.client.remote() {
         Some(server) if monorepo::may_build(&source) => {
             return job::deploy_from_outside(context, server.signer(), options, source).await;
@@ -243,6 +249,7 @@ async fn ensure_service_file(
 ) -> Result<ReleaseSource, CommandError> {
     monorepo::select_member(context, &mut source, &options.group, options.service.as_ref()).await?;
     if source.path.is_dir()
+        && !source.is_plain
         && let Some(previous_release) =
             definition::copy_from_current_release(context, &options.group, &source.path).await?
     {

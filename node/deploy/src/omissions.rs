@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use baton_api::view::RolloutPlan;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_spec::runtime;
@@ -32,12 +33,6 @@ pub(super) fn warn_omitted(
     let contents = DirectoryScan::new(directory);
     contents.exclusion_summary().into_iter().for_each(|line| context.print_progress(|| line));
     let spec = definition::spec_of(directory);
-    if spec.as_ref().is_some_and(|spec| matches!(spec.ready.probe, ReadinessProbe::Nothing(()))) {
-        context.console.warn(
-            "warning: baton.toml has [files] and no [ready], so a broken release reaches every server, and counts as done, unless a balancer sees its errors. Name a page \
-             of the site under [ready]: baton config example baton.toml",
-        );
-    }
     let lacks_runtime =
         |file: ServiceFile| file.ships_runtime() && !directory.join(runtime::DIRECTORY).is_dir();
     if !will_build && load_service_file(directory).is_ok_and(lacks_runtime) {
@@ -66,6 +61,17 @@ pub(super) fn warn_omitted(
             summarize_paths(&hidden_files),
             persist::unhide_hint(group, &settings, &hidden_files)
         ));
+    }
+}
+
+/// Warns of a release of files that neither a probe nor a command of the servers checks.
+pub(super) fn warn_unchecked(context: &ClientContext, plan: &RolloutPlan, directory: &Path) {
+    let spec = definition::spec_of(directory).filter(|_| !plan.activates);
+    if spec.is_some_and(|spec| matches!(spec.ready.probe, ReadinessProbe::Nothing(()))) {
+        context.console.warn(
+            "warning: baton.toml has [files] and no [ready], so a broken release reaches every server, and counts as done, unless a balancer sees its errors. Name a page \
+             of the site under [ready]: baton config example baton.toml",
+        );
     }
 }
 

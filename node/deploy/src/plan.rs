@@ -3,7 +3,7 @@
 use baton_base::id::{GateName, GroupName, Version};
 
 use super::input::Input;
-use super::{DeployOptions, job, omissions, remote};
+use super::{DeployOptions, job, omissions, plain, remote};
 use baton_api::client::ApiClient;
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
@@ -12,6 +12,7 @@ use baton_api::view::{ReleaseView, RolloutPlan};
 use baton_files::runnable::SERVICE_FILE;
 use baton_service::adopted::changes;
 use baton_source::{ReleaseSource, contents, definition, monorepo};
+use baton_spec::service::ServiceFile;
 use baton_upload::UploadReceiver;
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the
@@ -51,7 +52,13 @@ pub async fn preview(
             Some(source)
         }
     };
-    let remote = context.client.remote();
+    let (remote, mut options) = (context.client.remote(), options.clone());
+    if let Some(files) = source.take() {
+        let group_plan = fetch(&context.client, group, None).await?;
+        omissions::warn_unchecked(context, &group_plan, &files.path);
+        source = Some(plain::select(context, files, &group_plan, &mut options.service)?);
+    }
+    let options = &options;
     if let Some(source) = &mut source {
         if remote.is_none() {
             monorepo::select_member(context, source, group, service.as_ref()).await?;
@@ -64,6 +71,7 @@ pub async fn preview(
                 context.print_progress(|| format!("baton deploy first builds {what} on {builder}; this plan does not know the result"));
             }
             Some(server) => remote::check(context, server, options, source)?,
+            None if source.is_plain => {}
             None => {
                 plan_request.directory = is_released_unchanged(context, options, source)
                     .await?
@@ -71,7 +79,10 @@ pub async fn preview(
             }
         }
     }
-    let spec = source.as_ref().and_then(|it| definition::spec_of(&it.path));
+    let spec = source.as_ref().and_then(|source| match source.is_plain {
+        true => ServiceFile::for_plain_files().spec,
+        false => definition::spec_of(&source.path),
+    });
     let mut plan = context
         .client
         .plan(&plan_request)
@@ -210,7 +221,11 @@ pub fn describe(plan: &RolloutPlan) -> String {
     let restarted_in_place: Vec<_> =
         plan.restarts.iter().filter(|it| !plan.side_by_side.contains(it)).cloned().collect();
     if !restarted_in_place.is_empty() {
-        let action = if plan.is_files { "switches the files on" } else { "restarts" };
+        let action = match (plan.is_files, plan.activates) {
+            (true, true) => "activates the files on",
+            (true, false) => "switches the files on",
+            (false, _) => "restarts",
+        };
         lines.push(format!("{action} {}", restarted_in_place.join(", ")));
     }
     if !plan.side_by_side.is_empty() {
@@ -250,7 +265,9 @@ pub fn describe(plan: &RolloutPlan) -> String {
         lines.push(format!("the release must pass before {step}: {}", gates.join(", ")));
     }
     if let Some(limit) = plan.limit {
-        let state = if plan.is_files {
+        let state = if plan.is_files && plan.activates {
+            "are activated at once"
+        } else if plan.is_files {
             "switch at once"
         } else if restarted_in_place.is_empty() && !plan.restarts.is_empty() {
             "start at once"
@@ -278,7 +295,7 @@ pub fn describe(plan: &RolloutPlan) -> String {
     let unavailable = plan.unavailable.iter().flatten().filter(|it| !plan.starting.contains(it));
     let unavailable = Vec::from_iter(unavailable.map(String::as_str)).join(", ");
     if !unavailable.is_empty() {
-        let suffix = if plan.is_files { "" } else { ", and counted as down" };
+        let suffix = if plan.is_files && !plan.activates { "" } else { ", and counted as down" };
         lines.push(format!("not proven to serve at the moment{suffix}: {unavailable}"));
     }
     lines.extend(

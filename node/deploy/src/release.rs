@@ -98,6 +98,7 @@ pub(crate) async fn make(
                 // The next attempt usually differs only in its command.
                 lock.iter().for_each(|_| files.keep_installed(context));
             })?;
+            omissions::warn_unchecked(context, &preflight.plan, &files.path);
             let seed_request = SeedRequest {
                 source: files.path.clone(),
                 service: options.service.clone(),
@@ -105,6 +106,7 @@ pub(crate) async fn make(
                 origin: source.origin.clone(),
                 build: files.record.clone(),
                 job: job.map(|job| job.0),
+                is_plain: source.is_plain,
             };
             let seeding = async {
                 match job {

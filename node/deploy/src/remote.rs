@@ -68,7 +68,10 @@ pub(crate) fn check(
     if source.path.is_file() {
         ReleaseFile::open(&source.path).map_err(CommandError::refused)?;
     } else if !definition::would_copy_from_project(context, &source.path) {
-        let file_service = check_runnable(&source.path, true).map_err(CommandError::refused)?;
+        let file_service = match source.is_plain {
+            true => None,
+            false => check_runnable(&source.path, true).map_err(CommandError::refused)?,
+        };
         if let Some(service) = options.service.as_ref().or(file_service.as_ref()) {
             release::check_publisher(server.signer().credential(), service)
                 .map_err(CommandError::refused)?;
@@ -85,6 +88,7 @@ pub(crate) async fn sign_and_upload(
     source: &ReleaseSource,
     preflight: &DeployPreflight,
 ) -> Result<SelectedRelease, CommandError> {
+    omissions::warn_unchecked(context, &preflight.plan, &source.path);
     omissions::warn_omitted(context, &options.group, &source.path, false);
     let running_rollout =
         preflight.version_in_progress.clone().map(|version| (version, &preflight.plan));
@@ -167,6 +171,7 @@ async fn upload_as(
     let new_release = NewRelease {
         directory: source.path.clone(),
         service: options.service.clone(),
+        is_plain: source.is_plain,
         version,
         // Without a version, the commit would be used as the version, and two directories from one
         // CI job would count as one release.

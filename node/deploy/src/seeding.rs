@@ -24,8 +24,19 @@ pub async fn seed(
 ) -> Result<SeedResult, CommandError> {
     let (path, origin) = (source.path.clone(), source.origin.clone());
     let version = version.or_else(|| source.version.clone());
-    run(context, &SeedRequest { source: path, service, version, origin, build: None, job: None })
-        .await
+    run(
+        context,
+        &SeedRequest {
+            source: path,
+            service,
+            version,
+            origin,
+            build: None,
+            job: None,
+            is_plain: source.is_plain,
+        },
+    )
+    .await
 }
 
 /// Like [`seed`], for any request.

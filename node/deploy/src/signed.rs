@@ -45,6 +45,8 @@ pub struct NewRelease {
     pub version: Version,
     /// Commit from which the directory comes, if known.
     pub origin: Option<Origin>,
+    /// Whether the directory has no `baton.toml`, and is released as plain files.
+    pub is_plain: bool,
 }
 
 /// Release that was made and signed on a machine outside the mesh. Its files stay in their directory.
@@ -62,8 +64,10 @@ impl SignedRelease {
         if credential.is_expired_at(UnixTime(now)) {
             return Err(CommandError::refused(ReleaseError::Expired(credential.name.clone())));
         }
-        let file_service =
-            check_runnable(&new_release.directory, true).map_err(CommandError::refused)?;
+        let file_service = match new_release.is_plain {
+            true => None,
+            false => check_runnable(&new_release.directory, true).map_err(CommandError::refused)?,
+        };
         if let Some(service) = new_release.service.as_ref().or(file_service.as_ref()) {
             release::check_publisher(credential, service).map_err(CommandError::refused)?;
         }
@@ -78,6 +82,7 @@ impl SignedRelease {
             origin: new_release.origin,
             build: None,
             excluded_paths: Vec::new(),
+            is_plain: new_release.is_plain,
             known_releases: Vec::new(),
         };
         let release = ReleaseDescription::scan(&request).map_err(CommandError::refused)?;

@@ -61,6 +61,11 @@ const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval at which a job's files are polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same during an exchange with a remote client, which has several such waits in a row.
+const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Longest time for which the response to a remote client is held back while the job runs.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]
 pub struct BuildJobSpec {
@@ -298,7 +303,7 @@ impl BuildJob {
         // Read the state before the output, so that no line can be written between the last page
         // and the result.
         let state = match self.is_running() {
-            true => self.read(UNSIGNED_HEADER).map_or(JobState::Running, JobState::AwaitsSignature),
+            true => self.header_to_sign().map_or(JobState::Running, JobState::AwaitsSignature),
             false => self.read(RESULT).unwrap_or_else(killed_state),
         };
         let (mut file, mut page) = (File::open(self.path(OUTPUT)).map_err(io_failure)?, Vec::new());
@@ -316,6 +321,35 @@ impl BuildJob {
             // After a full page more output may follow, so the client must keep reading.
             state: if (page.len() as u64) < PAGE_BYTES { state } else { JobState::Running },
         })
+    }
+
+    /// Like [`Self::progress`], but waits a moment for the job to end or to need a signature. A
+    /// distant client then learns of either at once, and not a round trip and a pause later. Does
+    /// blocking I/O.
+    pub fn await_progress(self, offset: u64) -> Result<BuildJobProgress, CommandError> {
+        let started_at = Instant::now();
+        let has_full_page = || {
+            self.path(OUTPUT)
+                .metadata()
+                .is_ok_and(|file| file.len() >= offset.saturating_add(PAGE_BYTES))
+        };
+        while self.is_running()
+            && self.header_to_sign().is_none()
+            && !has_full_page()
+            && started_at.elapsed() < LONG_POLL_TIMEOUT
+        {
+            std::thread::sleep(REMOTE_POLL_INTERVAL);
+        }
+        self.progress(offset)
+    }
+
+    /// Returns the header for which the job waits, unless the client has signed it already.
+    fn header_to_sign(self) -> Option<SignedHeader> {
+        self.read(UNSIGNED_HEADER).filter(|header| self.signature_of(header).is_none())
+    }
+
+    fn signature_of(self, header: &SignedHeader) -> Option<SignedHeader> {
+        self.read::<SignedHeader>(SIGNED_HEADER).filter(|signed| signed.bytes == header.bytes)
     }
 
     /// Records that the remote client is still polling.
@@ -344,10 +378,8 @@ impl BuildJob {
             && self.was_polled_recently()
             && started.elapsed() < SIGNATURE_TIMEOUT
         {
-            std::thread::sleep(POLL_INTERVAL);
-            signed = self
-                .read::<SignedHeader>(SIGNED_HEADER)
-                .filter(|signed| signed.bytes == header.bytes);
+            std::thread::sleep(REMOTE_POLL_INTERVAL);
+            signed = self.signature_of(header);
         }
         let _ = fs::remove_file(self.path(UNSIGNED_HEADER));
         signed

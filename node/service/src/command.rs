@@ -2,7 +2,7 @@
 
 use core::fmt;
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -11,7 +11,9 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
+use super::excerpt;
 use super::secrets::SecretRedactor;
+use super::systemd::journal;
 
 /// Limit on a line of output that is quoted in a report or in the log.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -39,6 +41,26 @@ pub struct CommandExit {
 }
 
 impl CommandExit {
+    /// Returns the unit of a failed `systemctl` command, which names no cause itself.
+    fn failed_unit(&self) -> Option<String> {
+        self.lines.iter().find_map(|line| {
+            Some(line.strip_prefix("Job for ")?.split_once(" failed")?.0.to_owned())
+        })
+    }
+
+    /// Replaces the output of a failed `systemctl` by what its unit has written since `started_at`.
+    pub(crate) async fn with_unit_output(self, started_at: SystemTime) -> Self {
+        let Some(unit) = self.failed_unit() else { return self };
+        // journald may not have read the unit's last lines yet.
+        tokio::time::sleep(OUTPUT_GRACE).await;
+        let since = started_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let read = move || excerpt::extract(journal::lines_since(&unit, since), QUOTED_LINES);
+        match tokio::task::spawn_blocking(read).await {
+            Ok(lines) if !lines.is_empty() => Self { lines, ..self },
+            _ => self,
+        }
+    }
+
     pub(crate) fn describe_redacted(self, secrets: &SecretRedactor) -> String {
         Self { lines: self.lines.iter().map(|line| secrets.redact(line)).collect(), ..self }
             .to_string()
@@ -64,24 +86,26 @@ impl fmt::Display for CommandExit {
 
 /// Runs a command to completion. Dropping the future kills it.
 pub async fn run(command: Command) -> std::io::Result<CommandExit> {
-    run_with(command, None).await
+    run_with(command, Stdio::null(), None).await
 }
 
 /// Like [`run`], but also writes the first lines of output to the daemon's log, with `secrets`
 /// redacted.
 pub async fn run_logged(
     command: Command,
+    input: Stdio,
     secrets: &SecretRedactor,
 ) -> std::io::Result<CommandExit> {
-    run_with(command, Some(secrets)).await
+    run_with(command, input, Some(secrets)).await
 }
 
 async fn run_with(
     mut command: Command,
+    input: Stdio,
     log_redactor: Option<&SecretRedactor>,
 ) -> std::io::Result<CommandExit> {
     command.process_group(0).kill_on_drop(true);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     let kill_guard = KillGroupOnDrop::new(&child);
     let output =

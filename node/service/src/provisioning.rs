@@ -172,6 +172,10 @@ impl Launcher {
         let (group, config) = (&self.group, &self.config);
         if launch.kind.has_process() {
             return match self.kind.start_method() {
+                // The cap lets such a server go without consent to downtime.
+                _ if config.activate.is_some() => Err(format!(
+                    "the release has a process, and a group with an activation command takes only files: baton group set {group} --activate none"
+                )),
                 StartMethod::Shim if !config.unit.persist.is_empty() => {
                     Err("`persist` for a process needs a daemon that systemd has started: systemctl start baton".to_owned())
                 }
@@ -189,7 +193,7 @@ impl Launcher {
                 format!("names a unit. End that first: baton unadopt -g {group}")
             }
             _ if !self.has_directory() => format!(
-                "needs the directory that the web server reads, such as directory = \"/var/www/shop\". Or let baton set up nginx: \
+                "needs a directory for them: baton group set {group} --directory /srv/NAME. Or let baton set up nginx: \
                  baton group create {group} --kind static, or php"
             ),
             _ if config.second_slot.is_some() => {
@@ -209,7 +213,7 @@ impl Launcher {
             _ => return Ok(()),
         };
         Err(format!(
-            "the release has [files], and [groups.{group}] in this server's node.toml {remedy}"
+            "the release is only files, and [groups.{group}] in this server's node.toml {remedy}"
         ))
     }
 
@@ -342,6 +346,21 @@ impl Launcher {
         self.directory_for(&launch)
             .prepare_draft(release, &launch.tree, link_mode_for(&launch))
             .map_err(self.directory().error_context())
+    }
+
+    /// Rejects a release of files that this server's directory cannot take.
+    pub(crate) fn check_room(&self, release: ReleaseId) -> Result<(), String> {
+        let launch = self.load(release)?;
+        if launch.kind.has_process() {
+            return Ok(());
+        }
+        self.check_kind(&launch)?;
+        let directory = self.directory_for(&launch);
+        let current_manifest =
+            directory.current_release().and_then(|it| self.store.manifest(it).ok());
+        directory
+            .check_room(release, &launch.tree, current_manifest.as_deref())
+            .map_err(directory.error_context())
     }
 
     fn shows_releases(&self, launch: &Launch) -> bool {

@@ -192,11 +192,12 @@ impl Services {
         events: mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> Instance {
         let (group, dir) = (launcher.group.clone(), state_dir(&self.run_dir, &launcher.instance()));
+        let hooks = Hooks::new(&launcher, self.node.clone());
         let context = instance::InstanceContext {
             group: group.clone(),
             dir: dir.clone(),
             launcher: launcher.clone(),
-            hooks: Hooks::new(&launcher, self.node.clone()),
+            hooks: hooks.clone(),
             settings_key: self.settings_key,
             agent_check: self.agent_check.clone(),
             shutdown: self.shutdown.clone(),
@@ -211,12 +212,12 @@ impl Services {
                     self.shim.clone(),
                     self.secrets.clone(),
                 );
-                instance::start(context, FilesSupervisor::new(shim, launcher, dir))
+                instance::start(context, FilesSupervisor::new(shim, launcher, hooks, dir))
             }
             StartMethod::GeneratedUnit | StartMethod::DropIn => {
                 let unit =
                     UnitSupervisor::new(launcher.clone(), dir.clone(), self.data_dir.clone());
-                instance::start(context, FilesSupervisor::new(unit, launcher, dir))
+                instance::start(context, FilesSupervisor::new(unit, launcher, hooks, dir))
             }
         }
     }

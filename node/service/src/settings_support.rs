@@ -5,10 +5,11 @@
 //! and the release's [`ReleaseFeatures`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
+use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::settings::definition::{GroupKind, ServiceLayout};
 use baton_spec::service::{self, ServiceSpec};
@@ -21,7 +22,8 @@ use super::site_rules::persist_conflict;
 use super::systemd::environment::last_output_path;
 use baton_api::text::list_paths;
 use baton_files::engine::ContainerEngine;
-use baton_host::config::{GroupConfig, UnitConfig};
+use baton_files::paths::DEFAULT_CONFIG;
+use baton_host::config::{self, GroupConfig, Hook, UnitConfig};
 use baton_host::site::{self, SiteEdition, SiteKind};
 
 /// Settings that the mesh stores for a group.
@@ -29,6 +31,7 @@ use baton_host::site::{self, SiteEdition, SiteKind};
 pub struct RequestedSettings {
     /// Ports, paths and kind.
     pub layout: ServiceLayout,
+    pub activation: Activation,
     vars: BTreeSet<String>,
     /// Names of the variables that are meant for the service.
     variables: BTreeSet<String>,
@@ -43,8 +46,10 @@ impl RequestedSettings {
     /// Returns the newest settings of a group.
     pub fn from_group(group: &Group) -> Self {
         let newest_revision = group.settings.revision(group.settings.newest);
+        let definition = group.settings.definition.clone().unwrap_or_default();
         Self {
-            layout: group.settings.definition.clone().unwrap_or_default().layout,
+            layout: definition.layout,
+            activation: definition.activation,
             vars: newest_revision.vars.keys().cloned().collect_set(),
             variables: newest_revision.variables.keys().cloned().collect_set(),
         }
@@ -90,6 +95,12 @@ pub struct LocalGroupSettings {
     persist: Vec<PathBuf>,
     /// Whether the release in service has no process.
     shows_files: bool,
+    /// Whether the admin has given the group a directory, and no unit, container or site.
+    pub has_plain_directory: bool,
+    /// Whether the server has an activation command.
+    has_activation: bool,
+    /// Whether that command or the hook `after_ready` tells if a release of files works.
+    pub checks_files: bool,
     /// Whether the server passes the group's environment variables to the service (`group_env`).
     takes_variables: bool,
     /// Names of the group's settings that `node.toml` overrides.
@@ -115,6 +126,12 @@ impl LocalGroupSettings {
             edition: SiteEdition::detect(group),
             persist: unit.persist.clone(),
             shows_files: GroupDirectory::new(&unit.directory, &unit.persist).is_link(),
+            has_plain_directory: config.has_custom_directory
+                && !config.unit.is_adopted()
+                && provisioned_kind(config).is_none(),
+            has_activation: config.activate.is_some(),
+            checks_files: config.activate.is_some()
+                || config.hooks.commands.contains_key(&Hook::AfterReady),
             takes_variables: config.takes_group_env,
             overridden: config.overridden_keys.iter().map(|it| (*it).to_owned()).collect_set(),
             vars: config.vars.keys().cloned().collect_set(),
@@ -133,7 +150,7 @@ impl LocalGroupSettings {
         release: Option<&ReleaseFeatures>,
     ) -> Vec<String> {
         // Destructured in full, so that a new setting cannot be forgotten here.
-        let RequestedSettings { layout, vars, variables } = requested;
+        let RequestedSettings { layout, activation: _, vars, variables } = requested;
         let ServiceLayout {
             kind,
             port,
@@ -170,6 +187,9 @@ impl LocalGroupSettings {
         {
             warnings.push("root, closed and fallback under [files] have no effect, because baton has not set up the web server. Write these rules into your own site".to_owned());
         }
+        if self.has_activation && release.is_some_and(|features| !features.is_files) {
+            warnings.push("a server with an activation command refuses this release, because it has a process".to_owned());
+        }
         if second_port.is_some() && is_files {
             warnings
                 .push("--second-port has no effect, because files switch in one step".to_owned());
@@ -194,6 +214,9 @@ impl LocalGroupSettings {
                 "the service does not get {all_names}, because a variable can run code with the rights of its unit. To consent, for each of these \
                  servers: baton --ssh SERVER config set groups.{group}.group_env true"
             )),
+            (Some(all_names), _) if is_files && self.has_activation => warnings.push(format!(
+                "the activation command does not get {all_names}, because it runs as root; tasks, jobs and workers do"
+            )),
             (Some(all_names), _) if is_files && self.kind != Some(GroupKind::Php) => warnings.push(format!(
                 "the pages do not get {all_names}, because baton does not run the program that serves these files; tasks, jobs and workers do. \
                  For PHP: baton group create {group} --kind php. For the build alone: baton env set --build=only"
@@ -214,6 +237,17 @@ impl LocalGroupSettings {
             SiteEdition::First => Some(site::outdated_site_message(group, kind.name())),
             SiteEdition::Second => persist_conflict(&release.site, &self.persist),
         }
+    }
+
+    /// Returns why the server would switch files elsewhere than the group says, or without its
+    /// activation command.
+    pub fn activation_blocker(&self, group: &str, activation: &Activation) -> Option<String> {
+        let directory = activation.directory.as_ref()?;
+        let is_prepared =
+            self.has_plain_directory && (self.has_activation || activation.command.is_none());
+        (!is_prepared).then(|| format!(
+            "node.toml lacks the group's directory or activation command: baton group set {group} --directory {directory}"
+        ))
     }
 
     /// Returns whether the server is provisioned for images.
@@ -240,6 +274,22 @@ pub fn provisioned_kind(config: &GroupConfig) -> Option<GroupKind> {
         (None, Some(ContainerEngine::Podman)) => Some(GroupKind::Podman),
         (None, None) => None,
     }
+}
+
+/// Returns whether provisioning would change this server's `directory` or `activate`. Does blocking
+/// I/O.
+pub fn is_activation_outdated(
+    group: &GroupName,
+    config: &GroupConfig,
+    activation: &Activation,
+) -> bool {
+    let Some(directory) = &activation.directory else { return false };
+    if config.unit.directory == Path::new(directory) && config.activate == activation.command {
+        return false;
+    }
+    let text = config::read(Path::new(DEFAULT_CONFIG)).unwrap_or_default();
+    config::activation::with_activation(&text, group, activation)
+        .is_ok_and(|new_text| new_text != text)
 }
 
 /// Returns the names of the variables that `env_file` and `env_command` give to a unit. Does

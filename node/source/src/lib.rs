@@ -20,6 +20,7 @@ pub mod image;
 mod macos;
 pub mod migrations;
 pub mod monorepo;
+mod plain;
 pub mod project;
 pub(crate) mod working_copy;
 
@@ -50,20 +51,35 @@ pub struct ReleaseSource {
     /// Whether the files are a fresh checkout of a commit, or an equivalent copy of a working
     /// directory. Only such files are built.
     pub is_commit: bool,
+    /// Whether the directory has no `baton.toml`, and is released as plain files.
+    pub is_plain: bool,
     /// Keeps the temporary directory alive until the release is packed.
     _checkout: Option<CheckoutDir>,
 }
 
 impl ReleaseSource {
     pub fn from_local_path(location: &str) -> Result<Self, CommandError> {
-        let path = canonical_path(location)?;
+        let mut path = canonical_path(location)?;
+        // A file keeps the name that the user has typed. A link may lead into a cache of hashes.
+        if let Ok(typed_path) = std::path::absolute(location)
+            && path.is_file()
+        {
+            path = typed_path;
+        }
         let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
-        Ok(Self { path, origin, version: None, is_commit: false, _checkout: None })
+        Ok(Self { path, origin, version: None, is_commit: false, is_plain: false, _checkout: None })
     }
 
     /// Returns a source whose `path` lies in a temporary directory, which is deleted with it.
     pub fn in_checkout(checkout: CheckoutDir, path: PathBuf) -> Self {
-        Self { path, origin: None, version: None, is_commit: false, _checkout: Some(checkout) }
+        Self {
+            path,
+            origin: None,
+            version: None,
+            is_commit: false,
+            is_plain: false,
+            _checkout: Some(checkout),
+        }
     }
 
     /// Takes over the files that another process has prepared for a build, so that they outlast it.
@@ -76,7 +92,14 @@ impl ReleaseSource {
         let path = checkout.path().join("files");
         std::fs::rename(files, &path)
             .map_err(|error| CommandError::error(format!("{}: {error}", files.display())))?;
-        Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
+        Ok(Self {
+            path,
+            origin,
+            version,
+            is_commit: true,
+            is_plain: false,
+            _checkout: Some(checkout),
+        })
     }
 
     /// Switches to a container image, if the options name one or the directory contains an image
@@ -121,6 +144,7 @@ impl ReleaseSource {
             origin: self.origin,
             version,
             is_commit: false,
+            is_plain: false,
             _checkout: Some(directory),
         })
     }
@@ -288,7 +312,14 @@ impl ReleaseSource {
         let directory = temporary_directory()?;
         let (path, checkout) = asset.fetch(context, repository, name, directory.path())?;
         let (origin, version) = (Some(checkout.origin), Some(checkout.version));
-        Ok(Self { path, origin, version, is_commit: false, _checkout: Some(directory) })
+        Ok(Self {
+            path,
+            origin,
+            version,
+            is_commit: false,
+            is_plain: false,
+            _checkout: Some(directory),
+        })
     }
 
     fn check_out(context: &ClientContext, repository: &Repository) -> Result<Self, CommandError> {
@@ -302,7 +333,14 @@ impl ReleaseSource {
         warning.inspect(|warning| context.console.warn(&format!("warning: {warning}")));
         context.print_progress(|| format!("commit {} by {}", origin.commit, origin.author));
         let (origin, version) = (Some(origin), Some(version));
-        Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
+        Ok(Self {
+            path,
+            origin,
+            version,
+            is_commit: true,
+            is_plain: false,
+            _checkout: Some(checkout),
+        })
     }
 }
 

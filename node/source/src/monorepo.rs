@@ -70,6 +70,12 @@ fn find_members(repository_root: &Path) -> (Vec<(PathBuf, ServiceName)>, Vec<Str
     (members, errors)
 }
 
+/// Returns whether a repository has a `baton.toml` below its root.
+pub(crate) fn has_members(repository_root: &Path) -> bool {
+    let (members, errors) = find_members(repository_root);
+    !members.is_empty() || !errors.is_empty()
+}
+
 /// Returns whether a deployment of these files may run a build.
 pub fn may_build(source: &ReleaseSource) -> bool {
     needs_build(source).unwrap_or_default()

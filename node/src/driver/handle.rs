@@ -62,6 +62,8 @@ pub struct SeedSpec {
     pub build: Option<BuildRecord>,
     /// Job whose key signs the release, instead of the key of this server.
     pub job: Option<BuildJob>,
+    /// Whether the directory has no `baton.toml`, and is released as plain files.
+    pub is_plain: bool,
     /// Signed release to import. `source` then only names it in messages.
     pub upload: Option<Arc<UploadedRelease>>,
 }

@@ -198,6 +198,7 @@ mod tests {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
+            is_plain: false,
             known_releases: Vec::new(),
         };
         let release = store.pack(&request, &|_| {}).unwrap().id;

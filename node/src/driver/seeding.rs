@@ -228,7 +228,7 @@ impl SeedContext {
         }
         let rejection = CommandRejection::NeedsLevel { needed, current };
         Err(SeedError::Source(format!(
-            "the baton.toml of the release uses newer keys: {rejection}"
+            "the release has no baton.toml, or one with newer keys: {rejection}"
         )))
     }
 
@@ -255,6 +255,7 @@ impl SeedContext {
             // is never reused.
             build: seed.build.clone().filter(|_| self.level >= Level::FIFTH),
             excluded_paths: source_units.flat_map(|unit| unit.persist.clone()).collect(),
+            is_plain: seed.is_plain,
             known_releases: self.known_releases.clone(),
         })
     }
@@ -297,7 +298,10 @@ impl SeedContext {
             return self.pack_for_job(seed, job, on_progress);
         }
         let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
-        let service_in_spec = check_runnable(&seed.source, self.has_adopted_unit())?;
+        let service_in_spec = match seed.is_plain {
+            true => None,
+            false => check_runnable(&seed.source, self.has_adopted_unit())?,
+        };
         if let Some(service) = seed.service.as_ref().or(service_in_spec.as_ref()) {
             release::check_publisher(self.credentials.newest(publisher.credential()), service)?;
         }
@@ -436,6 +440,7 @@ mod tests {
             origin: None,
             build: None,
             job: None,
+            is_plain: false,
             upload: None,
         };
         let refused = context.pack(&seed, &|_| {}, &drop).unwrap_err().to_string();

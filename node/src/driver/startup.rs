@@ -127,6 +127,12 @@ fn node_config(
         watched_groups: config.balancer.groups().map(|(group, _)| group.clone()).collect(),
         gates: config.gates.keys().cloned().collect_set(),
         groups_with_hooks: config.groups_with_hooks().cloned().collect_set(),
+        groups_with_activation: config
+            .groups
+            .iter()
+            .filter(|(_, group)| group.activate.is_some())
+            .map(|(name, _)| name.clone())
+            .collect_set(),
         persist_paths: config
             .groups
             .iter()

@@ -93,7 +93,7 @@ impl AuthorizedCall {
             }
             BuildJobRequest::Watch(id, from) => {
                 let job = self.job_of_key(id)?;
-                encode_response(job.record_poll().and_then(|()| job.progress(from)))
+                encode_response(job.record_poll().and_then(|()| job.await_progress(from)))
             }
             BuildJobRequest::Sign(id, header) => {
                 encode_response(self.job_of_key(id)?.store_signature(&header))

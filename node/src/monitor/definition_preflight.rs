@@ -18,6 +18,7 @@ use baton_rollout::cluster::document::ports::slot_ports;
 use baton_rollout::cluster::document::preview::ServerPreflight;
 use baton_rollout::cluster::group::Ports;
 use baton_rollout::cluster::settings::definition::{GroupDefinition, GroupKind, LocalDefinition};
+use baton_service::settings_support::is_activation_outdated;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
@@ -139,7 +140,7 @@ impl DefinitionPreflightQuery {
         let (kind, grant) =
             (definition.layout.kind.filter(|_| serves), SiteGrant::load(group).ok().flatten());
         // All must hold: the kind of service, a site's port, the external balancer, the domains,
-        // nginx's settings files, and no interrupted provisioning.
+        // nginx's settings files, the activation, and no interrupted provisioning.
         let provisioning_checks = [
             kind.is_none() || kind == baton_service::settings_support::provisioned_kind(&settings),
             !kind.is_some_and(GroupKind::is_site)
@@ -158,6 +159,7 @@ impl DefinitionPreflightQuery {
             hops(definition, (serves, balances))
                 .iter()
                 .all(|hop| hop.outdated_files(group, &definition.site).is_empty()),
+            !serves || !is_activation_outdated(group, &settings, &definition.activation),
             !UnfinishedProvisioning::path(group).exists(),
         ];
         Some(ServerPreflight {

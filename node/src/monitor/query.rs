@@ -1,7 +1,7 @@
 //! The queries that nodes send to each other, and their wire format. The format must stay
 //! compatible with every released daemon.
 
-use baton_base::id::GroupName;
+use baton_base::id::{GroupName, ReleaseId};
 use baton_rollout::monitor::claims::NotificationClaim;
 use serde::{Deserialize, Serialize};
 use serde_json::{from_slice, to_vec};
@@ -13,6 +13,7 @@ use baton_balancer::remote_setup::BalancerSetupRequest;
 
 const BUILD_PREFIX: &[u8] = b"build ";
 const DATA_PATHS_QUERY: &[u8] = b"data of users";
+const FETCH_PREFIX: &[u8] = b"fetch ";
 const RELEASE_PREFLIGHT_PREFIX: &[u8] = b"fitness ";
 const HEALTH_QUERY: &[u8] = b"health";
 const RELEASE_KEY_QUERY: &[u8] = b"key for releases";
@@ -28,6 +29,8 @@ pub(crate) enum NodeQuery {
     DataPaths,
     Databases(databases::DatabasesQuery),
     DefinitionPreflight(Box<super::definition_preflight::DefinitionPreflightQuery>),
+    /// Progress of a release on the node.
+    Fetch(ReleaseId),
     ReleasePreflight(GroupName),
     /// A self-check that an admin has requested. It tries to connect to every member.
     Health,
@@ -59,6 +62,7 @@ impl NodeQuery {
             Self::ReleasePreflight(group) => {
                 return [RELEASE_PREFLIGHT_PREFIX, group.as_str().as_bytes()].concat();
             }
+            Self::Fetch(release) => return [FETCH_PREFIX, release.to_string().as_bytes()].concat(),
             Self::Health => return HEALTH_QUERY.to_vec(),
             Self::ReleaseKey => return RELEASE_KEY_QUERY.to_vec(),
             Self::Site(group) => return [SITE_PREFIX, group.as_str().as_bytes()].concat(),
@@ -99,6 +103,13 @@ impl NodeQuery {
                 .strip_prefix(BUILD_PREFIX)
                 .map(|frame| Self::Build(frame.to_vec()))
                 .or_else(|| group(RELEASE_PREFLIGHT_PREFIX).map(Self::ReleasePreflight))
+                .or_else(|| {
+                    str::from_utf8(bytes.strip_prefix(FETCH_PREFIX)?)
+                        .ok()?
+                        .parse()
+                        .ok()
+                        .map(Self::Fetch)
+                })
                 .or_else(|| group(SITE_PREFIX).map(Self::Site)),
         }
     }

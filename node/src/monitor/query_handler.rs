@@ -71,6 +71,9 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                 let response = payload.respond(node, now, config);
                 reply_async(&query_permits, async move { json(&response.await) })
             }
+            NodeQuery::Fetch(release) => {
+                QueryReply::Now(json(&baton_api::view::local_fetch(node, release)))
+            }
             NodeQuery::ReleasePreflight(group) => {
                 reply_blocking(&query_permits, move || PreflightFacts::detect(&config, &group))
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
 use baton_base::level::Level;
 use futures::future::join_all;
 
@@ -31,6 +31,8 @@ struct GroupSnapshot {
     servers: Vec<(NodeId, String)>,
     /// Set if exactly one server is in service, and a second server would need its files.
     only_server: Option<NodeId>,
+    /// Service of a plain release, if the log allows one.
+    plain_service: Option<ServiceName>,
 }
 
 /// Responses by server name. A server that is unreachable or runs an older baton has no entry.
@@ -47,6 +49,9 @@ impl GroupSnapshot {
                 .filter(|_| group.counted_members().count() == 1 && group.may_share_storage());
             Some(Self {
                 only_server,
+                plain_service: cluster
+                    .expected_service(&name)
+                    .filter(|_| cluster.allows_plain_release(group)),
                 name,
                 level: cluster.level(),
                 settings: RequestedSettings::from_group(group),
@@ -217,6 +222,11 @@ pub(crate) async fn add_to_plan(
         snapshot.query_servers(node, move |name| names.contains(name)),
         unmet_requirements
     );
+    let local_settings = || responses.values().filter_map(|it| it.local_settings.as_ref());
+    let has_directory = snapshot.settings.activation.directory.is_some()
+        || local_settings().any(|settings| settings.has_plain_directory);
+    plan.plain_service = snapshot.plain_service.clone().filter(|_| has_directory);
+    plan.activates = local_settings().any(|settings| settings.checks_files);
     if snapshot.has_separate_files() {
         plan.own_files.clear();
     } else if !plan.own_files.is_empty() {
@@ -245,7 +255,12 @@ pub(crate) async fn add_to_plan(
                 .as_ref()?
                 .site_blocker(snapshot.name.as_str(), requirements.features.as_ref()?)
         };
-        preflight.blocker(requirements).or_else(site_blocker)
+        let activation_blocker = || {
+            let settings =
+                preflight.local_settings.as_ref().filter(|_| !requirements.is_rollback)?;
+            settings.activation_blocker(snapshot.name.as_str(), &snapshot.settings.activation)
+        };
+        preflight.blocker(requirements).or_else(site_blocker).or_else(activation_blocker)
     };
     plan.unfit =
         responses.iter().filter_map(|(name, it)| Some((name.clone(), blocker(it)?))).collect_map();

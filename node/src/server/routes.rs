@@ -94,6 +94,8 @@ pub(super) fn all() -> ApiRouter {
             inspect(&node, |it, _| view::transfers(it)).await
         })
         .add(routes::fetch(), transfers::fetch)
+        .add(routes::prefetch(), transfers::prefetch)
+        .add(routes::release_servers(), transfers::servers)
         .add(routes::scrub(), transfers::scrub)
         .add(routes::audit(), async |State(node): NodeExtractor| {
             inspect(&node, |it, _| view::audit(it)).await

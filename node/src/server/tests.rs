@@ -63,6 +63,7 @@ impl Founder {
             watched_groups: watches,
             gates: Default::default(),
             groups_with_hooks: Default::default(),
+            groups_with_activation: Default::default(),
             persist_paths: Default::default(),
             fixed_ports: Default::default(),
             seed: 4,
@@ -109,6 +110,7 @@ fn node_without_the_release_knows_its_health_check_path() {
         origin: None,
         build: None,
         excluded_paths: Vec::new(),
+        is_plain: false,
         known_releases: Vec::new(),
     };
     let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();

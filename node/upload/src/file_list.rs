@@ -51,7 +51,11 @@ impl FileList {
     pub fn from_source(source: &ReleaseSource) -> Result<(Self, Vec<PathBuf>), CommandError> {
         let root = &source.path;
         let single_file = |name: &str, path: PathBuf| {
-            let kind = EntryKind::File { mode: 0o644, size: 0, chunks: Vec::new() };
+            // A private file stays private on the servers.
+            let mode = path
+                .metadata()
+                .map_or(0o644, |it| it.permissions().mode() & walk::RELEASE_MODE_BITS);
+            let kind = EntryKind::File { mode, size: 0, chunks: Vec::new() };
             let entry = ManifestEntry { path: name.parse().map_err(CommandError::error)?, kind };
             Ok::<_, CommandError>((entry, path))
         };
@@ -61,7 +65,10 @@ impl FileList {
             Ok::<_, CommandError>(Vec::from_iter(entries.into_iter().map(with_path)))
         };
         let (kind, mut files) = match (root.is_dir(), source.is_commit) {
-            (false, _) => (UploadKind::File, vec![single_file("upload", root.clone())?]),
+            (false, _) => {
+                let name = root.file_name().unwrap_or_default().to_string_lossy();
+                (UploadKind::File, vec![single_file(&name, root.clone())?])
+            }
             // No exclusions yet: `exclude` applies to the build's output.
             (true, true) => (UploadKind::Sources, list_files(&Exclusions::default())?),
             (true, false) => {

@@ -136,6 +136,7 @@ impl Fixture {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
+            is_plain: false,
             known_releases: Vec::new(),
         };
         let store = Store::open(&self.receiver.data_dir).unwrap();

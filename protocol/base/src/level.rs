@@ -27,8 +27,9 @@ impl Level {
     /// From this level on, a repeated operator command follows its rollout, and a single deployment
     /// can allow downtime.
     pub const SIXTH: Self = Self(6);
-    /// From this level on, releases travel compressed, and a new server waits while only one other
-    /// server has the files of its group.
+    /// From this level on, releases travel compressed, plain files are releases, an activation
+    /// command needs a permit, and a new server waits while only one other server has the files of
+    /// its group.
     pub const SEVENTH: Self = Self(7);
     /// Highest level that this binary understands.
     pub const HIGHEST: Self = Self::SEVENTH;

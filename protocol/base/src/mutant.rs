@@ -197,6 +197,10 @@ pub enum Mutant {
     SwitchOfProcess,
     /// A server leaves its balancers for a switch of files.
     FilesDrained,
+    /// A new server runs its activation command without a permit.
+    ActivationWithoutPermit,
+    /// A rollout begins while a server has no room for the release.
+    RoomUnchecked,
     /// A task for each server counts as done after the first one.
     TaskServerSkipped,
     /// A server that has missed a rollout starts the release that it has.

@@ -32,6 +32,7 @@ impl From<HeaderV1> for Header {
             ready_path,
             is_grpc: false,
             has_once_worker: false,
+            is_plain: false,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,

@@ -68,6 +68,9 @@ pub struct Header {
     /// Whether a worker runs on only one server of the group, which the leader chooses.
     #[serde(rename = "has_once", with = "Field::<6>")]
     pub has_once_worker: bool,
+    /// Whether the release is a file or a directory without a `baton.toml`.
+    #[serde(with = "Field::<7>")]
+    pub is_plain: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

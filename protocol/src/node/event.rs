@@ -260,6 +260,8 @@ pub enum Operation {
     },
     /// Register a release of the store in the log. The release spreads in any case.
     Register { header: SignedHeader },
+    /// Let a group fetch a release before its first rollout.
+    Prefetch(baton_rollout::cluster::prefetch::PrefetchCommand),
     /// Start a rollout.
     Deploy {
         group: GroupName,

@@ -150,15 +150,10 @@ impl Node {
             return false;
         }
         let Scope::Only(allowed_groups) = &member.rights.groups else { return true };
-        allowed_groups.iter().any(|group| {
-            let group_service =
-                cluster.groups().get(group).and_then(|group| group.service.as_ref());
-            // Until its first rollout, a group is assumed to run the service of the same name.
-            service.is_some_and(|service| match group_service {
-                Some(group_service) => group_service == service,
-                None => group.as_str() == service.as_str(),
-            })
-        })
+        service.is_some()
+            && allowed_groups
+                .iter()
+                .any(|group| cluster.expected_service(group).as_ref() == service)
     }
 
     fn handle_log_message(&mut self, now: Instant, from: NodeId, message: replica::LogMessage) {

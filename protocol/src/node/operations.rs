@@ -98,6 +98,7 @@ impl Node {
     ) -> Result<ClusterCommand, OperationError> {
         Ok(match operation {
             Operation::EditGroup(command) => *command,
+            Operation::Prefetch(command) => ClusterCommand::Prefetch(command),
             Operation::SetGroup { group, change, person } => {
                 ClusterCommand::SetGroup { group, change, person }
             }

@@ -98,21 +98,34 @@ impl Node {
     }
 
     fn join_groups(&mut self, now: Instant) {
-        let (me, groups) = (self.config.node, self.cluster().groups());
-        let logged_ports = |name: &GroupName| {
-            groups.get(name).and_then(|it| it.members.get(&me)).map(|it| it.ports)
+        let me = self.config.node;
+        let is_outdated = |(name, ports): &(&GroupName, &Ports)| {
+            let member = self.cluster().groups().get(name).and_then(|it| it.members.get(&me));
+            member.map(|it| (it.ports, it.has_activation))
+                != Some((**ports, self.has_activation(name)))
+                && self.cluster().check_joinable(name, me).is_ok()
         };
-        let ports_differ =
-            |(name, ports): &(&GroupName, &Ports)| logged_ports(name) != Some(**ports);
-        let groups_to_join = self.config.groups.iter().filter(ports_differ);
-        let groups_to_join: Vec<_> =
-            groups_to_join.map(|(name, ports)| (name.clone(), *ports)).collect();
-        for (group, ports) in groups_to_join {
-            let incarnation = self.incarnation;
-            if self.cluster().check_joinable(&group, me).is_ok() {
-                self.register(now, ClusterCommand::JoinGroup { group, ports, incarnation });
-            }
+        let outdated_groups = self.config.groups.iter().filter(is_outdated);
+        for command in Vec::from_iter(outdated_groups.map(|group| self.join_command(group))) {
+            self.register(now, command);
         }
+    }
+
+    fn join_command(&self, (group, ports): (&GroupName, &Ports)) -> ClusterCommand {
+        ClusterCommand::JoinGroup {
+            group: group.clone(),
+            ports: *ports,
+            incarnation: self.incarnation,
+            has_activation: self.has_activation(group),
+        }
+    }
+
+    /// Returns whether the rule Activation applies to this node in a group. Below level 7 the log
+    /// cannot record the command, which then runs as part of an ordinary switch of files.
+    pub(super) fn has_activation(&self, group: &GroupName) -> bool {
+        self.config.groups_with_activation.contains(group)
+            && self.cluster().level() >= Level::SEVENTH
+            && !mutant::active(Mutant::ActivationWithoutPermit)
     }
 
     /// Reports the groups that the node is in, although its configuration no longer has them.
@@ -145,11 +158,7 @@ impl Node {
     /// Returns why this node may not take part in some groups of its configuration.
     pub fn group_rejections(&self) -> Vec<CommandRejection> {
         let incarnation = self.incarnation;
-        let joins = self.config.groups.iter().map(|(group, ports)| ClusterCommand::JoinGroup {
-            group: group.clone(),
-            ports: *ports,
-            incarnation,
-        });
+        let joins = self.config.groups.iter().map(|group| self.join_command(group));
         let watches = self.config.watched_groups.iter().map(|group| {
             ClusterCommand::WatchBalancer { group: group.clone(), on: true, incarnation }
         });

@@ -91,6 +91,8 @@ pub struct NodeConfig {
     pub gates: BTreeSet<GateName>,
     /// Groups whose services the node takes out of rotation and puts back with hooks.
     pub groups_with_hooks: BTreeSet<GroupName>,
+    /// Groups for which the node runs an activation command after each switch of files.
+    pub groups_with_activation: BTreeSet<GroupName>,
     /// Some paths of each group's `persist`, by which a plan can name what belongs to one server.
     pub persist_paths: BTreeMap<GroupName, Vec<String>>,
     /// For each group, which of its two slots (places for an instance of the service) have their

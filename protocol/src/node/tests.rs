@@ -49,6 +49,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: NodeCertificate, name: &str
         watched_groups: Vec::new(),
         gates: Default::default(),
         groups_with_hooks: Default::default(),
+        groups_with_activation: Default::default(),
         persist_paths: Default::default(),
         fixed_ports: Default::default(),
         seed: u64::from(node.0[0]),

@@ -70,6 +70,7 @@ fn header(version: &str, sequence: u64) -> Header {
         ready_path: None,
         is_grpc: false,
         has_once_worker: false,
+        is_plain: false,
         blocked_paths: Vec::new(),
         intended_responses: Default::default(),
         build: None,

@@ -136,6 +136,7 @@ impl GroupChange {
             // and `behind` need level 5.
             false
                 if before.site != after.site
+                    || after.directory.is_some()
                     || before.port.is_some_and(|port| after.port != Some(port))
                     || status
                         .level

@@ -16,7 +16,7 @@ use crate::terminal::output::print_done;
 
 /// Define a group for all its servers at once. Repeat the command to add to it.
 ///
-/// A plain process needs nothing on its servers. For any other --kind, for --behind, and for the balancers of a --domain, the command logs in to them,
+/// A plain process needs nothing on its servers. For a --kind, a --directory, --behind, and for the balancers of a --domain, the command logs in to them,
 /// shows what it will install and write, and asks once. A value in a server's node.toml overrides that of the group.
 ///
 /// Examples:
@@ -26,6 +26,8 @@ use crate::terminal::output::print_done;
 ///   baton group create web --servers web1,web2 --port 8000 --behind 10.0.0.0/24
 ///
 ///   baton group create wiki --kind php --servers web1,web2 --port 8001 --persist data --balancer lb1
+///
+///   baton group create models --servers gpu1,gpu2 --directory /srv/model --activate 'systemctl reload infer'
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Name of the group.
@@ -74,6 +76,8 @@ pub fn next_step(view: &GroupView, has_changed_persist: bool) -> Option<String> 
     let group = &view.name;
     if view.members == 0 {
         Some(format!("{group} has no server yet. To add one: baton server add HOST -g {group}"))
+    } else if view.version.is_none() && view.settings.directory.is_some() {
+        Some(format!("next: baton deploy FILE_OR_DIRECTORY -g {group}"))
     } else if view.version.is_none() {
         Some(format!(
             "next: baton env import -g {group} <FILE, if the service has secrets. Then, in its directory: baton deploy -g {group}"

@@ -7,6 +7,7 @@ use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::document::activation::{Activation, normalize_directory};
 use baton_rollout::cluster::document::values::{
     ByteSize, ConfigDuration, ConfigValue, normalize_persist_path,
 };
@@ -32,6 +33,12 @@ pub struct DocumentOptions {
     /// Programs that run the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
     #[arg(long, ignore_case = true, value_parser = servers::kind_parser())]
     pub kind: Option<GroupKind>,
+    /// Directory in which each server shows the files of a release, such as /srv/model. With it, a single file or a directory needs no baton.toml.
+    #[arg(long, value_name = "PATH", conflicts_with = "kind")]
+    directory: Option<String>,
+    /// Shell command that each server runs as root after each switch of that directory, or none. It gets BATON_VERSION and BATON_DIRECTORY. If it fails, the group rolls back.
+    #[arg(long, value_name = "COMMAND", value_parser = parse_or_none::<String>)]
+    activate: Option<OrNone<String>>,
     /// Server that builds the releases, so that those with users need not: one of the mesh, USER@HOST of a new one, or none. It gets the variables of builds, and a key that deploys to this group.
     #[arg(long, value_name = "SERVER", value_parser = parse_destination)]
     pub builder: Option<String>,
@@ -115,6 +122,7 @@ impl DocumentOptions {
         let is_given = [
             self.kind.is_some(),
             self.port.is_some(),
+            self.has_activation(),
             self.default_server.is_some(),
             self.request_timeout.is_some(),
             self.max_upload.is_some(),
@@ -124,6 +132,19 @@ impl DocumentOptions {
             || self.external_balancer.is_any_set()
             || self.site.is_any_set()
             || self.site.files.lines.is_given()
+    }
+
+    /// Whether `--directory` or `--activate` was given.
+    pub fn has_activation(&self) -> bool {
+        self.directory.is_some() || self.activate.is_some()
+    }
+
+    /// Returns the values of `--directory` and `--activate`.
+    pub fn activation(&self) -> Activation {
+        Activation {
+            directory: self.directory.as_deref().map(normalize_directory),
+            command: self.activate.as_ref().and_then(|command| command.0.clone()),
+        }
     }
 
     /// Whether these options set ports or paths.
@@ -157,6 +178,11 @@ impl DocumentOptions {
                 .map_err(CommandError::refused)?;
         }
         (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
+        let Activation { directory, command } = self.activation();
+        document.directory = directory.or(document.directory.take());
+        if self.activate.is_some() {
+            document.activate = command;
+        }
         let external_balancer =
             self.external_balancer.apply_to(document.external_balancer().as_ref())?;
         // Behind an external balancer, nginx needs two ports of the service. When the group first

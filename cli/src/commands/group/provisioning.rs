@@ -55,13 +55,7 @@ impl ChangeProposal {
     fn servers_losing_roles(&self) -> BTreeSet<NodeName> {
         let Self { before, after, preview, .. } = self;
         let mut servers = &before.balancers - &after.balancers;
-        servers.extend(
-            preview
-                .leaves
-                .iter()
-                .filter(|_| before.kind.is_some() || !before.behind.is_empty())
-                .cloned(),
-        );
+        servers.extend(preview.leaves.iter().filter(|_| before.needs_provisioning()).cloned());
         servers.extend(
             after
                 .servers
@@ -76,11 +70,7 @@ impl ChangeProposal {
     fn roles_to_provision(&self) -> BTreeMap<NodeName, GroupRole> {
         let (Self { before, after, preview, .. }, mut roles) =
             (self, BTreeMap::<NodeName, GroupRole>::new());
-        for name in after
-            .servers
-            .union(&preview.joined)
-            .filter(|_| after.kind.is_some() || !after.behind.is_empty())
-        {
+        for name in after.servers.union(&preview.joined).filter(|_| after.needs_provisioning()) {
             roles.entry(name.clone()).or_default().serves = true;
         }
         for name in after
@@ -141,7 +131,10 @@ impl GroupChange {
         if let Some(given_snippets) = &snippets {
             group_snippets.check(&blueprint, given_snippets).await?;
         }
-        let mut confirmation = self.prepare_confirmation(&proposal, snippets.as_ref())?;
+        let given_activation =
+            if self.is_file() { after.activation() } else { self.options.activation() };
+        let mut confirmation =
+            self.prepare_confirmation(&proposal, snippets.as_ref())?.accepting(&given_activation);
         if proposal.generation > 0 {
             confirmation.pin_generation(mesh, group, proposal.generation);
         }

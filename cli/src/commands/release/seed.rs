@@ -1,43 +1,71 @@
 //! `baton release seed`: creates a release and distributes it to the servers, without deploying it.
 
+use std::time::{Duration, Instant};
+
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::{GroupView, SeedResult};
 use baton_base::id::{ServiceName, Version};
-use baton_deploy::build;
 use baton_deploy::input::FileInput;
-use baton_deploy::seeding;
+use baton_deploy::spread::{ReleaseReceiver, ReleaseSpread};
+use baton_deploy::{build, plain, plan, seeding};
+use baton_source::definition::service_of;
 use baton_spec::service;
 use clap::builder::ArgPredicate;
+use serde::Serialize;
 
 use crate::laptop::transfer;
 use crate::options::global::GlobalOptions;
+use crate::options::group::GroupOption;
 use crate::options::source::{AssetArguments, ImageArguments};
-use crate::terminal::output::{print_line, show};
+use crate::options::value::parse_duration;
+use crate::provision::settings::find_group;
+use crate::terminal::output::{eprint_line, print_line, show};
 
-/// Create a release from a directory or an image, or read it from its file, and spread it without activating it.
+/// Create a release from a directory, a file or an image, and spread it to a group's servers without activating it.
 ///
-/// Example:  baton release seed ./build --version v42
+/// Examples:
+///
+///   baton release seed ./build --version v42
+///
+///   baton release seed model.safetensors -g models --version v2 --wait
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Directory to release, file of `baton release sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
+    /// Directory or file to release, file of `baton release sign`, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH.
     #[arg(required_unless_present_any = ["example_config", "image"], default_value_if("image", ArgPredicate::IsPresent, "."))]
     source: Option<String>,
     /// Print an example baton.toml that explains every key, and exit.
     #[arg(long, hide = true)]
     example_config: bool,
+    #[command(flatten)]
+    group: GroupOption,
     /// Service that the release is for, instead of the one in baton.toml.
     #[arg(long)]
     service: Option<ServiceName>,
     /// Version of the release. The content of a version never changes: other content needs another version.
     #[arg(long, value_parser = Version::parse_lenient)]
     version: Option<Version>,
+    /// Show the progress of each server, and end when all have verified the release.
+    #[arg(long)]
+    wait: bool,
+    /// How long --wait waits. The release goes on spreading after this time.
+    #[arg(long, default_value = "1h", requires = "wait", value_parser = parse_duration)]
+    timeout: Duration,
     #[command(flatten)]
     asset: AssetArguments,
     #[command(flatten)]
     image: ImageArguments,
 }
 
+#[derive(Serialize)]
+struct SpreadResult<'a> {
+    #[serde(flatten)]
+    release: &'a SeedResult,
+    servers: Vec<ReleaseReceiver>,
+}
+
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let Arguments { source, service, version, asset, image, .. } = arguments;
+    let Arguments { source, group, mut service, version, wait, timeout, asset, image, .. } =
+        arguments;
     let Some(source) = source.filter(|_| !arguments.example_config) else {
         print_line(service::EXAMPLE.trim_end());
         return Ok(Exit::Done);
@@ -60,15 +88,68 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         }
     };
     build::reject_if_build_needed(&source)?;
-    let seed_result = seeding::seed(&context, &source, service, version).await?;
-    show(globals.output, &seed_result, seeding::describe);
-    match seed_result.obstacle {
-        None => Ok(Exit::Done),
-        Some(blocker) => {
-            let text = format!(
-                "the release spreads, but is not registered yet: {blocker}; run the same command again"
-            );
-            Err(CommandError { message: text, exit: Exit::NoQuorum })
+    let (groups, is_named) = (context.client.groups().await?, group.group.is_some());
+    let known_service = service.clone().or_else(|| service_of(&source.path));
+    // Only plain files need a group. Any other release spreads to all groups that run its service.
+    let group = match group.select_for(&groups, known_service.as_ref()) {
+        Ok(name) => Some((find_group(groups, &name)?, name)),
+        Err(error) if plain::is_candidate(&source) => return Err(error),
+        Err(_) => None,
+    };
+    let source = match group.as_ref().filter(|_| plain::is_candidate(&source)) {
+        Some((_, name)) => plain::select(
+            &context,
+            source,
+            &plan::fetch(&context.client, name, None).await?,
+            &mut service,
+        )?,
+        None => source,
+    };
+    let started_at = Instant::now();
+    let release = &seeding::seed(&context, &source, service, version).await?;
+    drop(source);
+    if let Some(blocker) = &release.obstacle {
+        show(globals.output, release, seeding::describe);
+        let message = format!(
+            "the release spreads, but is not registered yet: {blocker}; run the same command again"
+        );
+        return Err(CommandError { message, exit: Exit::NoQuorum });
+    }
+    context.print_progress(|| seeding::describe(release));
+    let is_meant = |view: &&GroupView| {
+        is_named || view.service.as_ref().is_none_or(|it| *it == release.service)
+    };
+    let group = group.as_ref().map(|(view, _)| view).filter(is_meant);
+    let spread = ReleaseSpread { context: &context, release, group, started_at };
+    let (servers, error) = match spread.start().await? {
+        Ok(servers) if wait => spread.wait(servers, timeout).await,
+        Ok(servers) => (
+            servers.into_iter().map(|fetch| ReleaseReceiver { fetch, seconds: None }).collect(),
+            None,
+        ),
+        Err(reason) if wait => (Vec::new(), Some(CommandError::refused(reason))),
+        Err(reason) => {
+            eprint_line(&format!("warning: {reason}"));
+            (Vec::new(), None)
+        }
+    };
+    let result = SpreadResult { release, servers };
+    if !context.console.is_human_readable() || !result.servers.is_empty() {
+        show(globals.output, &result, |result| describe(result, wait));
+    }
+    error.map_or(Ok(Exit::Done), Err)
+}
+
+fn describe(SpreadResult { release, servers }: &SpreadResult<'_>, has_waited: bool) -> String {
+    let (version, count) = (&release.version, servers.len());
+    match has_waited {
+        true => format!(
+            "{version} is on {} of {count} servers",
+            servers.iter().filter(|it| it.seconds.is_some()).count()
+        ),
+        false => {
+            let names = Vec::from_iter(servers.iter().map(|server| server.fetch.server.as_str()));
+            format!("{version} spreads to {}", baton_api::view::list_names(&names))
         }
     }
 }

@@ -71,7 +71,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     source.warn_about_macos_files(&context);
     let (directory, origin) = (source.path.clone(), source.origin.clone());
     check_outside_source(&directory, output_dir)?;
-    let new_release = NewRelease { directory, service, version, origin };
+    let new_release = NewRelease { directory, service, version, origin, is_plain: false };
     let release = SignedRelease::make(&signer, new_release)?;
     let header = &release.header;
     let name = format!("{}-{}.release", header.service, header.version);

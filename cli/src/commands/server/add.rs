@@ -26,7 +26,7 @@ use crate::terminal::output::{eprint_line, print_done};
 
 /// Add servers to a group, and wait until they serve.
 ///
-/// A machine that is not in the mesh yet gets baton over ssh. If the group has a --kind or --behind, or with --like, the command first shows what
+/// A machine that is not in the mesh yet gets baton over ssh. If the group has a --kind, a --directory or --behind, or with --like, the command first shows what
 /// it will change on the servers, and asks once. Each server gets the group's release and its secrets, and enters its balancer.
 ///
 /// Examples:

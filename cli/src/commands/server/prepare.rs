@@ -196,7 +196,10 @@ pub async fn run(
         json!({"group": group, "changed": changed}),
         &format!(
             "this server can {} {group}",
-            if request.kind.is_some() || request.external_site.is_some() {
+            if request.kind.is_some()
+                || request.external_site.is_some()
+                || request.activation.is_some()
+            {
                 "run"
             } else {
                 "be a balancer of"

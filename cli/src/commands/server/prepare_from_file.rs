@@ -51,8 +51,10 @@ impl PrepareFromFile {
             (SiteGrant::load(group).map_err(CommandError::error)?, site.files.lines.read()?);
         self.check_removal(grant.as_ref(), role)?;
         self.check_change(globals).await?;
-        let (confirmation, local_mesh) =
-            (self.consent.confirmation(snippets.as_ref()), MeshHandle::Local(globals.clone()));
+        let (confirmation, local_mesh) = (
+            self.consent.confirmation(snippets.as_ref()).accepting(&document.activation()),
+            MeshHandle::Local(globals.clone()),
+        );
         let blueprint = GroupBlueprint {
             settings: SettingsView::for_provisioning(document),
             snippets,

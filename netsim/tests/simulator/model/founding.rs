@@ -107,6 +107,7 @@ pub(crate) fn found_mesh() -> (ClusterState, RolloutIds) {
             ready_path: None,
             is_grpc: false,
             has_once_worker: false,
+            is_plain: false,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,
@@ -122,7 +123,15 @@ pub(crate) fn found_mesh() -> (ClusterState, RolloutIds) {
     for holder in 0..HOLDERS {
         let (group, incarnation) = (group.clone(), Incarnation(1));
         let ports = Ports::default();
-        ok(holder, ClusterCommand::JoinGroup { group: group.clone(), ports, incarnation });
+        ok(
+            holder,
+            ClusterCommand::JoinGroup {
+                has_activation: false,
+                group: group.clone(),
+                ports,
+                incarnation,
+            },
+        );
         ok(holder, ClusterCommand::Enroll { group, release: old, rollout: None, incarnation });
     }
     let change =

@@ -228,7 +228,12 @@ pub(super) fn service_state(
     if matches!(purpose, Some(PermitPurpose::Rollout(step)) if step.group == *name) {
         return ServiceState::Updating;
     }
-    match report.services.get(name).map(|service| &service.condition) {
+    let service = report.services.get(name);
+    match service.map(|service| &service.condition) {
+        // A server with an activation command is available before its first release.
+        Some(ServiceCondition::Available) if service.is_some_and(|it| it.release.is_none()) => {
+            ServiceState::Empty
+        }
         _ if reports.is_in_use(now, cluster, (name, group), node) => ServiceState::Serving,
         Some(
             ServiceCondition::Settling | ServiceCondition::Unseen | ServiceCondition::Moving { .. },

@@ -71,6 +71,12 @@ pub struct RolloutPlan {
     /// Whether the release is known to have no process, so that these members only switch its files.
     #[serde(default)]
     pub is_files: bool,
+    /// Whether a command of the servers makes a release of files take effect: `activate`, or the hook `after_ready`.
+    #[serde(default)]
+    pub activates: bool,
+    /// Service that a file or a directory without `baton.toml` gets, if the group takes such a release.
+    #[serde(default)]
+    pub plain_service: Option<ServiceName>,
     /// Whether the group's only server may switch files, and must not restart.
     #[serde(default)]
     pub only_switches: bool,
@@ -243,10 +249,12 @@ pub fn plan(
         }
         PlannedRelease::Nothing | PlannedRelease::New(..) => None,
     };
-    // A group's first release goes to all servers without stages, and so does a release that the
-    // group has run before.
+    // A release that the group has run before goes to all servers without stages. So does its first
+    // release, unless that needs permits.
     let has_run_before = release.is_some_and(|release| group.completed.contains(&release));
-    let has_stages = group.stable.is_some() && !has_run_before && group.policy.stages.len() > 1;
+    let has_stages = (group.stable.is_some() || group.has_activation())
+        && !has_run_before
+        && group.policy.stages.len() > 1;
     let is_blue_green =
         release.map_or(group.is_blue_green(), |it| group.first_switch_step(it).is_some());
     let freeze_window =
@@ -257,7 +265,9 @@ pub fn plan(
         previous: group.stable.map(|release| cluster.version_of(release)),
         installs: Vec::new(),
         restarts: Vec::new(),
-        is_files: false,
+        is_files: release.is_some_and(|release| cluster.is_plain(release)),
+        activates: false,
+        plain_service: None,
         only_switches: group.can_switch_files
             && group.limit(cluster.level()) == Err(CapError::SingleServer),
         side_by_side: Vec::new(),
@@ -296,6 +306,9 @@ pub fn plan(
         }),
         warnings: balancer_warnings(local_node, now, group_name, group),
     };
+    if plan.is_files {
+        plan.warnings.retain(|warning| !legacy_text::is_missing_balancer(warning));
+    }
     // Deploying the current release again restarts its servers if settings are pending.
     let applies_new_settings = release == group.stable && group.needs_new_settings();
     for (node, member) in group.members.iter() {
@@ -490,6 +503,10 @@ fn balancer_warnings(
 ) -> Vec<String> {
     let cluster = local_node.cluster();
     if !group.is_watched() {
+        let shows_plain_files = group.stable.is_some_and(|release| cluster.is_plain(release));
+        if group.has_activation() || shows_plain_files {
+            return Vec::new();
+        }
         let has_hooks = |node| {
             let service = local_node
                 .coordinator()

@@ -226,12 +226,80 @@ pub fn rollout_transfer(
     let rollouts = &local_node.cluster().groups().get(group)?.rollouts;
     let release = rollouts.iter().find(|rollout| rollout.id.to_string() == rollout_id)?.release;
     let is_first = rollouts.iter().filter(|rollout| rollout.release == release).count() == 1;
-    let wire_bytes = |part| local_node.swarm().wire_bytes(ObjectId { release, part });
-    let bytes_sent = wire_bytes(ReleasePart::Manifest)?
-        + wire_bytes(ReleasePart::Content)?
-        + local_node.portion_wire_bytes(release);
+    let bytes_sent = wire_bytes(local_node, release)?;
     let bytes_total = local_node.cluster().releases().get(&release)?.header.size_bytes;
     (is_first && bytes_sent > 0).then_some(RolloutTransfer { bytes_sent, bytes_total })
+}
+
+/// Returns the bytes of one copy of a release that this node has sent as its seed, or else received.
+fn wire_bytes(local_node: &Node, release: ReleaseId) -> Option<u64> {
+    let of_part = |part| local_node.swarm().wire_bytes(ObjectId { release, part });
+    Some(
+        of_part(ReleasePart::Manifest)?
+            + of_part(ReleasePart::Content)?
+            + local_node.portion_wire_bytes(release),
+    )
+}
+
+/// State of a release on a server that is to fetch it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum FetchState {
+    /// The server does not answer, or has an older baton.
+    #[default]
+    Silent,
+    /// The server has not begun.
+    Waiting,
+    /// The server is fetching the release.
+    Fetching,
+    /// The last attempt has failed. The server tries again.
+    Failed,
+    /// The release is complete, verified and synced.
+    Verified,
+}
+
+/// Progress of a release on one server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct ServerFetch {
+    /// Name of the server.
+    pub server: String,
+    /// Groups for which it fetches the release.
+    pub groups: Vec<GroupName>,
+    /// State of the release there.
+    pub state: FetchState,
+    /// Share of the release that is there.
+    pub percent: u64,
+    /// Bytes that have come over the network, after compression and patches.
+    pub bytes_received: u64,
+    /// Cause of a failure.
+    pub error: Option<String>,
+}
+
+/// Returns the progress of a release on this node, without its name and groups.
+pub fn local_fetch(local_node: &Node, release: ReleaseId) -> ServerFetch {
+    let transfer = transfers(local_node).into_iter().find(|it| it.release == release.to_string());
+    let Some(transfer) = transfer else {
+        return ServerFetch { state: FetchState::Waiting, ..ServerFetch::default() };
+    };
+    let content = local_node.swarm().progress(ObjectId { release, part: ReleasePart::Content });
+    let (state, percent) = match (transfer.staged, &transfer.trouble) {
+        (true, _) => (FetchState::Verified, 100),
+        (false, Some(_)) => (FetchState::Failed, 0),
+        (false, None) => (
+            FetchState::Fetching,
+            content.map_or(0, |it| it.bytes_have * 100 / it.bytes_total.max(1)),
+        ),
+    };
+    let bytes_received = wire_bytes(local_node, release).filter(|_| transfer.bytes_received > 0);
+    ServerFetch {
+        state,
+        percent,
+        bytes_received: bytes_received.unwrap_or_default(),
+        error: transfer.trouble,
+        ..ServerFetch::default()
+    }
 }
 
 /// Finds a release by its version or id.

@@ -32,6 +32,7 @@ use crate::commands::SelectedRelease;
 use crate::remote::warn_disk_full;
 use crate::{DeployOptions, roll_out};
 
+/// Shortest time between two polls of a running job. A server of 0.6.0 responds without waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a failed call is retried, for example while a daemon restarts.
@@ -195,15 +196,15 @@ impl BuilderClient<'_> {
         let (id, mut output) =
             (submit_response.id, JobOutputPrinter::new(self.context, submit_response));
         loop {
+            let next_poll_at = tokio::time::Instant::now() + POLL_INTERVAL;
             match output.show(self.call(&BuildJobRequest::Watch(id, output.next_line)).await?) {
-                JobState::Running => {}
+                JobState::Running => tokio::time::sleep_until(next_poll_at).await,
                 JobState::AwaitsSignature(header) => {
                     self.call(&BuildJobRequest::Sign(id, self.sign(header, version)?)).await?
                 }
                 JobState::Done(release) => return Ok(release),
                 JobState::Failed(error) => return Err(error),
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -11,7 +11,10 @@ use super::{ContainerConfig, UnitConfig};
 
 /// Applies `change` to the text. In a file that has only comments, new tables go below the
 /// comments.
-fn edit_document(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<String, TomlError> {
+pub(super) fn edit_document(
+    text: &str,
+    change: impl FnOnce(&mut DocumentMut),
+) -> Result<String, TomlError> {
     let mut document: DocumentMut = text.parse()?;
     let has_only_comments = document.is_empty() && !text.trim().is_empty();
     if has_only_comments {
@@ -83,7 +86,7 @@ pub fn with_container(
     edit_document(text, |document| change_group(document, group, port, set_container))
 }
 
-fn group_table<'a>(
+pub(super) fn group_table<'a>(
     document: &'a mut DocumentMut,
     group: &GroupName,
 ) -> Option<&'a mut dyn TableLike> {

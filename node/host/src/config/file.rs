@@ -237,6 +237,9 @@ impl Parser<'_> {
                     group.persist = self.parse_list(&key, value, unit::parse_persist_path)?
                 }
                 "reload" => group.reload = self.parse_list(&key, value, unit::parse_unit_name)?,
+                "activate" => {
+                    group.activate = Some(self.parse(&key, value, group::parse_activate)?)
+                }
                 "site" => group.site = Some(self.parse(&key, value, str::parse)?),
                 "user" => group.user = Some(self.parse(&key, value, unit::parse_user)?),
                 "env_file" => {
@@ -337,7 +340,13 @@ impl Parser<'_> {
                     hooks.commands.insert(hook, args);
                 }
                 None if key_name == "timeout" => {
-                    hooks.timeout = self.parse(&key, value, gate::parse_duration)?
+                    hooks.timeout = self.parse(&key, value, gate::parse_duration)?;
+                    hooks.activation_timeout = hooks.timeout;
+                }
+                None if key_name == "activate" => {
+                    let reason =
+                        "this is a key of the group. Move it up, beside directory".to_owned();
+                    return Err(ConfigError::Value { at: self.location(name), key, reason });
                 }
                 None => return Err(self.unknown_key(name, key, nearest(key_name, &hooks::KEYS))),
             }

@@ -41,6 +41,8 @@ pub struct GroupConfig {
     pub container: Option<ContainerConfig>,
     /// Units that are reloaded after a release of files has been switched.
     pub reload: Vec<String>,
+    /// Shell command that runs after a release of files has been switched.
+    pub activate: Option<String>,
     /// The kind of site that baton has set up to serve the group's files.
     pub site: Option<SiteKind>,
     /// Whether the admin chose the directory. In that case only `node.toml` can set the `persist`
@@ -157,6 +159,7 @@ pub(super) struct RawGroupConfig {
     pub(super) second_port: Option<u16>,
     pub(super) socket: bool,
     pub(super) reload: Vec<String>,
+    pub(super) activate: Option<String>,
     pub(super) site: Option<SiteKind>,
     pub(super) group_env: Option<bool>,
     pub(super) overridden_keys: Vec<&'static str>,
@@ -166,7 +169,7 @@ pub(super) struct RawGroupConfig {
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 20] = [
+pub(super) const KEYS: [&str; 21] = [
     "unit",
     "units",
     "together",
@@ -176,6 +179,7 @@ pub(super) const KEYS: [&str; 20] = [
     "directory",
     "persist",
     "reload",
+    "activate",
     "site",
     "user",
     "env_file",
@@ -198,6 +202,11 @@ pub(super) fn parse_port_owner(text: &str) -> Result<String, String> {
     }
 }
 
+pub(super) fn parse_activate(text: &str) -> Result<String, String> {
+    let example = || "write a shell command, such as \"systemctl reload infer\"".to_owned();
+    (!text.trim().is_empty()).then(|| text.to_owned()).ok_or_else(example)
+}
+
 impl RawGroupConfig {
     /// Rejects keys that contradict each other.
     pub(super) fn check(&self) -> Result<(), &'static str> {
@@ -209,6 +218,11 @@ impl RawGroupConfig {
             return Err(
                 "a site has no process of its own: remove site, or unit, container and second_port",
             );
+        }
+        if self.activate.is_some()
+            && (self.directory.is_none() || !self.units.is_empty() || self.container.is_some())
+        {
+            return Err("activate is for files: it needs a directory, and no unit or container");
         }
         match (self.units.first(), &self.directory, &self.user) {
             (Some(service_unit), ..) if self.units.iter().skip(1).any(|it| it == service_unit) => {
@@ -322,6 +336,7 @@ impl RawGroupConfig {
             converted: self.converted,
             container: self.container,
             reload: self.reload,
+            activate: self.activate,
             site: self.site,
             has_custom_directory,
         }

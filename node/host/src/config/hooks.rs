@@ -13,6 +13,9 @@ pub(super) const KEYS: [&str; 4] = ["before_drain", "before_start", "after_ready
 /// Shorter than the drain timeout, so that a failed drain can report the hook's error.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// A program may need minutes to load a large file.
+const DEFAULT_ACTIVATION_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// The point at which a hook runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hook {
@@ -57,10 +60,16 @@ pub struct HooksConfig {
     pub commands: BTreeMap<Hook, Vec<String>>,
     /// Timeout of each hook.
     pub timeout: Duration,
+    /// Timeout of the activation command. The key `timeout` sets both.
+    pub activation_timeout: Duration,
 }
 
 impl Default for HooksConfig {
     fn default() -> Self {
-        Self { commands: BTreeMap::new(), timeout: DEFAULT_TIMEOUT }
+        Self {
+            commands: BTreeMap::new(),
+            timeout: DEFAULT_TIMEOUT,
+            activation_timeout: DEFAULT_ACTIVATION_TIMEOUT,
+        }
     }
 }

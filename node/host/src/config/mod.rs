@@ -5,6 +5,7 @@
 //! example are all derived from that table. Flags override the environment, which overrides the
 //! file, which overrides the defaults.
 
+pub mod activation;
 mod container;
 mod definitions;
 pub mod edit;

@@ -50,6 +50,8 @@ pub struct PackRequest {
     pub origin: Option<Origin>,
     /// Inputs of the build that has made the directory, if any.
     pub build: Option<BuildRecord>,
+    /// Whether the directory has no `baton.toml`, and is released as plain files.
+    pub is_plain: bool,
     /// Paths below the directory that are left out.
     pub excluded_paths: Vec<PathBuf>,
     /// Releases that the mesh knows, whether or not they are on this host. Their versions are

@@ -416,6 +416,7 @@ mod tests {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
+            is_plain: false,
             known_releases: Vec::new(),
         };
         let packed = store.pack(&request, &|_| {}).unwrap();

@@ -51,6 +51,12 @@ impl ReleaseFile {
         Self::from_reader(path, Box::new(BufReader::new(File::open(path).at("open", path)?)))
     }
 
+    /// Returns whether a file begins like a release file.
+    pub fn has_magic(path: &Path) -> bool {
+        let mut magic = [0; MAGIC.len()];
+        File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *MAGIC
+    }
+
     /// Opens the head of a release file, as if no chunks followed. Errors call it "the release".
     pub fn from_head(mut head: Vec<u8>) -> Result<Self, StoreError> {
         let name = Path::new("the release");

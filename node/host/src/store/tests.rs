@@ -83,6 +83,7 @@ pub(super) fn request(source: &Path, version: &str, sequence: u64) -> PackReques
         origin: None,
         build: None,
         excluded_paths: Vec::new(),
+        is_plain: false,
         known_releases: Vec::new(),
     }
 }

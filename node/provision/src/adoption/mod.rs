@@ -256,8 +256,15 @@ impl Adoption<'_> {
             (!is_taken).then(|| FIRST_VERSION.parse()).transpose().map_err(CommandError::error)?;
         let (directory, image) = (&self.settings.unit.directory, self.export_image_files().await?);
         let source = image.as_ref().map_or(directory.as_path(), CheckoutDir::path).to_owned();
-        let seed_request =
-            SeedRequest { source, service: None, version, origin: None, build: None, job: None };
+        let seed_request = SeedRequest {
+            source,
+            service: None,
+            version,
+            origin: None,
+            build: None,
+            job: None,
+            is_plain: false,
+        };
         let seeded = client.seed(&seed_request).await?;
         if let Some(reason) = seeded.obstacle {
             return Err(CommandError { message: reason, exit: Exit::NoQuorum });

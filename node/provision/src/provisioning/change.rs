@@ -75,10 +75,10 @@ pub(super) enum PlanStep {
         /// Group of the site, and its kind.
         site: (GroupName, SiteKind),
     },
-    /// New text of `node.toml`, with its table of the group.
+    /// New text of `node.toml`, with a description of its effect.
     Configure {
         text: String,
-        table: String,
+        description: String,
     },
 }
 
@@ -131,7 +131,9 @@ impl PlanStep {
             Self::File(NewFile { path, text, ownership: rights, .. }) => {
                 format!("write {} ({}):{}", path.display(), rights.describe(), indented(text))
             }
-            Self::Replace { description, .. } => description.clone(),
+            Self::Replace { description, .. } | Self::Configure { description, .. } => {
+                description.clone()
+            }
             Self::Site { path, text, .. } => match fs::read_to_string(path) {
                 Ok(old_text) if old_text != *text => {
                     format!(
@@ -146,9 +148,6 @@ impl PlanStep {
                     indented(text)
                 ),
             },
-            Self::Configure { table, .. } => {
-                format!("add to {DEFAULT_CONFIG}, so that it has:{}", indented(table))
-            }
         }
     }
 

@@ -6,7 +6,7 @@
 //!
 //! - `request` describes the desired state, `change` is one step towards it, and `lock` lets one
 //!   command run at a time.
-//! - `kind` plans a container engine or a site.
+//! - `kind` plans a container engine or a site, and `activation` a directory with its command.
 //! - [`server_template`] plans a copy of another server's setup.
 //! - [`frontend`] plans the domains of a balancer, and [`external_balancer`] the site behind an
 //!   external balancer.
@@ -14,6 +14,7 @@
 //! - [`apt`] installs packages, and `firewall` warns about ufw.
 //! - [`undo`] reverses all of it for a removed group.
 
+mod activation;
 pub mod apt;
 pub(crate) mod change;
 pub mod external_balancer;
@@ -34,8 +35,8 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use activation::ActivationChange;
 use baton_api::systemctl::{DAEMON_UNIT, systemctl};
-use baton_base::collect::CollectTree as _;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::{self, Config, GroupConfig, UnitOrigin, edit};
 use baton_host::provisioning_records::{self as records, UnfinishedProvisioning, WrittenSnippets};
@@ -56,8 +57,8 @@ struct ProvisioningPlan {
     changes: Vec<PlanStep>,
     /// Hints for the admin, such as that a file is left unchanged.
     notes: Vec<String>,
-    /// Set if the plan changes any config snippets.
-    snippets_hash: Option<String>,
+    /// Hashes of the config snippets, the directory and the command, if the plan changes them.
+    hashes: BTreeSet<String>,
     is_resumed: bool,
 }
 
@@ -68,7 +69,7 @@ pub struct PlanSummary {
     pub changes: Vec<String>,
     /// Warnings and hints.
     pub notes: Vec<String>,
-    /// Hashes of the config snippets among the changes.
+    /// Hashes of the config snippets, the directory and the command among the changes.
     #[serde(rename = "lines", default)]
     pub snippet_hashes: BTreeSet<String>,
 }
@@ -185,10 +186,23 @@ impl ProvisioningPlan {
             config_after =
                 edit::with_builds(&config_after, group, engine).map_err(to_config_error)?;
         }
+        if let Some(activation) = &request.activation {
+            activation.check()?;
+            config_after = config::activation::with_activation(&config_after, group, activation)
+                .map_err(to_config_error)?;
+        }
         let config = parse_config(&config_after)?;
+        let activation = match &request.activation {
+            Some(desired) => {
+                ActivationChange::new(group, desired, [&parse_config(&config_before)?, &config])?
+            }
+            None => ActivationChange::default(),
+        };
         let changes_nginx = unfinished.as_ref().is_some_and(|earlier| earlier.needs_nginx_reload)
             && kind::has_binary("nginx");
         let mut plan = unfinished.map(Self::resume).unwrap_or_default();
+        plan.hashes.extend(activation.new_values.hashes());
+        plan.notes.extend(activation.notes);
         if let Some(template) = &request.template {
             template.add_to(&mut plan)?;
         }
@@ -221,7 +235,13 @@ impl ProvisioningPlan {
                     change::indented(&table)
                 ));
             }
-            plan.changes.push(PlanStep::Configure { text: config_after, table });
+            let description = match activation.description.filter(|_| request.template.is_none()) {
+                Some(effect) => format!("{effect} (by {DEFAULT_CONFIG})"),
+                None => {
+                    format!("add to {DEFAULT_CONFIG}, so that it has:{}", change::indented(&table))
+                }
+            };
+            plan.changes.push(PlanStep::Configure { text: config_after, description });
         }
         plan.changes.sort_by_key(PlanStep::phase);
         Ok(plan)
@@ -259,7 +279,7 @@ impl ProvisioningPlan {
         };
         let change = SnippetsChange { group: request.group.clone(), desired, php_user };
         let (description, changes_files) = change.differences()?;
-        self.snippets_hash = changes_files.then(|| change.desired.hash.clone());
+        self.hashes.extend(changes_files.then(|| change.desired.hash.clone()));
         if change.changes_php() {
             self.notes.push(format!(
                 "PHP gets its lines at its next start: baton restart -g {}",
@@ -298,7 +318,7 @@ impl ProvisioningPlan {
         PlanSummary {
             changes: changes.collect(),
             notes: self.notes.clone(),
-            snippet_hashes: self.snippets_hash.iter().cloned().collect_set(),
+            snippet_hashes: self.hashes.clone(),
         }
     }
 

@@ -7,6 +7,7 @@ use baton_api::settings::SettingsView;
 use baton_balancer::domains::certificate::CertificateBundle;
 use baton_base::id::GroupName;
 use baton_host::nginx::site_settings::NginxHop;
+use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
@@ -73,6 +74,9 @@ pub struct ProvisionRequest {
     /// which they apply. `None` leaves them alone.
     #[serde(default)]
     pub site: Option<(SiteSettings, Vec<NginxHop>)>,
+    /// Directory and activation command, if the group has a directory.
+    #[serde(default)]
+    pub activation: Option<Activation>,
     /// Whether another tool writes `node.toml`, and would undo a change of it.
     #[serde(rename = "keeps_config", default)]
     pub is_config_read_only: bool,
@@ -115,6 +119,10 @@ impl GroupBlueprint {
             site: settings.site.clone().map(|site| (site, hops)),
             group: group.clone(),
             port: settings.port,
+            activation: (role.serves && settings.directory.is_some()).then(|| Activation {
+                directory: settings.directory.clone(),
+                command: settings.activate.clone(),
+            }),
             kind: settings.kind.filter(|_| role.serves || role.builds),
             template: self.template.clone().filter(|_| role.serves),
             only_builds: role.builds && !role.serves,
@@ -133,9 +141,16 @@ impl ProvisionRequest {
     /// Returns whether a server needs more than baton itself.
     pub fn needs_provisioning(&self) -> bool {
         self.kind.is_some()
+            || self.activation.is_some()
             || self.template.is_some()
             || self.frontend_site.is_some()
             || self.external_site.is_some()
+    }
+
+    /// Returns the hashes of all that `--yes` writes only if the admin has given or accepted it.
+    pub fn hashes(&self) -> impl Iterator<Item = String> {
+        let snippets = self.snippets.iter().map(|snippets| snippets.hash.clone());
+        snippets.chain(self.activation.iter().flat_map(Activation::hashes))
     }
 
     /// Returns the ports that other machines must reach.

@@ -16,7 +16,7 @@ use baton_files::file::replace;
 use baton_files::image;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::build_caches;
-use baton_host::config::{BalancerKind, Config, edit, group_directory};
+use baton_host::config::{BalancerKind, Config, activation, edit, group_directory};
 use baton_host::nginx::site_settings::NginxHop;
 use baton_host::provisioning_records::{UnfinishedProvisioning, WrittenSnippets};
 use baton_host::site;
@@ -412,9 +412,11 @@ impl Cleanup<'_> {
             .filter(|_| !remaining.service)
         {
             let kinds = [GroupKind::Static, GroupKind::Php, GroupKind::Docker, GroupKind::Podman];
-            if kinds.iter().any(|kind| {
-                kind::config_table(group, *kind).parse::<toml::Table>() == table.parse()
-            }) {
+            if activation::has_only_activation(&config_before, group)
+                || kinds.iter().any(|kind| {
+                    kind::config_table(group, *kind).parse::<toml::Table>() == table.parse()
+                })
+            {
                 config_after =
                     edit::without_group(&config_after, group).map_err(to_config_error)?;
             } else {

@@ -21,7 +21,7 @@
 //!
 //! baton deletes a file only if a record lists it and it is unchanged, and never crosses a mount.
 //!
-//! - Switching: `switch`, `blockers`
+//! - Switching: `switch`, `blockers`, `room`
 //! - Building a view: `view`, `copy`, `draft`
 //! - Cleaning up and verifying views: `record`, `cleanup`, `scrub`
 //! - Linking the directory to a view: `whole_link`, `entry_links`, `previous_view`
@@ -45,6 +45,7 @@ pub mod persist;
 mod previous_view;
 mod record;
 mod removal;
+mod room;
 mod scrub;
 mod switch;
 #[cfg(test)]

@@ -264,6 +264,13 @@ impl<S: Supervisor> InstanceTask<S> {
             ServiceAction::Stop => self.stop().await,
             ServiceAction::Retire => self.retire().await,
             ServiceAction::ShareAssets { old, new } => self.share_assets(old, new).await,
+            ServiceAction::CheckRoom { release } => {
+                let launcher = self.context.launcher.clone();
+                let check = blocking(move || launcher.check_room(release));
+                self.report_when_done(
+                    async move { ServiceEvent::RoomChecked(release, check.await) },
+                );
+            }
             ServiceAction::CopyAhead { release } => self.prepare_in_background(release),
             ServiceAction::Balance(instruction) => {
                 // Maintenance may have restarted the service since its last probe.
@@ -602,6 +609,7 @@ mod tests {
             port_owner: None,
             container: None,
             reload: Vec::new(),
+            activate: None,
             site: None,
             has_custom_directory: true,
             takes_group_env: false,

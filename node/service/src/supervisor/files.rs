@@ -1,5 +1,6 @@
 //! Supervises files-only releases, such as static or PHP sites. They have no service process, only
-//! workers. Starting one switches the group's directory, and reloads the units that read it.
+//! workers. Starting one switches the group's directory, reloads the units that read it, and runs the
+//! admin's activation command.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use super::{ProcessState, Supervisor, blocking};
 use crate::command;
 use crate::directory::{DirPermissions, LinkMode, persist};
+use crate::hooks::Hooks;
 use crate::kind;
 use crate::launch::{Audience, Launch, Launcher};
 use crate::settings_hashes::SettingsFiles;
@@ -24,7 +26,7 @@ use baton_files::access::FileAccess;
 use baton_host::store::write_atomically;
 use baton_host::user::ProcessUser;
 
-/// Marker file that exists from just before a switch until the units are reloaded.
+/// Marker file that exists from just before a switch until the release is activated.
 const RELOAD_PENDING_MARKER: &str = "reload-due";
 
 /// systemd's own default is 90 s.
@@ -43,6 +45,7 @@ const DATABASE_MOVE_DELAY: Duration = Duration::from_millis(20);
 pub(crate) struct FilesSupervisor<S> {
     inner: S,
     launcher: Launcher,
+    hooks: Hooks,
     /// Directory for the state of the group's service on this node.
     dir: PathBuf,
     /// The files-only release in service, if any.
@@ -59,10 +62,10 @@ struct PublishedRelease {
 }
 
 impl<S: Supervisor> FilesSupervisor<S> {
-    pub(crate) fn new(inner: S, launcher: Launcher, dir: PathBuf) -> Self {
+    pub(crate) fn new(inner: S, launcher: Launcher, hooks: Hooks, dir: PathBuf) -> Self {
         let mut poll_interval = interval(POLL_INTERVAL);
         poll_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { inner, launcher, dir, published: None, poll_interval, permissions: None }
+        Self { inner, launcher, hooks, dir, published: None, poll_interval, permissions: None }
     }
 
     /// Returns the release that the directory links to, unless the link belongs to another group.
@@ -159,6 +162,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
         for unit in &self.launcher.config.reload {
             reload(unit).await?;
         }
+        self.hooks.activate(&launch, &self.dir).await?;
         std::fs::remove_file(&marker).map_err(|error| format!("{}: {error}", marker.display()))
     }
 

@@ -151,7 +151,7 @@ pub fn propose(
                     return project_error(format!("this is a workspace, and each of its applications gets a baton.toml of its own. Run baton new in one of: {members}"));
                 }
                 project_error(format!(
-                    "baton does not know how this project runs in production. Write its command as `web: …` into a Procfile, or name its framework with --framework. Or begin with: \
+                    "baton does not know how this project runs in production. Write its command as `web: …` into a Procfile, or name its framework with --framework. Files that no process runs, such as a model, need no baton.toml: see the guide \"Distribute a file\", or baton group create --help. Or begin with: \
                      baton config example baton.toml >baton.toml{}",
                     skipped_note.as_ref().map(|it| format!("\nNot used: {it}")).unwrap_or_default()
                 ))

@@ -105,6 +105,7 @@ impl TestNode {
             origin: None,
             build: None,
             excluded_paths: Vec::new(),
+            is_plain: false,
             known_releases: Vec::new(),
         };
         self.store.pack(&request, &|_| {}).unwrap()

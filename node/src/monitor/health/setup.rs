@@ -9,13 +9,15 @@ use baton_api::health::LocalSetup;
 use baton_balancer::binary;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_host::config::Config;
+use baton_host::config::{Config, GroupConfig};
 use baton_host::nginx::site_settings::NginxHop;
 use baton_host::{follower_state, site, snippet_files};
 use baton_protocol::node::Node;
+use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
+use baton_service::settings_support::is_activation_outdated;
 
 /// What the cluster state expects of this server.
 pub(super) struct ExpectedSetup {
@@ -32,6 +34,8 @@ struct ExpectedGroup {
     snippet_targets: BTreeSet<SnippetTarget>,
     site: SiteSettings,
     hops: Vec<NginxHop>,
+    /// The group's directory and activation command, with this server's settings.
+    activation: Option<(Activation, GroupConfig)>,
 }
 
 impl ExpectedSetup {
@@ -54,6 +58,9 @@ impl ExpectedSetup {
                 needs_certbot: domains.is_some_and(|domains| {
                     !domains.names.is_empty() && !domains.has_own_certificate
                 }),
+                activation: definition
+                    .map(|it| it.activation.clone())
+                    .zip(config.groups.get(name).cloned()),
                 snippets: node.snippets(name),
                 snippet_targets: group.snippet_targets(local_id),
                 site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
@@ -169,8 +176,13 @@ impl ExpectedGroup {
             .filter(|file| !file.exists())
             .chain(snippet_paths)
             .chain(outdated_settings_files);
+        let activation = self
+            .activation
+            .iter()
+            .filter(|(activation, config)| is_activation_outdated(group, config, activation));
         binaries
             .chain(php)
+            .chain(activation.map(|_| "directory or activate in node.toml"))
             .map(str::to_owned)
             .chain(files.map(|file| file.display().to_string()))
             .collect()

@@ -21,10 +21,19 @@ pub(crate) async fn seed(
     State(node): NodeExtractor,
     Body(body): Body<SeedRequest>,
 ) -> Reply<view::SeedResult> {
-    let SeedRequest { source, service, version, origin, build, job } = body;
+    let SeedRequest { source, service, version, origin, build, job, is_plain } = body;
     seed_and_register(
         &node,
-        SeedSpec { source, service, version, origin, build, job: job.map(BuildJob), upload: None },
+        SeedSpec {
+            source,
+            service,
+            version,
+            origin,
+            build,
+            job: job.map(BuildJob),
+            is_plain,
+            upload: None,
+        },
     )
     .await
 }

@@ -1,16 +1,25 @@
-//! Handlers that fetch this server's copies of releases, and scrub them (check them for
-//! corruption).
+//! Handlers that fetch releases, show how far the servers are, and scrub this server's copies (check
+//! them for corruption).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State;
-use baton_base::id::ReleaseId;
-use baton_protocol::node::{self, Input};
+use axum::extract::{Path, State};
+use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_protocol::node::{self, Input, Operation};
 use baton_release::header::Header;
+use baton_rollout::cluster::prefetch::PrefetchCommand;
+use futures::{StreamExt as _, stream};
 
-use super::{Body, NodeExtractor, Reply, inspect};
+use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
+use crate::monitor::query::NodeQuery;
 use baton_api::error::ApiError;
-use baton_api::request::FetchRequest;
-use baton_api::view::{self, FetchProgress, ReleaseTransferView};
+use baton_api::request::{Accepted, FetchRequest, PrefetchRequest};
+use baton_api::view::{self, FetchProgress, ReleaseTransferView, ServerFetch};
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const CONCURRENT_QUERIES_MAX: usize = 32;
 
 pub(crate) async fn fetch(
     State(node): NodeExtractor,
@@ -25,6 +34,44 @@ pub(crate) async fn fetch(
         .ok_or_else(|| ApiError::busy("this server has as many releases as it may keep"))?;
     let directory = node.store().tree(release).ok().filter(|_| transfer.staged);
     Ok(Json(FetchProgress { transfer, directory }))
+}
+
+pub(crate) async fn prefetch(
+    State(node): NodeExtractor,
+    Path(group): Path<String>,
+    Body(PrefetchRequest { release, person }): Body<PrefetchRequest>,
+) -> Reply<Accepted> {
+    let (group, release) = (parse_param(&group)?, parse_param(&release)?);
+    submit(&node, Operation::Prefetch(PrefetchCommand { group, release, person })).await
+}
+
+pub(crate) async fn servers(
+    State(node): NodeExtractor,
+    Path(release): Path<String>,
+) -> Reply<Vec<ServerFetch>> {
+    let release: ReleaseId = parse_param(&release)?;
+    let receivers = inspect(&node, move |node_state, _| {
+        let cluster = node_state.cluster();
+        let mut receivers = BTreeMap::<(String, NodeId), Vec<GroupName>>::new();
+        for (name, group) in
+            cluster.groups().iter().filter(|(name, _)| cluster.is_fetched_by(name, release))
+        {
+            for member in group.present_members() {
+                receivers
+                    .entry((cluster.node_name(member), member))
+                    .or_default()
+                    .push(name.clone());
+            }
+        }
+        receivers
+    });
+    let (node, query) = (&node, &NodeQuery::Fetch(release).encode());
+    let responses = stream::iter(receivers.await?.0).map(|((server, id), groups)| async move {
+        let response = node.query_node(id, query.clone(), QUERY_TIMEOUT).await;
+        let fetch = response.and_then(|response| serde_json::from_slice(&response).ok());
+        ServerFetch { server, groups, ..fetch.unwrap_or_default() }
+    });
+    Ok(Json(responses.buffered(CONCURRENT_QUERIES_MAX).collect().await))
 }
 
 pub(crate) async fn scrub(State(node): NodeExtractor) -> Reply<Vec<ReleaseTransferView>> {

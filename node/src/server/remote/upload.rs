@@ -135,6 +135,7 @@ pub(super) fn release_file_seed(source: std::path::PathBuf) -> SeedSpec {
         origin: None,
         build: None,
         job: None,
+        is_plain: false,
         upload: None,
     }
 }

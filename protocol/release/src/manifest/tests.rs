@@ -107,6 +107,7 @@ fn header_for(manifest: &Manifest) -> Header {
         ready_path: None,
         is_grpc: false,
         has_once_worker: false,
+        is_plain: false,
         blocked_paths: Vec::new(),
         intended_responses: Default::default(),
         build: None,

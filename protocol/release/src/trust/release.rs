@@ -175,6 +175,7 @@ mod tests {
             ready_path: None,
             is_grpc: false,
             has_once_worker: false,
+            is_plain: false,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,

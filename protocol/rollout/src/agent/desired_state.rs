@@ -51,6 +51,8 @@ pub struct DesiredState {
     pub histories: BTreeMap<GroupName, ReleaseHistory>,
     /// Releases that the node's groups run, roll out or may roll back to.
     pub required_releases: BTreeMap<ReleaseId, SignedHeader>,
+    /// Releases that were seeded for groups of the node before their first rollout.
+    pub seeded_releases: Vec<SignedHeader>,
     /// Releases that predate this log. The node keeps those that it has, and gives them their new
     /// signatures.
     pub inherited_releases: BTreeMap<ReleaseId, SignedHeader>,
@@ -161,6 +163,7 @@ impl DesiredState {
                 || (group.has_downtime_consent(cluster.level())
                     && group.counted_members().count() == 1),
             has_hooks: false,
+            has_activation: false,
             mixes_files: group.members.len() > 1
                 && (!group.has_balancer_site() || group.can_switch_files),
             has_port: false,
@@ -178,6 +181,7 @@ impl DesiredState {
             assets_release: group
                 .active_rollout()
                 .and_then(|rollout| cluster.assets_to_share(rollout)),
+            room_release: cluster.release_needing_room(group),
             canary: group.canary_stage(),
             outdated_settings: member.outdated_settings.clone(),
             settings: cluster.desired_settings(name, node),
@@ -202,10 +206,8 @@ impl DesiredState {
             }
         }
         self.assignments.insert(name.clone(), assignment);
-        // Until its first rollout, a group is assumed to run the service of the same name.
-        let service = group.service.clone().or_else(|| name.as_str().parse().ok());
-        let history =
-            service.map(|service| (name.clone(), ReleaseHistory::for_group(group, service)));
+        self.seeded_releases.extend(cluster.seeded_release(group).map(|it| it.signed.clone()));
+        let history = cluster.release_history(name).map(|history| (name.clone(), history));
         self.histories.extend(history);
     }
 }

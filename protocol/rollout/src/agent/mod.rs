@@ -512,7 +512,11 @@ impl Agent {
         self.last_seeded.take_if(|id| {
             desired.abandoned_releases.contains(id) && !self.desired.abandoned_releases.contains(id)
         });
+        // Gossip has announced these before the node knew that they are for one of its groups.
+        let is_new = |signed: &&SignedHeader| !self.desired.seeded_releases.contains(signed);
+        let newly_seeded = Vec::from_iter(desired.seeded_releases.iter().filter(is_new).cloned());
         self.desired = desired;
+        newly_seeded.iter().for_each(|signed| self.release_manager.fetch(signed));
         if self.has_current_log() {
             self.log_wait = LogWait::Done;
         } else {

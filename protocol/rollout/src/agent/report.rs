@@ -214,6 +214,9 @@ pub struct FilesReport {
     /// The first few paths of `persist`, databases first.
     #[serde(rename = "persist")]
     pub persist_paths: Vec<String>,
+    /// Whether the group's directory has room for the release being rolled out, if that needs a check.
+    #[serde(with = "Field::<7>")]
+    pub room: Option<(ReleaseId, Result<(), String>)>,
 }
 
 /// Maximum number of notes that a service reports for one rollout. The daemon's log has all of

@@ -48,7 +48,7 @@ impl ReleaseHistory {
     }
 
     /// Whether this release can still be rolled out to the group for the first time.
-    fn can_roll_out(&self, header: &Header) -> bool {
+    pub fn can_roll_out(&self, header: &Header) -> bool {
         self.service == header.service
             && self.sequence.is_none_or(|last_sequence| header.sequence > last_sequence)
     }

@@ -81,6 +81,8 @@ pub enum ServiceEvent {
     Outdated(Option<String>),
     /// Result of the hook that was started last; `Err` describes the problem.
     HookEnded(Result<(), String>),
+    /// Whether the group's directory has room for a release; `Err` says what is missing.
+    RoomChecked(ReleaseId, Result<(), String>),
     /// The process ended, and its supervisor has given up restarting it.
     GivenUp {
         /// Cause, with the last lines of output.
@@ -222,6 +224,7 @@ impl InstanceProcess {
             | ServiceEvent::ListensLocally(_)
             | ServiceEvent::CheckedAsWhole(_)
             | ServiceEvent::AssetsShared(..)
+            | ServiceEvent::RoomChecked(..)
             | ServiceEvent::HookEnded(_) => {}
         }
     }

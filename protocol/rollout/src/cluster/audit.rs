@@ -197,6 +197,9 @@ pub(super) fn describe(
                 format!("let {} serve {} as it is", node_name(&report.node), report.group),
             )
         }
+        ClusterCommand::Prefetch(request) => {
+            (Some(&request.person), format!("seed a release for group {}", request.group))
+        }
         ClusterCommand::CatchUp(catch_up) => {
             let servers = Vec::from_iter(catch_up.servers.iter().map(node_name)).join(", ");
             (None, format!("bring {servers} to the release of {}", catch_up.group))

@@ -117,6 +117,7 @@ impl ClusterCommand {
             Self::Settings(SettingsCommand::Define(request)) => RequiredRole::Operator(
                 Some(&request.group).filter(|_| !request.added.names_servers()),
             ),
+            Self::Prefetch(request) => RequiredRole::Operator(Some(&request.group)),
             Self::LimitRollback(request) => RequiredRole::Operator(Some(&request.group)),
             Self::RaiseLevel(LevelRaise { person: None, .. }) => RequiredRole::Voter,
             Self::Steer { group, rollout, stage, operation: order, .. } => {

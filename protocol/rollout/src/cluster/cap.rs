@@ -231,19 +231,19 @@ impl CapRule<'_> {
 
 impl Group {
     /// Returns the cap for rollouts. A single server needs no consent to downtime if it runs two
-    /// instances side by side.
+    /// instances side by side, or if its admin's activation command reloads the service.
     fn cap(&self, level: Level) -> Cap {
         let cap = self.policy.max_unavailable;
         // Ignore servers that are not counted: no rollout reaches them, and a dead server cannot
         // report a second port.
-        let can_run_side_by_side = self.members.values().all(|member| {
+        let keeps_serving = self.members.values().all(|member| {
             let is_out = matches!(member.state, MemberState::Quarantined | MemberState::Absent);
-            member.ports.side_by_side.is_some() || (is_out && level >= Level::SIXTH)
+            member.ports.side_by_side.is_some()
+                || member.has_activation
+                || (is_out && level >= Level::SIXTH)
         });
         Cap {
-            allow_downtime: cap.allow_downtime
-                || can_run_side_by_side
-                || self.has_downtime_consent(level),
+            allow_downtime: cap.allow_downtime || keeps_serving || self.has_downtime_consent(level),
             ..cap
         }
     }

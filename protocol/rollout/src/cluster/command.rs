@@ -26,6 +26,7 @@ use crate::cluster::maintenance::{MaintenanceKind, WorkState};
 use crate::cluster::observations::RolloutObservations;
 use crate::cluster::permit::{PermitKind, PermitPhase};
 use crate::cluster::policy::PolicyChange;
+use crate::cluster::prefetch::PrefetchCommand;
 use crate::cluster::rollback::RollbackLimitsCommand;
 use crate::cluster::rollout::HoldReason;
 use crate::cluster::settings::SettingsCommand;
@@ -85,6 +86,9 @@ pub enum ClusterCommand {
         ports: Ports,
         /// Incarnation of the member. An earlier one may have had another configuration.
         incarnation: Incarnation,
+        /// Whether the member runs an activation command after each switch of files.
+        #[serde(with = "Field::<7>")]
+        has_activation: bool,
     },
     /// Registers a release, so that it can be rolled out.
     Register {
@@ -292,6 +296,8 @@ pub enum ClusterCommand {
     Settings(#[serde(with = "Variant::<4>")] SettingsCommand),
     /// States that a balancer is off or not needed, or reports its certificates.
     Balancers(#[serde(with = "Variant::<5>")] BalancerCommand),
+    /// Lets a group fetch a release before its first rollout.
+    Prefetch(#[serde(with = "Variant::<7>")] PrefetchCommand),
 }
 
 impl ClusterCommand {
@@ -311,6 +317,7 @@ impl ClusterCommand {
             | Self::TakeOver { person, .. }
             | Self::RemoveGroup(GroupRemoval::Order { person, .. })
             | Self::LimitRollback(RollbackLimitsCommand { person, .. })
+            | Self::Prefetch(PrefetchCommand { person, .. })
             | Self::Remove { person, .. }
             | Self::Balancers(
                 BalancerCommand::Off { person, .. } | BalancerCommand::Forget { person, .. },

@@ -86,6 +86,9 @@ pub struct Group {
     /// before level 6 only get a warning.
     #[serde(with = "Field::<6>")]
     pub protects_databases: bool,
+    /// Release that was last seeded for the group while it had no service.
+    #[serde(with = "Field::<7>")]
+    pub seeded_release: Option<ReleaseId>,
 }
 
 /// State of a node as a member of a group.
@@ -106,6 +109,10 @@ pub struct GroupMember {
     /// applies them.
     #[serde(rename = "outdated")]
     pub outdated_settings: Option<String>,
+    /// Whether the member runs an activation command (rule Activation of `docs/safety.md`). The
+    /// program that this command reloads serves without baton, so the member counts from its join on.
+    #[serde(with = "Field::<7>")]
+    pub has_activation: bool,
 }
 
 /// Ports of a member's service, as far as its configuration names them. Balancers are configured
@@ -192,6 +199,7 @@ impl Group {
             settings: ReplicatedSettings::default(),
             balancers: Balancers::default(),
             protects_databases: false,
+            seeded_release: None,
         }
     }
 
@@ -334,6 +342,11 @@ impl Group {
         }
     }
 
+    /// Returns whether any member runs an activation command.
+    pub fn has_activation(&self) -> bool {
+        self.members.values().any(|member| member.has_activation)
+    }
+
     /// Returns the latest rollout, whether it is over or not.
     pub fn last_rollout(&self) -> Option<RolloutId> {
         self.rollouts.last().map(|rollout| rollout.id)
@@ -403,26 +416,35 @@ impl ClusterState {
         name: &GroupName,
         node: NodeId,
         ports: Ports,
+        has_activation: bool,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         if self.member_mut(node)?.role == MemberRole::Witness {
             return Err(CommandRejection::InvalidState("a witness runs no service".to_owned()));
         }
         self.check_joinable(name, node)?;
+        let old_state = self.groups.get(name).and_then(|group| group.members.get(&node));
+        let old_state = old_state.map(|member| member.state);
+        let state = match old_state {
+            None | Some(MemberState::New) if has_activation => {
+                self.check_may_start_counting(name, node)?;
+                MemberState::Counted
+            }
+            _ => old_state.unwrap_or(MemberState::New),
+        };
         let group = self.group_or_new(name)?;
-        if let Some(member) = group.members_mut().get_mut(&node) {
-            member.ports = ports;
-            return Ok(vec![ClusterEvent::GroupChanged(name.clone())]);
-        }
-        let member = GroupMember {
-            state: MemberState::New,
+        let member = group.members_mut().entry(node).or_insert(GroupMember {
+            state,
             running: None,
             prepared: false,
             green_slot: Slot::First,
             ports,
             outdated_settings: None,
-        };
-        group.members_mut().insert(node, member);
-        group.generation = group.generation.next();
+            has_activation,
+        });
+        (member.state, member.ports, member.has_activation) = (state, ports, has_activation);
+        if old_state != Some(state) {
+            group.generation = group.generation.next();
+        }
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 
@@ -501,8 +523,8 @@ impl ClusterState {
             member.ok_or_else(|| CommandRejection::Unknown(format!("node {node:?} in {name}")))?;
         member.state = match (is_quarantined, member.running) {
             (true, _) => MemberState::Quarantined,
-            (false, Some(_)) => MemberState::Counted,
-            (false, None) => MemberState::New,
+            (false, None) if !member.has_activation => MemberState::New,
+            (false, _) => MemberState::Counted,
         };
         group.generation = group.generation.next();
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])

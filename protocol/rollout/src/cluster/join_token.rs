@@ -142,6 +142,7 @@ mod tests {
         assert_eq!(mesh.join(21, &new_token(20, 3, rights)), Ok(()));
         let (group, incarnation) = (mesh.group.clone(), Incarnation(1));
         let join = |group: &str| ClusterCommand::JoinGroup {
+            has_activation: false,
             group: group.parse().unwrap(),
             ports: Ports::default(),
             incarnation,

@@ -51,7 +51,9 @@ pub mod observations;
 pub mod ownership;
 pub mod permit;
 pub mod permit_lifecycle;
+mod plain_release;
 pub mod policy;
+pub mod prefetch;
 pub mod release;
 pub mod repeated_command;
 pub mod rollback;
@@ -308,9 +310,9 @@ impl ClusterState {
             ClusterCommand::SetGroup { group, change, .. } => {
                 self.edit_document(group, None, |cluster| cluster.set_group(group, change))
             }
-            ClusterCommand::JoinGroup { group, ports, incarnation } => {
+            ClusterCommand::JoinGroup { group, ports, incarnation, has_activation } => {
                 self.check_incarnation(by, *incarnation)?;
-                self.join_group(group, by, *ports)
+                self.join_group(group, by, *ports, *has_activation)
             }
             ClusterCommand::WatchBalancer { group, on, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;
@@ -323,6 +325,7 @@ impl ClusterState {
                 self.check_incarnation(by, *incarnation)?;
                 self.enroll(group, by, *release, *rollout)
             }
+            ClusterCommand::Prefetch(command) => self.prefetch(command),
             ClusterCommand::Register { header } => self.register(header, index, verified.at),
             ClusterCommand::SetCredential { credential, .. } => self.set_credential(credential),
             ClusterCommand::AnnounceToken { grant, .. } => self.announce_token(grant, verified.at),

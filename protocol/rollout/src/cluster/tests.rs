@@ -1,6 +1,7 @@
 //! Test fixture: a cluster state to which tests apply commands one at a time. Nodes are identified
 //! by small numbers.
 
+mod artifacts;
 mod encodings;
 mod ownership;
 mod rejections;
@@ -123,6 +124,7 @@ impl TestCluster {
             mesh.submit_ok(
                 number,
                 ClusterCommand::JoinGroup {
+                    has_activation: false,
                     group: group.clone(),
                     ports: Ports::default(),
                     incarnation: Incarnation(1),
@@ -153,7 +155,9 @@ impl TestCluster {
     /// Makes a server a new member of its group.
     pub(crate) fn rejoin(&mut self, number: u8) {
         self.leave(number);
-        self.cluster.join_group(&self.group.clone(), node(number), Ports::default()).unwrap();
+        self.cluster
+            .join_group(&self.group.clone(), node(number), Ports::default(), false)
+            .unwrap();
     }
 
     pub(crate) fn admit(&mut self, number: u8) {
@@ -216,6 +220,7 @@ impl TestCluster {
             ready_path: None,
             is_grpc: false,
             has_once_worker: false,
+            is_plain: false,
             blocked_paths: Vec::new(),
             intended_responses: Default::default(),
             build: None,

@@ -111,8 +111,9 @@ impl HealthReports {
             let lacks_settings = service.settings.revision != group.settings.in_force
                 && group.settings.is_readable_by(*node)
                 && !mutant::active(Mutant::StaleSettingsStay);
-            let is_outdated =
-                service.release.is_some_and(|release| release != stable_release || lacks_settings);
+            let is_outdated = service.release.map_or(member.has_activation, |release| {
+                release != stable_release || lacks_settings
+            });
             Some(
                 is_outdated
                     && !switches_by_itself

@@ -211,6 +211,7 @@ impl GroupV1 {
             watchers,
             health: Default::default(),
             can_switch_files: false,
+            seeded_release: None,
             protects_databases: false,
             balancers: Default::default(),
             settings: ReplicatedSettings::default(),
@@ -231,6 +232,7 @@ impl From<GroupMemberV1> for GroupMember {
             green_slot: Slot::First,
             ports,
             outdated_settings: None,
+            has_activation: false,
         }
     }
 }

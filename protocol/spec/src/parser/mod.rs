@@ -76,6 +76,11 @@ pub struct ServiceFile {
 }
 
 impl ServiceFile {
+    /// Returns the definition of files that have no `baton.toml`.
+    pub fn for_plain_files() -> Self {
+        parse("[files]").unwrap_or_default()
+    }
+
     /// Returns whether a build puts runtimes into the release. A files-only release gets none,
     /// because the web server would publish them.
     pub fn ships_runtime(&self) -> bool {

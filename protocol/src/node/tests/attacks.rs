@@ -113,6 +113,7 @@ pub(super) fn release(root: u8) -> SignedHeader {
         ready_path: None,
         is_grpc: false,
         has_once_worker: false,
+        is_plain: false,
         blocked_paths: Vec::new(),
         intended_responses: Default::default(),
         build: None,
@@ -373,7 +374,12 @@ fn forged_state(truth: &ClusterState, victim: u8, header: &SignedHeader) -> Clus
     put(ClusterCommand::Register { header: honest.clone() });
     let incarnation = truth.members()[&node(victim)].incarnation;
     let ports = Ports::default();
-    let joined = put(ClusterCommand::JoinGroup { group: group.clone(), ports, incarnation });
+    let joined = put(ClusterCommand::JoinGroup {
+        has_activation: false,
+        group: group.clone(),
+        ports,
+        incarnation,
+    });
     let expected = joined.groups()[&group].generation;
     let rollout = NewRollout {
         group,

@@ -89,6 +89,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/base/src/limits.rs", "WATCHERS_MAX", Count, "servers that read a balancer of one group"),
         ("protocol/base/src/limits.rs", "DOMAINS_MAX", Count, "domains of one group"),
         ("protocol/rollout/src/cluster/document/text.rs", "DOCUMENT_BYTES_MAX", Bytes, "size of the file of a group"),
+        ("protocol/rollout/src/cluster/document/activation.rs", "ACTIVATION_VALUE_BYTES_MAX", Bytes, "length of a group's directory, and of its activation command"),
         ("protocol/rollout/src/cluster/document/site.rs", "CDN_NETWORKS_MAX", Count, "networks of a CDN"),
         ("protocol/rollout/src/domain.rs", "DOMAIN_BYTES_MAX", Bytes, "length of a domain"),
         ("node/balancer/src/domains/certificate.rs", "FILE_BYTES_MAX", Bytes, "size of a file of `--certificate`"),

@@ -3,6 +3,7 @@
 
 mod applications;
 mod deployments;
+mod files;
 mod first_month;
 mod growth;
 mod servers;

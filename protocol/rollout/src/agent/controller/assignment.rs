@@ -55,6 +55,8 @@ pub struct Assignment {
     /// Whether the node's configuration has hooks that change the traffic to the service. The log
     /// does not know this.
     pub has_hooks: bool,
+    /// Whether each switch of files runs the admin's activation command, and so needs a permit.
+    pub has_activation: bool,
     /// Whether a request for a page's static file can reach another release, with no site of baton
     /// to redirect it to the right one.
     pub mixes_files: bool,
@@ -80,6 +82,8 @@ pub struct Assignment {
     pub upcoming_release: Option<ReleaseId>,
     /// Release being rolled out, whose static files the service must also have.
     pub assets_release: Option<ReleaseId>,
+    /// Release being rolled out, for which the group's directory must have room first.
+    pub room_release: Option<ReleaseId>,
     /// Stage that limits the weight of a new release.
     pub canary: Option<CanaryStage>,
     /// Names of the changed settings that the log records for the service.

@@ -71,7 +71,9 @@ impl ServiceController {
             return false;
         };
         let is_running = matches!(self.active.process, InstanceProcess::Running { .. });
-        if self.stays_stopped() {
+        if self.assignment.has_activation {
+            return false; // the leader starts a rollout, and grants a permit
+        } else if self.stays_stopped() {
             self.target = Some(desired_release);
             self.record_and_start();
         } else if is_running && self.stays_withdrawn() && self.usage == ServiceUsage::InUse {

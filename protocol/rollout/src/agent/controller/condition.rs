@@ -25,7 +25,7 @@ impl ServiceController {
             slot: self.active.slot,
             memory_shortage: self.active.memory_shortage.filter(|_| spare.is_none()),
             spare,
-            assets: self.assets_report(),
+            assets: self.assets.report(),
             worker_failure: self
                 .active
                 .workers
@@ -123,7 +123,11 @@ impl ServiceController {
 
     pub(super) fn steady_condition(&self, now: Instant) -> ServiceCondition {
         if self.journal.installed.is_none() {
-            return ServiceCondition::Absent;
+            // The program that an activation command reloads serves with the files that it has.
+            return match self.assignment.has_activation {
+                true => ServiceCondition::Available,
+                false => ServiceCondition::Absent,
+            };
         }
         if let Some(condition) = self.stale_condition() {
             return condition;

@@ -12,7 +12,8 @@ use super::output::ServiceAction;
 
 impl ServiceController {
     /// Whether `release` can replace the running one by a file switch. Both must consist only of
-    /// files. A server that has traffic hooks, or that leaves the group, is drained anyway.
+    /// files. A server that has hooks or an activation command, or that leaves the group, goes out of
+    /// service anyway.
     pub(super) fn can_switch_files_to(
         &self,
         release_manager: &ReleaseManager,
@@ -21,6 +22,7 @@ impl ServiceController {
         let specs = [self.active.spec(release_manager), release_manager.service(release)];
         specs.iter().all(|spec| spec.is_some_and(|it| it.is_files_only))
             && !self.assignment.has_hooks
+            && !self.assignment.has_activation
             && !self.assignment.leaves_group
     }
 
@@ -32,7 +34,7 @@ impl ServiceController {
         // Forget a copy that was requested for another release.
         self.copied_ahead.take_if(|copied_release| upcoming_release != Some(*copied_release));
         let are_assets_shared =
-            self.assignment.assets_release.is_none() || self.assets_report().is_some();
+            self.assignment.assets_release.is_none() || self.assets.report().is_some();
         let should_copy = |release: &ReleaseId| {
             are_assets_shared
                 && release_manager.is_startable(*release)
@@ -60,6 +62,7 @@ impl ServiceController {
             has_no_process: target_or_installed_spec.is_some_and(|spec| spec.is_files_only),
             file_switch_target: target_release.filter(is_file_switch),
             persist_paths: self.assignment.persist_paths.clone(),
+            room: self.room.report(),
         };
     }
 }

@@ -3,9 +3,13 @@
 //!
 //! The hooks follow the instructions for the balancer, one at a time. A failed hook is retried. A
 //! restarted daemon knows nothing about earlier hooks, so it runs the due one again.
+//!
+//! For a release of files, `after_ready` is often what loads the files. So its lasting failure
+//! counts against such a release.
 
 use core::time::Duration;
 
+use crate::agent::releases::ReleaseManager;
 use crate::agent::report::ServiceCondition;
 use baton_base::backoff::Backoff;
 use baton_base::mutant::{self, Mutant};
@@ -55,6 +59,15 @@ impl ServiceController {
         self.assignment.has_hooks
             && !instance.last_hook.as_ref().is_some_and(is_done)
             && !mutant::active(skipping_mutant)
+    }
+
+    /// Returns the error of `after_ready` if it counts against the target release: the release has
+    /// no process, the group is not going back to it, and the hook did not fail before the update.
+    pub(super) fn hook_failure(&self, release_manager: &ReleaseManager) -> Option<String> {
+        let is_for_files = self.target_spec(release_manager).is_some_and(|spec| spec.is_files_only);
+        let is_rollback = self.begun_permit().is_none_or(|held_permit| held_permit.is_rollback);
+        let is_suspect = is_for_files && !is_rollback && !self.had_hook_failure_before_update;
+        self.active.after_ready_error().filter(|_| is_suspect)
     }
 
     /// Returns the status of a service that is ready, while its hook has not put it into use.
@@ -123,6 +136,10 @@ impl Instance {
     /// Returns the error of a hook that is being repeated.
     pub(super) fn hook_error(&self) -> Option<String> {
         self.last_hook.as_ref()?.error.clone()
+    }
+
+    pub(super) fn after_ready_error(&self) -> Option<String> {
+        self.last_hook.as_ref().filter(|run| run.hook == TrafficHook::AfterReady)?.error.clone()
     }
 
     /// Returns when a failed hook runs again.

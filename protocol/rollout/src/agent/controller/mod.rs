@@ -16,10 +16,10 @@
 //!   requests to the new instance).
 //! - Traffic: `traffic` (instructions to the balancers), `weight` and `hooks`.
 //! - Two slots: `side_by_side` and `spare`.
-//! - Special cases: `assets` (static files of two releases), `workers`, `file_switch` (releases
-//!   without a process), `settings` and `vacancy` (a new port, or leaving the group).
+//! - Special cases: `preparation` (static files and disk space for a new release), `workers`,
+//!   `file_switch` (releases without a process), `settings` and `vacancy` (a new port, or leaving
+//!   the group).
 
-mod assets;
 pub mod assignment;
 mod catch_up;
 mod condition;
@@ -29,6 +29,7 @@ mod hooks;
 mod instance;
 pub mod output;
 pub(crate) mod permit;
+mod preparation;
 pub(crate) mod probe_failure;
 mod readiness;
 mod replacement;
@@ -66,12 +67,12 @@ use baton_base::text;
 use baton_base::time::Instant;
 use baton_spec::service::ServiceSpec;
 
-use assets::AssetExchange;
 pub use assignment::{Assignment, HeldPermit, VariableAccess};
 use drain::Drain;
 use instance::Instance;
 pub use output::{BalancerInstruction, ControllerOutput, ServiceAction, TrafficHook};
 use permit::ECHO_TIMEOUT;
+use preparation::PreparationStep;
 use readiness::start_timeout;
 use spare::SpareState;
 use state::{AfterRecording, ServiceState};
@@ -102,7 +103,8 @@ pub struct ServiceController {
     /// Instance in the other slot, where the node has two.
     spare: Instance,
     spare_state: SpareState,
-    assets: Option<AssetExchange>,
+    assets: PreparationStep,
+    room: PreparationStep,
     /// Upcoming release whose copy was requested.
     copied_ahead: Option<ReleaseId>,
     state: ServiceState,
@@ -125,6 +127,8 @@ pub struct ServiceController {
     withdrawal: Option<Drain>,
     /// When the deadline of the current step was first seen to have passed.
     overdue_since: Option<Instant>,
+    /// Whether `after_ready` was failing already when the current permit began.
+    had_hook_failure_before_update: bool,
     /// Connections that were still open when the last drain under the current permit ended.
     connections_left_open: u32,
     crashes: Option<CrashReport>,
@@ -169,7 +173,8 @@ impl ServiceController {
             active: instance(journal.slot),
             spare: instance(journal.slot.other()),
             spare_state: SpareState::InUse,
-            assets: None,
+            assets: PreparationStep::default(),
+            room: PreparationStep::default(),
             copied_ahead: None,
             state: ServiceState::Steady,
             target: None,
@@ -182,6 +187,7 @@ impl ServiceController {
             usage: if usage == ServiceUsage::InUse { usage } else { ServiceUsage::Undecided },
             withdrawal: None,
             overdue_since: None,
+            had_hook_failure_before_update: false,
             connections_left_open: 0,
             crashes: None,
             notes: None,
@@ -248,7 +254,10 @@ impl ServiceController {
                 && !mutant::active(Mutant::ShutdownBlamed);
         match (&mut self.state, event) {
             (_, ServiceEvent::AssetsShared(release, result)) => {
-                self.on_assets_shared(context.now, *release, result)
+                self.assets.finish(context.now, *release, result)
+            }
+            (_, ServiceEvent::RoomChecked(release, result)) => {
+                self.room.finish(context.now, *release, result)
             }
             (_, ServiceEvent::Visited(number, result)) => {
                 self.on_visited(context, slot, *number, result)

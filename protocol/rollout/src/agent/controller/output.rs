@@ -49,6 +49,8 @@ pub enum ServiceAction {
         /// Release that is rolled out.
         new: ReleaseId,
     },
+    /// Check that the group's directory has room for the release. Answered by `RoomChecked`.
+    CheckRoom { release: ReleaseId },
     /// Prepare the copy that the group's directory will show once this release starts. No user sees
     /// it yet, and `Start` completes whatever is missing. Not answered.
     CopyAhead {

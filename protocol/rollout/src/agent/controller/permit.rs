@@ -281,6 +281,7 @@ impl ServiceController {
             self.assignment.held_permit.as_ref().is_some_and(|it| self.is_untouched(context, it));
         if self.journal.begun_permit() != Some(permit) {
             self.journal.old_front_page_status = self.old_front_page(permit);
+            self.had_hook_failure_before_update = self.active.after_ready_error().is_some();
         }
         self.journal.step = JournalStep::Begun(permit);
         self.set_target(

@@ -58,6 +58,11 @@ impl ServiceController {
         if let Some(failure) = ready_since.and(self.active.workers.failure()) {
             return self.give_up(context, failure);
         }
+        if let Some(failure) =
+            self.hook_failure(context.release_manager).filter(|_| context.now >= deadline)
+        {
+            return self.give_up(context, failure);
+        }
         let proven = ready_since
             .is_some_and(|ready_since| context.now >= self.proven_at(ready_since, spec))
             && !self.awaits_visit(&self.active)
@@ -166,6 +171,7 @@ impl ServiceController {
             && self.spare_drain_failure(context).is_none()
             && self.active.workers.failure().is_none()
             && self.active.visits.failure().is_none()
+            && self.hook_failure(context.release_manager).is_none()
         {
             // The proof is late but valid. After an aborted rollout, nothing else could close this
             // permit.

@@ -198,7 +198,7 @@ impl ServiceController {
             }
         }
         self.advance_spare(context);
-        self.share_assets(context);
+        self.start_preparation(context);
         self.copy_upcoming_release(context.release_manager);
         self.start_due_hooks(context.now);
         self.update_files_report(context.release_manager);

@@ -79,14 +79,15 @@ impl ServiceController {
         }
     }
 
-    /// Installs the release of a new member, which needs no permit.
+    /// Installs the release of a new member, which needs no permit without an activation command.
     fn try_install_without_permit(&mut self, context: ControllerContext<'_>) -> bool {
         let desired_release = self
             .assignment
             .installable_release
             .filter(|release| context.release_manager.is_startable(*release));
         let Some(desired_release) = desired_release else { return false };
-        let is_new = self.assignment.member_state == MemberState::New;
+        let is_new =
+            self.assignment.member_state == MemberState::New && !self.assignment.has_activation;
         let runs_other_release =
             self.active.process.release().is_some_and(|release| release != desired_release);
         // A service that works may have users already, as after its adoption. It gets new settings

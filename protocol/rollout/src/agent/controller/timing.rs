@@ -85,6 +85,7 @@ impl ServiceController {
         let wake_times = wake_times.into_iter().chain(hook_retry_times).chain([
             self.next_withdrawal_check_at(context.now),
             self.next_spare_check_at(context.now),
+            self.room.retry_at(),
             self.active.probe_state.leaves_at(),
             self.active.visits.next_visit_at(),
             self.spare.visits.next_visit_at(),

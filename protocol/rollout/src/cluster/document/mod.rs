@@ -1,13 +1,14 @@
 //! A group's document: its whole configuration as one TOML file, which admins read, edit and apply
 //! (rule Document of `docs/safety.md`).
 //!
-//! - [`policy`] and [`site`]: its tables; [`values`]: parsing of their values; `text`: TOML and
-//!   diffs
+//! - [`policy`] and [`site`]: its tables; [`activation`]: its directory and command; [`values`]:
+//!   parsing of their values; `text`: TOML and diffs
 //! - [`replacement`]: the command that replaces a document; `validation`: its validation;
 //!   `legacy_commands`: the equivalent commands for a mesh below level 6
 //! - [`preview`]: the effect of a change on the servers; [`ports`] and `server_removal`: changes
 //!   that reach a server only under a permit
 
+pub mod activation;
 mod legacy_commands;
 pub mod policy;
 pub mod ports;
@@ -31,6 +32,7 @@ use crate::cluster::policy::Policy;
 use crate::cluster::settings::definition::{GroupDefinition, GroupDomains, GroupKind};
 use crate::domain::Domain;
 use crate::external_balancer::{ExternalBalancer, IpNetwork};
+use activation::Activation;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::level::Level;
@@ -71,6 +73,17 @@ pub struct GroupDocument {
     /// Port on which a new release starts beside the old one.
     #[serde(default, deserialize_with = "optional")]
     pub second_port: Option<u16>,
+    /// Directory in which each server shows a release of files.
+    // Version 0.6.0 refuses a document with a key that it does not know.
+    #[serde(
+        default,
+        deserialize_with = "values::directory",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub directory: Option<String>,
+    /// Shell command that each server runs as root after each switch of that directory.
+    #[serde(default, deserialize_with = "optional", skip_serializing_if = "Option::is_none")]
+    pub activate: Option<String>,
     /// Paths that outlast a release.
     #[serde(default, deserialize_with = "values::kept_paths")]
     pub persist: BTreeSet<String>,
@@ -117,6 +130,15 @@ impl GroupDocument {
     pub fn set_external_balancer(&mut self, balancer: Option<ExternalBalancer>) {
         self.front_port = balancer.as_ref().map(|behind| behind.port);
         self.behind = balancer.map(|behind| behind.networks).unwrap_or_default();
+    }
+
+    /// Returns whether root must prepare a server before it can run the group's releases.
+    pub fn needs_provisioning(&self) -> bool {
+        self.kind.is_some() || !self.behind.is_empty() || self.directory.is_some()
+    }
+
+    pub fn activation(&self) -> Activation {
+        Activation { directory: self.directory.clone(), command: self.activate.clone() }
     }
 
     /// Returns whether baton writes the whole site on the balancers.
@@ -179,6 +201,7 @@ impl ClusterState {
             external_balancer: behind,
             disposable_paths: disposable,
             site,
+            activation,
         } = definition.clone();
         let domains = domains.unwrap_or_default();
         GroupDocument {
@@ -192,6 +215,8 @@ impl ClusterState {
             kind: layout.kind,
             port: layout.port,
             second_port: layout.second_port,
+            directory: activation.directory,
+            activate: activation.command,
             persist: layout.persist,
             separate_files: layout.separate_files == Some(true),
             disposable: disposable.unwrap_or_default(),

@@ -93,6 +93,7 @@ impl ClusterState {
             external_balancer: document.external_balancer(),
             disposable_paths: Some(disposable).filter(|paths| !paths.is_empty()),
             site,
+            activation: document.activation(),
             ..old_definition
         };
         definition.layout.keeps_directory |=
@@ -140,6 +141,10 @@ impl ClusterState {
             self.group_or_default(&replacement.group).desired_definition(),
             &replacement.definition,
         );
+        if old.activation != new.activation {
+            // Root runs the command, once an admin has confirmed it on a server.
+            self.check_all_rights(now, operator)?;
+        }
         let keeps_servers = (&old.servers, &old.balancers, old.builder)
             == (&new.servers, &new.balancers, new.builder);
         self.check_operator(now, operator, keeps_servers.then_some(&replacement.group))?;

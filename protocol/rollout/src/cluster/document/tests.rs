@@ -326,3 +326,38 @@ fn blue_green_is_refused_if_no_server_would_have_two_ports() {
             .contains("An adopted unit")
     );
 }
+
+const MODELS: &str = "name = 'web'\ndirectory = '/srv/model/'\nactivate = 'load'\n";
+
+impl TestCluster {
+    fn apply_with_all_rights(&mut self, text: &str) -> Result<(), CommandRejection> {
+        let mut commands = self.cluster.commands_for(&self.replacement_for(&read(text))?)?;
+        self.submit_with_rights(Rights::all(), commands.remove(0))
+    }
+}
+
+#[test]
+fn only_a_key_with_all_rights_changes_the_directory_or_the_activation_command() {
+    let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
+    let may = |mesh: &TestCluster, rights: Rights, text: &str| {
+        let signer = Signer::issue(&test_signer().0, key(90), "bob".parse().unwrap(), rights, None);
+        let replacement = mesh.replacement_for(&read(text)).unwrap();
+        let command = &mesh.cluster.commands_for(&replacement).unwrap()[0];
+        mesh.cluster.check_author(mesh.now, node(1), Some(signer.credential()), command).is_ok()
+    };
+    let operator = || Rights::for_commands(Scope::All);
+    assert!(may(&mesh, Rights::all(), MODELS) && !may(&mesh, operator(), MODELS));
+    mesh.apply_with_all_rights(MODELS).unwrap();
+    assert!(!may(&mesh, operator(), &MODELS.replace("load", "sh /tmp/x")));
+    assert!(may(&mesh, operator(), &format!("{MODELS}[policy]\nmax_unavailable = '2'")));
+}
+
+#[test]
+fn directory_needs_level_7_and_stays_once_a_release_is_in_it() {
+    let rejection = TestCluster::idle_at_level(Level::SIXTH).apply_with_all_rights(MODELS);
+    assert!(matches!(rejection, Err(CommandRejection::NeedsLevel { .. })), "{rejection:?}");
+    let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
+    mesh.apply_with_all_rights(MODELS).unwrap();
+    let rejection = mesh.apply_with_all_rights(&MODELS.replace("model", "other")).unwrap_err();
+    assert!(rejection.to_string().contains("show its release in /srv/model."), "{rejection}");
+}

@@ -12,6 +12,7 @@ use crate::cluster::settings::definition::GroupDefinition;
 use crate::domain::Domain;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName};
+use baton_base::level::Level;
 
 /// Advice for moving between two kinds of balancer without dropping traffic.
 const SINGLE_PORT_ADVICE: &str =
@@ -40,6 +41,7 @@ impl ClusterState {
         if *new == old {
             return Ok(());
         }
+        self.check_activation((name, &group), &old, new)?;
         self.check_definition(name, &old, new)?;
         self.check_server_rights(name, &new.additions_to(&old))?;
         self.check_ports_free(name, new)?;
@@ -57,6 +59,34 @@ impl ClusterState {
         self.check_servers(&group, &old, replacement)?;
         match group.counted_members().next() {
             Some(_) => self.check_in_service((name, &group), &old, new),
+            None => Ok(()),
+        }
+    }
+
+    fn check_activation(
+        &self,
+        (name, group): (&GroupName, &Group),
+        old: &GroupDefinition,
+        new: &GroupDefinition,
+    ) -> Result<(), CommandRejection> {
+        if old.activation == new.activation {
+            return Ok(());
+        }
+        if self.level < Level::SEVENTH {
+            return Err(CommandRejection::NeedsLevel {
+                needed: Level::SEVENTH,
+                current: self.level,
+            });
+        }
+        new.activation.check().map_err(CommandRejection::InvalidState)?;
+        let old_directory = old.activation.directory.as_ref();
+        let is_moved = new.activation.directory.as_ref() != old_directory;
+        // Servers of a group without a directory are not provisioned, and would keep the old one.
+        let is_fixed = !group.rollouts.is_empty() || new.activation.directory.is_none();
+        match old_directory.filter(|_| is_moved && is_fixed) {
+            Some(directory) => Err(CommandRejection::InvalidState(format!(
+                "the servers of {name} show its release in {directory}. For another directory or none, create another group"
+            ))),
             None => Ok(()),
         }
     }

@@ -242,3 +242,7 @@ pub(super) fn kept_paths<'de, D: Deserializer<'de>>(
         paths.iter().map(|path| normalize_persist_path(path)).collect_set()
     })
 }
+
+pub(super) fn directory<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    Ok(optional::<D, String>(input)?.map(|path| super::activation::normalize_directory(&path)))
+}

@@ -1,13 +1,14 @@
 //! A group's definition: its servers, ports, paths and domains, stored in the log instead of in
 //! each server's `node.toml`.
 //!
-//! It holds only settings that give no control over a machine.
+//! A daemon acts only on those settings that give no control over a machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClusterState;
+use crate::cluster::document::activation::Activation;
 use crate::cluster::document::site::SiteSettings;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::domain::Domain;
@@ -44,6 +45,9 @@ pub struct GroupDefinition {
     /// Settings for nginx. They change only when the whole document is replaced.
     #[serde(default, with = "Field::<6>")]
     pub site: SiteSettings,
+    /// Directory and activation command. They too change only with the whole document.
+    #[serde(default, with = "Field::<7>")]
+    pub activation: Activation,
 }
 
 /// Domains for which a person's command sets up each balancer. No daemon takes one from here, because that takes the rights of root.
@@ -177,6 +181,7 @@ impl GroupDefinition {
             external_balancer: self.external_balancer.clone(),
             disposable_paths: self.disposable_paths.clone(),
             site: self.site.clone(),
+            activation: self.activation.clone(),
             ..Self::default()
         }
     }
@@ -351,6 +356,10 @@ impl ClusterState {
         definition.layout.check().map_err(CommandRejection::InvalidState)?;
         definition.check_external_balancer(self.level).map_err(CommandRejection::InvalidState)?;
         definition.check_disposable().map_err(CommandRejection::InvalidState)?;
+        if definition.activation.directory.is_some() && definition.layout.kind.is_some() {
+            let text = "a group with a kind has a directory that baton chooses: leave out --directory or --kind";
+            return Err(CommandRejection::InvalidState(text.to_owned()));
+        }
         if let Some(watcher) = group.and_then(|it| it.watchers.first()).filter(|_| {
             old_definition.external_balancer.is_none() && definition.external_balancer.is_some()
         }) {

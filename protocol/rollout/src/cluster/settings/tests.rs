@@ -71,7 +71,7 @@ impl TestCluster {
         ))
     }
 
-    fn submit_with_rights(
+    pub(crate) fn submit_with_rights(
         &mut self,
         rights: Rights,
         command: ClusterCommand,
@@ -154,6 +154,7 @@ impl TestCluster {
         self.submit_ok(
             number,
             ClusterCommand::JoinGroup {
+                has_activation: false,
                 group: self.group.clone(),
                 ports: Ports::default(),
                 incarnation: Incarnation(1),

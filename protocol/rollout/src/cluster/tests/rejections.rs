@@ -345,6 +345,7 @@ fn new_member_enrolls_only_with_the_currently_installable_release() {
     mesh.submit_ok(
         5,
         ClusterCommand::JoinGroup {
+            has_activation: false,
             group: group.clone(),
             ports: Ports::default(),
             incarnation: Incarnation(1),
@@ -557,6 +558,7 @@ fn permit_holder_cannot_enroll_in_another_group() {
     mesh.submit_ok(
         1,
         ClusterCommand::JoinGroup {
+            has_activation: false,
             group: db.clone(),
             ports: Ports::default(),
             incarnation: Incarnation(1),
@@ -588,6 +590,7 @@ fn a_removed_holder_counts_in_every_group_that_it_was_in() {
         mesh.submit_ok(
             number,
             ClusterCommand::JoinGroup {
+                has_activation: false,
                 group: db.clone(),
                 ports: Ports::default(),
                 incarnation: Incarnation(1),
@@ -683,7 +686,12 @@ fn joining_a_group_again_only_updates_the_ports() {
     let ports = Ports { service: Some(80), agent_check: Some(7401), side_by_side: None };
     mesh.submit_ok(
         2,
-        ClusterCommand::JoinGroup { group: mesh.group.clone(), ports, incarnation: Incarnation(1) },
+        ClusterCommand::JoinGroup {
+            has_activation: false,
+            group: mesh.group.clone(),
+            ports,
+            incarnation: Incarnation(1),
+        },
     );
     let after = &mesh.cluster.groups()[&mesh.group];
     assert_eq!(after.members[&node(2)].ports, ports);

@@ -77,7 +77,7 @@ impl<'a> RolloutEvaluation<'a> {
                 )
             })
             .or_else(|| self.traffic_share_blocker(behind))
-            .or_else(|| self.missing_assets())
+            .or_else(|| self.missing_preparation())
             .or_else(|| {
                 self.prepared_members()
                     .filter(|_| self.rollout.is_preparing())

@@ -13,7 +13,7 @@
 //! - `budget`: whether the caps let one more member go out of service
 //! - `blocker`: why a rollout does not move
 //! - `tasks`: which server runs the next task of the release
-//! - `assets`: whether all servers have the release's static files
+//! - `preparation`: whether all servers have the release's static files, and room for it
 //! - `error_guard`, `guard_messages`: whether the release fails requests, and the messages about
 //!   that
 //! - `control`: rolls one server back for comparison
@@ -21,7 +21,6 @@
 //! - `failure`: whether the release has failed, so that the rollout rolls back or pauses
 //! - `gates`: whether the rollout may advance to the next stage
 
-mod assets;
 mod blocker;
 mod blue_green;
 mod budget;
@@ -32,6 +31,7 @@ mod failure;
 mod gates;
 mod guard_messages;
 mod pace;
+mod preparation;
 mod progress;
 mod rollback;
 mod rolling;
@@ -228,8 +228,15 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Tells the admin where to find the output that explains a failure of the release.
     fn log_hint(self) -> String {
-        let mut services = self.group.present_members().filter_map(|node| self.service(node));
-        log_hint(self.name, services.any(|it| it.files.has_no_process))
+        let services = || self.group.present_members().filter_map(|node| self.service(node));
+        // No web server is known to read these files. The output of hooks goes to the daemon's log.
+        if self.group.has_activation()
+            || self.cluster.is_plain(self.rollout.release)
+            || services().any(|it| it.files.has_no_process && it.has_hooks)
+        {
+            return "journalctl -u baton".to_owned();
+        }
+        log_hint(self.name, services().any(|it| it.files.has_no_process))
     }
 
     /// Returns the remaining soak time; `None` if the rollout is not soaking.

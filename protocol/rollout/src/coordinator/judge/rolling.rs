@@ -43,13 +43,13 @@ impl RolloutEvaluation<'_> {
 
     /// Returns how many servers may start the release now, given its results on earlier servers.
     ///
-    /// The first server goes alone. No server follows while another one is overdue or is missing
-    /// the release's static files.
+    /// The first server goes alone. No server follows while another one is overdue or is not
+    /// prepared for the release.
     pub(super) fn starts_allowed(self, progress: &RolloutProgress) -> usize {
         let is_one_overdue = progress.start_times.overdue(self.now).next().is_some();
         if is_one_overdue
             || self.awaits_real_site()
-            || self.missing_assets().is_some()
+            || self.missing_preparation().is_some()
             || self.cluster.is_first_server_in_progress(self.name, self.rollout.id)
         {
             return 0;

@@ -484,6 +484,7 @@ fn server_unready_only_in_another_group_does_not_count_in_this_one() {
         leader.mesh.submit_ok(
             number,
             ClusterCommand::JoinGroup {
+                has_activation: false,
                 group: db.clone(),
                 ports: Ports::default(),
                 incarnation: Incarnation(1),
@@ -512,6 +513,7 @@ fn holder_for_one_group_is_listed_as_unavailable_in_another() {
         leader.mesh.submit_ok(
             number,
             ClusterCommand::JoinGroup {
+                has_activation: false,
                 group: db.clone(),
                 ports: Ports::default(),
                 incarnation: Incarnation(1),

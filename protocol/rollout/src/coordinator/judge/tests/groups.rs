@@ -12,6 +12,7 @@ fn staging() -> GroupName {
 
 fn join_staging() -> ClusterCommand {
     ClusterCommand::JoinGroup {
+        has_activation: false,
         group: staging(),
         ports: Ports::default(),
         incarnation: Incarnation(1),

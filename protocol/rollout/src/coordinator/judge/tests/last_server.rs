@@ -165,6 +165,7 @@ fn level_7_encodings_are_stable() {
             ),
             ("Needed", codec::encode(&leader.consistency_command(Consistency::Needed(())))),
         ];
+    let values = [&values[..], &TestCluster::artifact_encodings()].concat();
     assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SEVENTH));
     crate::golden::assert_matches(
         "seventh.txt",

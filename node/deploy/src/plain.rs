@@ -1,0 +1,41 @@
+//! Decides whether a source becomes a plain release: a file or a directory without a `baton.toml`.
+
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::view::RolloutPlan;
+use baton_base::id::ServiceName;
+use baton_host::store::ReleaseFile;
+use baton_source::ReleaseSource;
+
+/// Returns whether nothing in a source says how to run it.
+pub fn is_candidate(source: &ReleaseSource) -> bool {
+    source.is_directory_without_definition()
+        || (source.path.is_file() && !ReleaseFile::has_magic(&source.path))
+}
+
+/// Makes a plain release of a source if the planned group takes one. It then sets `service`, unless
+/// the user has named one. Any other source is returned as it is.
+///
+/// # Errors
+/// The source is a single file, and the group takes no plain release.
+pub fn select(
+    context: &ClientContext,
+    source: ReleaseSource,
+    plan: &RolloutPlan,
+    service: &mut Option<ServiceName>,
+) -> Result<ReleaseSource, CommandError> {
+    match &plan.plain_service {
+        _ if !is_candidate(&source) => Ok(source),
+        Some(group_service) => {
+            service.get_or_insert_with(|| group_service.clone());
+            context.run_step("reading the file", || source.into_plain())
+        }
+        None if source.path.is_dir() => Ok(source),
+        None => Err(CommandError::refused(format!(
+            "{} is no release file of `baton release sign`. Any other file needs a group with a directory, no --kind, and no earlier release with a \
+             baton.toml, and {} is none. To make one: baton group create NAME --servers SERVER,… --directory /srv/NAME",
+            source.path.file_name().unwrap_or_default().display(),
+            plan.group
+        ))),
+    }
+}

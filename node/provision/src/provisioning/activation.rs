@@ -1,0 +1,77 @@
+//! Plans a group's `directory` and `activate` in this server's `node.toml`.
+
+use std::path::Path;
+
+use baton_base::id::GroupName;
+use baton_files::paths::{DATA_DIR, current_link};
+use baton_host::config::{Config, GroupConfig};
+use baton_rollout::cluster::document::activation::Activation;
+use baton_service::directory::GroupDirectory;
+
+/// Effect of the group's values on this server.
+#[derive(Default)]
+pub(super) struct ActivationChange {
+    /// The values that change, which the admin must have given or accepted.
+    pub(super) new_values: Activation,
+    pub(super) description: Option<String>,
+    pub(super) notes: Vec<String>,
+}
+
+fn values_of(settings: Option<&GroupConfig>) -> Activation {
+    let directory = settings
+        .filter(|it| it.has_custom_directory)
+        .map(|it| it.unit.directory.display().to_string());
+    Activation { directory, command: settings.and_then(|it| it.activate.clone()) }
+}
+
+impl ActivationChange {
+    /// Compares the configurations before and after `desired` was written into `node.toml`.
+    pub(super) fn new(
+        group: &GroupName,
+        desired: &Activation,
+        configs: [&Config; 2],
+    ) -> Result<Self, String> {
+        let [before, after] = configs.map(|config| values_of(config.groups.get(group)));
+        let new_values = Activation {
+            directory: after.directory.clone().filter(|_| after.directory != before.directory),
+            command: after.command.clone().filter(|_| after.command != before.command),
+        };
+        let own_values = after
+            .values()
+            .into_iter()
+            .zip(desired.values())
+            .filter(|(own, desired)| own != desired);
+        let mut notes = Vec::from_iter(own_values.map(|((key, _), _)| {
+            format!("node.toml has its own {key}, which overrides that of the group")
+        }));
+        if let Some(path) = new_values.directory.as_deref().map(Path::new) {
+            if current_link(Path::new(DATA_DIR), group).exists() {
+                return Err(format!(
+                    "it has a release of {group} in another directory. Create another group for this one"
+                ));
+            }
+            if path.is_file() {
+                return Err(format!(
+                    "{} is a file. Name the directory that is to hold the files of a release",
+                    path.display()
+                ));
+            }
+            if path.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+                let data_path =
+                    GroupDirectory::new(path, &[]).user_data_path().display().to_string();
+                notes.push(format!(
+                    "the first release replaces the files in {}, which then move to {data_path}",
+                    path.display()
+                ));
+            }
+        }
+        let directory = after.directory.as_deref().unwrap_or_default();
+        let description = (before != after).then(|| match &after.command {
+            Some(command) => {
+                format!("own {directory}, and run `{command}` as root after each switch")
+            }
+            None => format!("own {directory}, and run no command after a switch"),
+        });
+        Ok(Self { new_values, description, notes })
+    }
+}
