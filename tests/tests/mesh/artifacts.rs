@@ -90,7 +90,7 @@ fn failed_activation_rolls_back_and_a_new_server_activates_the_good_release() {
     wait("the new server", || shell(&mesh, "cat log", 0).contains("n5 v1\n-").then_some(()));
     assert_eq!(most_at_once(&mesh), 1);
 
-    output += &shell(&mesh, "baton group show models; baton rollout status -g models || true", 0);
+    output += &shell(&mesh, "baton rollout show -g models --wait", 0);
     for word in ["page", "port ", "balancer"] {
         assert!(!output.contains(word), "{word}: {output}");
     }

@@ -137,6 +137,11 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     if !context.console.is_human_readable() || !result.servers.is_empty() {
         show(globals.output, &result, |result| describe(result, wait));
     }
+    if let Some(group) = group.filter(|_| error.is_none() && !result.servers.is_empty()) {
+        context.print_progress(|| {
+            format!("to roll it out: baton deploy {} -g {}", release.version, group.name)
+        });
+    }
     error.map_or(Ok(Exit::Done), Err)
 }
 

@@ -289,6 +289,8 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
             format!("failed requests: {release} with {new_label}, {baseline_text}")
         }
         _ if rollout.is_restart || group.is_rollback(rollout) => return None,
+        // Plain files answer no requests.
+        _ if cluster.is_plain(rollout.release) => return None,
         _ if rollout.skips_error_guard => not_judged("--no-error-guard"),
         _ if rollout.previous.is_none() => not_judged("no earlier release to compare with"),
         _ => not_judged(&format!(

@@ -63,7 +63,7 @@ fn model_is_activated_in_stages_and_a_fourth_server_joins_by_configuration() {
     lab["gpu4"].wait_for("curl -s localhost:9000 | grep B && test ! -e /etc/baton/token");
     reader.run_through("server list");
 
-    output += &run_on_laptop(&lab, "baton status; baton doctor; baton group show models", 0);
+    output += &run_on_laptop(&lab, "baton status; baton rollout show -g models", 0);
     for word in ["page", " port", "balancer"] {
         assert!(!output.contains(word), "{word}: {output}");
     }
@@ -87,7 +87,7 @@ fn small_disk_holds_the_rollout_before_any_switch_and_no_key_alone_changes_the_c
     lab["gpu1"].output("test ! -e /run/activated && test ! -e /srv/model/model");
     lab["gpu2"].output("mount -o remount,size=20m /srv");
     lab["gpu1"].wait_for("test -e /run/activated");
-    run_on_laptop(&lab, "baton deploy -g models --version v1", 0);
+    run_on_laptop(&lab, "baton deploy v1 -g models", 0);
 
     let rejection = run_on_laptop(&lab, "baton server add dev@gpu3 -g models --yes", 2);
     lab["gpu3"].output("! grep -s activated /etc/baton/node.toml");
