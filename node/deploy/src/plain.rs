@@ -1,5 +1,7 @@
 //! Decides whether a source becomes a plain release: a file or a directory without a `baton.toml`.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::view::RolloutPlan;
@@ -28,6 +30,12 @@ pub fn select(
         _ if !is_candidate(&source) => Ok(source),
         Some(group_service) => {
             service.get_or_insert_with(|| group_service.clone());
+            if source.path.metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o004 == 0) {
+                context.console.warn(&format!(
+                    "the file keeps its mode, so only root can read it on the servers. For other users: chmod a+r {}",
+                    source.path.file_name().unwrap_or_default().display()
+                ));
+            }
             context.run_step("reading the file", || source.into_plain())
         }
         None if source.path.is_dir() => Ok(source),

@@ -97,8 +97,8 @@ pub struct LocalGroupSettings {
     shows_files: bool,
     /// Whether the admin has given the group a directory, and no unit, container or site.
     pub has_plain_directory: bool,
-    /// Whether the server has an activation command.
-    has_activation: bool,
+    /// Hash of the server's activation command, whose text may hold a secret.
+    activation_hash: Option<String>,
     /// Whether that command or the hook `after_ready` tells if a release of files works.
     pub checks_files: bool,
     /// Whether the server passes the group's environment variables to the service (`group_env`).
@@ -129,7 +129,7 @@ impl LocalGroupSettings {
             has_plain_directory: config.has_custom_directory
                 && !config.unit.is_adopted()
                 && provisioned_kind(config).is_none(),
-            has_activation: config.activate.is_some(),
+            activation_hash: config.activate.as_deref().map(command_hash),
             checks_files: config.activate.is_some()
                 || config.hooks.commands.contains_key(&Hook::AfterReady),
             takes_variables: config.takes_group_env,
@@ -150,7 +150,7 @@ impl LocalGroupSettings {
         release: Option<&ReleaseFeatures>,
     ) -> Vec<String> {
         // Destructured in full, so that a new setting cannot be forgotten here.
-        let RequestedSettings { layout, activation: _, vars, variables } = requested;
+        let RequestedSettings { layout, activation, vars, variables } = requested;
         let ServiceLayout {
             kind,
             port,
@@ -168,6 +168,14 @@ impl LocalGroupSettings {
             kind.or(self.kind).map_or("", GroupKind::name)
         );
         let mut warnings = Vec::new();
+        let has_other_command = self.activation_hash.is_some()
+            && self.activation_hash != activation.command.as_deref().map(command_hash);
+        if activation.directory.is_some() && has_other_command {
+            warnings.push(format!(
+                "node.toml has another activation command than the group, and the server runs that one. Change activate under [groups.{group}] \
+                 there, and run there: baton config reload"
+            ));
+        }
         if kind.is_some_and(|it| self.kind != Some(it)) {
             warnings.push(format!(
                 "--kind has no effect, because the server is not prepared for it: {provision_command}"
@@ -187,7 +195,7 @@ impl LocalGroupSettings {
         {
             warnings.push("root, closed and fallback under [files] have no effect, because baton has not set up the web server. Write these rules into your own site".to_owned());
         }
-        if self.has_activation && release.is_some_and(|features| !features.is_files) {
+        if self.activation_hash.is_some() && release.is_some_and(|features| !features.is_files) {
             warnings.push("a server with an activation command refuses this release, because it has a process".to_owned());
         }
         if second_port.is_some() && is_files {
@@ -214,7 +222,7 @@ impl LocalGroupSettings {
                 "the service does not get {all_names}, because a variable can run code with the rights of its unit. To consent, for each of these \
                  servers: baton --ssh SERVER config set groups.{group}.group_env true"
             )),
-            (Some(all_names), _) if is_files && self.has_activation => warnings.push(format!(
+            (Some(all_names), _) if is_files && self.activation_hash.is_some() => warnings.push(format!(
                 "the activation command does not get {all_names}, because it runs as root; tasks, jobs and workers do"
             )),
             (Some(all_names), _) if is_files && self.kind != Some(GroupKind::Php) => warnings.push(format!(
@@ -243,8 +251,8 @@ impl LocalGroupSettings {
     /// activation command.
     pub fn activation_blocker(&self, group: &str, activation: &Activation) -> Option<String> {
         let directory = activation.directory.as_ref()?;
-        let is_prepared =
-            self.has_plain_directory && (self.has_activation || activation.command.is_none());
+        let is_prepared = self.has_plain_directory
+            && (self.activation_hash.is_some() || activation.command.is_none());
         (!is_prepared).then(|| format!(
             "node.toml lacks the group's directory or activation command: baton group set {group} --directory {directory}"
         ))
@@ -274,6 +282,10 @@ pub fn provisioned_kind(config: &GroupConfig) -> Option<GroupKind> {
         (None, Some(ContainerEngine::Podman)) => Some(GroupKind::Podman),
         (None, None) => None,
     }
+}
+
+fn command_hash(command: &str) -> String {
+    blake3::hash(command.as_bytes()).to_string()
 }
 
 /// Returns whether provisioning would change this server's `directory` or `activate`. Does blocking

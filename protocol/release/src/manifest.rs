@@ -129,7 +129,9 @@ pub enum ManifestError {
     )]
     LinkTarget { path: SafePath, target: String },
     /// A link leads out of the release, directly or through other links.
-    #[error("\"{path}\" is a link to \"{target}\", which leads out of the release")]
+    #[error(
+        "\"{path}\" is a link to \"{target}\", which leads out of the release. To copy a directory with the targets of its links: cp -rL"
+    )]
     LinkOutside { path: SafePath, target: String },
     /// A link leads back to itself, or through more links than the kernel follows.
     #[error("\"{path}\" is a link to \"{target}\", which leads back to itself")]

@@ -105,17 +105,22 @@ async fn remove_from_mesh(
     let is_member = |groups: &[String]| groups.iter().any(|it| it == group.as_str());
     let nodes = client.nodes().await?.into_iter().filter(|it| is_member(&it.groups));
     let servers: Vec<_> = nodes.map(|it| it.name).collect();
-    let warning = format!("this stops the service of {group} on {}", servers.join(", "));
+    let settings = fetch_group(globals, &group).await.map(|it| it.settings).unwrap_or_default();
+    let effect = match &settings.directory {
+        Some(directory) => format!("deletes the release of {group} from {directory}"),
+        None => format!("stops the service of {group}"),
+    };
+    let warning = format!("this {effect} on {}", servers.join(", "));
     if !servers.is_empty() && !yes && !confirm_explicitly(&format!("{warning}. Go on?")) {
         return Err(CommandError::refused(format!(
             "{warning}. To do so: baton group remove {group} --yes"
         )));
     }
-    let settings = fetch_group(globals, &group).await.map(|it| it.settings).unwrap_or_default();
     // A server has `[groups.NAME]` in its `node.toml` if it was provisioned for the group's kind,
     // or if the group's settings do not list it.
-    let has_node_toml_section =
-        |name: &&String| settings.kind.is_some() || !settings.servers.contains(*name);
+    let has_node_toml_section = |name: &&String| {
+        settings.kind.is_some() || settings.directory.is_some() || !settings.servers.contains(*name)
+    };
     let servers_with_section =
         Vec::from_iter(servers.iter().filter(has_node_toml_section).map(String::as_str));
     let status = client.status().await?;

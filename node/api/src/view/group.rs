@@ -138,6 +138,9 @@ pub struct GroupView {
     /// Traffic of each version in the last minute; known to the leader alone.
     #[serde(default)]
     pub traffic: Vec<VersionTraffic>,
+    /// Whether the group's release is a file or a directory without a `baton.toml`.
+    #[serde(default)]
+    pub is_plain: bool,
     /// Reason why baton would not notice failed requests.
     pub blind_spot: Option<String>,
     /// Servers on which another program has the port of the service, each with the warning; known to the leader alone.
@@ -256,6 +259,8 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
         let (limit, counted_members) =
             (group.planned_limit(cluster.level()), group.counted_members().count());
         let stable_release = group.stable.and_then(|release| cluster.releases().get(&release));
+        let is_plain = stable_release.is_some_and(|release| release.header.is_plain);
+        let is_awaiting_files = stable_release.is_none() && group.has_activation();
         let quarantined = group.members.keys().filter(|node| is_quarantined(group, **node));
         let outdated = group.members.iter().filter_map(|(node, member)| {
             let changed_settings = member.outdated_settings.as_ref()?;
@@ -365,6 +370,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                 .map(|alarm| (*alarm.0, cluster.describe_alarm(group_name, group, alarm)))
                 .collect_map(),
             traffic: traffic::recent_traffic(local_node, now, (group_name, group)),
+            is_plain,
             blind_spot: reports
                 .and_then(|health_reports| {
                     health_reports.uncounted_reason(now, cluster, (group_name, group))
@@ -372,7 +378,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
                 .or_else(|| {
                     traffic::blind_spot(cluster, group, are_requests_counted).map(str::to_owned)
                 })
-                .filter(|_| counted_members > 0),
+                .filter(|_| counted_members > 0 && !is_plain && !is_awaiting_files),
             foreign_ports: foreign_ports.collect_map(),
             trouble: reports.and_then(|health_reports| {
                 health_reports.trouble(now, cluster, (group_name, group))

@@ -68,7 +68,9 @@ impl MeshStatus {
             0 if self.groups.iter().any(|group| group.maintenance().is_some()) => {
                 "A group is in maintenance".to_owned()
             }
-            0 if rollouts().any(|it| it.goes_back) => "A rollback is under way".to_owned(),
+            0 if rollouts().any(|it| it.goes_back && !it.catches_up) => {
+                "A rollback is under way".to_owned()
+            }
             0 if rollouts().any(|it| it.awaits_approval) => {
                 "A rollout awaits your approval".to_owned()
             }
@@ -109,6 +111,7 @@ impl MeshStatus {
             group.version.is_some()
                 && group.counted > 0
                 && group.blind_spot.is_none()
+                && !group.is_plain
                 && group.maintenance().is_none()
         });
         let groups = Vec::from_iter(groups.filter_map(|group| match self.sites.get(&group.name) {

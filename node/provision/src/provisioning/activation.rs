@@ -50,6 +50,17 @@ impl ActivationChange {
                     "it has a release of {group} in another directory. Create another group for this one"
                 ));
             }
+            let settings = configs[1].groups.get(group).map(|it| &it.unit);
+            let overlapping = configs[1].groups.iter().find(|(name, other)| {
+                *name != group
+                    && settings.is_some_and(|it| it.covers(&other.unit) || other.unit.covers(it))
+            });
+            if let Some((name, other)) = overlapping {
+                return Err(format!(
+                    "the group {name} has {}, and a release of one group would hide that of the other. Choose another directory",
+                    other.unit.directory.display()
+                ));
+            }
             if path.is_file() {
                 return Err(format!(
                     "{} is a file. Name the directory that is to hold the files of a release",

@@ -18,33 +18,34 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct PreparationStep {
     release: Option<ReleaseId>,
-    /// Result and its time; `None` while the runtime works.
-    outcome: Option<(Result<(), String>, Instant)>,
+    /// Result of the last attempt that has ended.
+    result: Option<Result<(), String>>,
+    retry_at: Option<Instant>,
 }
 
 impl PreparationStep {
     /// Follows the release that needs the work. Returns that release if the work must start now.
     fn start_if_due(&mut self, now: Instant, release: Option<ReleaseId>) -> Option<ReleaseId> {
-        if self.release == release && self.retry_at().is_none_or(|retry_at| now < retry_at) {
-            return None;
+        if self.release != release {
+            *self = Self { release, ..Self::default() };
+            return release;
         }
-        *self = Self { release, outcome: None };
-        release
+        self.retry_at.take_if(|retry_at| now >= *retry_at).and(release)
     }
 
     pub(super) fn retry_at(&self) -> Option<Instant> {
-        let (result, ended_at) = self.outcome.as_ref()?;
-        result.is_err().then(|| ended_at.after(RETRY_DELAY))
+        self.retry_at
     }
 
     pub(super) fn finish(&mut self, now: Instant, release: ReleaseId, result: &Result<(), String>) {
         if self.release == Some(release) {
-            self.outcome = Some((result.clone(), now));
+            self.retry_at = result.is_err().then(|| now.after(RETRY_DELAY));
+            self.result = Some(result.clone());
         }
     }
 
     pub(super) fn report(&self) -> Option<(ReleaseId, Result<(), String>)> {
-        self.release.zip(self.outcome.as_ref().map(|(result, _)| result.clone()))
+        self.release.zip(self.result.clone())
     }
 }
 
