@@ -65,6 +65,13 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
         Mutant::ShutdownUnseen | Mutant::ShutdownCutsRequests => {
             return scenario!("shutdowns.toml");
         }
+        Mutant::LeaderStays => {
+            return SimulationOptions {
+                hosts: 5,
+                topologies: true,
+                ..SimulationOptions::default()
+            };
+        }
         Mutant::MoveForgotten => return scenario!("holder-crashes-when-ready.toml"),
         Mutant::SwitchInOneStep => return scenario!("slow-green.toml"),
         Mutant::WarmUpIgnored => return scenario!("shared-socket.toml"),
@@ -141,7 +148,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
 }
 
 /// Deliberate bugs that the simulator must catch.
-pub const MUTANTS: [Mutant; 112] = [
+pub const MUTANTS: [Mutant; 113] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -234,6 +241,7 @@ pub const MUTANTS: [Mutant; 112] = [
     Mutant::FilesDrained,
     Mutant::ActivationWithoutPermit,
     Mutant::RoomUnchecked,
+    Mutant::LeaderStays,
     Mutant::TaskServerSkipped,
     Mutant::StaleServes,
     Mutant::TooManyAbsent,

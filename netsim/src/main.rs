@@ -59,6 +59,9 @@ struct Args {
     /// Let seeds send portions before they announce a release.
     #[arg(long, global = true)]
     portions: bool,
+    /// Let links be missing for good: a star, two cliques, hosts behind NAT, or one-way loss.
+    #[arg(long, global = true, conflicts_with_all = ["upgrades", "churn"])]
+    topologies: bool,
     /// Seeds to run in parallel, or threads for a large mesh. Defaults to the number of processors.
     #[arg(long, global = true)]
     threads: Option<usize>,
@@ -86,6 +89,9 @@ enum Command {
         /// Continue after a failure.
         #[arg(long)]
         keep_going: bool,
+        /// Deliberate mistake to make, as named by `mutants`.
+        #[arg(long, value_parser = parse_mutant)]
+        mutant: Option<Mutant>,
     },
     /// Make each deliberate mistake, and count the seeds until it is caught.
     Mutants {
@@ -178,12 +184,14 @@ fn main() -> anyhow::Result<()> {
         once: args.once,
         churn: args.churn,
         portions: args.portions,
+        topologies: args.topologies,
         ..SimulationOptions::default()
     };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
     let threads = args.threads.unwrap_or_else(processors);
     match args.command {
-        Command::Explore { seeds, from, keep_going } => {
+        Command::Explore { seeds, from, keep_going, mutant } => {
+            let options = SimulationOptions { mutant, ..options };
             explore(&options, from..from + seeds, threads, keep_going, args.output)
         }
         Command::FalseAlarms { seeds, from } => {
@@ -442,6 +450,7 @@ fn run_mutants(
                 documents: options.documents || recommended_options.documents,
                 once: options.once || recommended_options.once,
                 portions: options.portions || recommended_options.portions,
+                topologies: options.topologies || recommended_options.topologies,
                 ..options.clone()
             },
         };

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::SignedBatch;
+use crate::node::{LinkMessage, SignedBatch};
 use crate::replica::LogMessage;
 use baton_base::codec::Variant;
 use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, Round, VoterId};
@@ -86,6 +86,8 @@ pub enum Message {
     Visit(GroupName, #[serde(with = "Variant::<5>")] VisitMessage),
     /// From a seed to its neighbors: chunks that can be fetched before their release is announced.
     Portion(#[serde(with = "Variant::<5>")] SignedPortion),
+    /// See [`LinkMessage`].
+    Links(#[serde(with = "Variant::<7>")] LinkMessage),
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ impl SimulationFailure {
             site,
             churn,
             portions,
+            topologies,
             settings,
             documents,
             once,
@@ -48,6 +49,7 @@ impl SimulationFailure {
                 args.extend(site.then(|| "--site".to_owned()));
                 args.extend(churn.then(|| "--churn".to_owned()));
                 args.extend(portions.then(|| "--portions".to_owned()));
+                args.extend(topologies.then(|| "--topologies".to_owned()));
                 args.extend(settings.then(|| "--settings".to_owned()));
                 args.extend(documents.then(|| "--documents".to_owned()));
                 args.extend(once.then(|| "--once".to_owned()));

@@ -20,6 +20,12 @@ pub(super) struct ElectionHistory {
     former_voters: BTreeSet<VoterId>,
 }
 
+impl super::InvariantChecker {
+    pub(crate) fn election_count(&self) -> u64 {
+        self.elections.leaders.len() as u64
+    }
+}
+
 impl ElectionHistory {
     /// Checks after an input that no other host leads in the same term as `host`.
     pub(super) fn check_single_leader(&mut self, host: Host, daemon: &Node) -> Result<(), String> {

@@ -2,7 +2,7 @@
 //! all.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::rng::Rng;
@@ -48,6 +48,8 @@ pub(crate) struct SimulatedNetwork {
     hosts_by_conn: HashMap<ConnId, (Host, Host)>,
     /// Blocked directions, with the number of faults that block each.
     blocked: BTreeMap<(Host, Host), u32>,
+    /// Hosts that accept no connections.
+    pub(crate) hosts_behind_nat: BTreeSet<Host>,
     latency: Latency,
     /// Lost packets per thousand, on the link of each host.
     loss: BTreeMap<Host, u64>,

@@ -25,7 +25,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
     fn host_at(&self, address: &NodeAddress) -> Option<Host> {
-        self.addresses.get(address).copied()
+        self.addresses.get(address).copied().filter(|it| !self.net.hosts_behind_nat.contains(it))
     }
 
     pub(crate) fn dial(&mut self, host: Host, address: NodeAddress) {

@@ -17,6 +17,8 @@ pub struct SimulationTally {
     pub time: Duration,
     /// Permits (permissions for a server to go down) that were granted.
     pub permits: u64,
+    /// Terms that have had a leader.
+    pub elections: u64,
     /// Runs of the job that were started.
     pub runs_started: u64,
     /// Runs of the job that were skipped or missed, or whose server was lost before they started.
@@ -64,6 +66,7 @@ impl SimulationTally {
         self.events += other.events;
         self.time += other.time;
         self.permits += other.permits;
+        self.elections += other.elections;
         self.runs_started += other.runs_started;
         self.runs_left_out += other.runs_left_out;
         let counter_pairs = [

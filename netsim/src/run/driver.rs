@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_base::id::{PermitId, ReleaseId, RolloutId};
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
-use baton_protocol::node::Operation;
+use baton_protocol::node::{Node, Operation};
 use baton_release::header::ReadHeader as _;
 use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::policy::RolloutStrategy;
@@ -22,6 +22,7 @@ use crate::faults::plan::FaultPlan;
 use crate::faults::triggered_actions::TriggeredAction;
 use crate::host::store::ReleaseBehavior;
 use crate::invariants::users;
+use crate::network::topology::{HUB, Topology};
 use crate::report::tally::SimulationTally;
 use crate::run::mesh::{DRAIN_TIMEOUT, group, name};
 use crate::run::operators::{deploy_forward, set_group, submit};
@@ -92,6 +93,7 @@ pub(crate) struct RunDriver {
     /// Time at which the maintenance work under each permit ends.
     pub(crate) work_ends_at: BTreeMap<PermitId, Instant>,
     pub(super) site_owners: SiteOwners,
+    pub(super) topology: Option<Topology>,
 }
 
 /// Describes running nodes that know no leader, with their position in the log.
@@ -134,6 +136,7 @@ impl RunDriver {
             repaired_at: Instant::ZERO,
             work_ends_at: BTreeMap::new(),
             site_owners: SiteOwners::default(),
+            topology: None,
         }
     }
 
@@ -143,6 +146,7 @@ impl RunDriver {
             events: world.trace.event_count(),
             time: world.now.since(Instant::ZERO),
             permits: world.checker.restarts.granted_count(),
+            elections: world.checker.election_count(),
             runs_started: world.checker.job_runs().0 as u64,
             runs_left_out: world.checker.job_runs().1.len() as u64,
             rollouts: count_outcomes(world.checker.newest_state()),
@@ -162,6 +166,7 @@ impl RunDriver {
 
     pub(crate) fn start(&mut self, world: &mut World) {
         self.hand_out_keys(world);
+        self.topology.iter().filter(|it| it.is_from_start).for_each(|it| it.impose(world));
         for host in 0..self.options.hosts {
             let delay = world.random_up_to(Duration::from_secs(3));
             let delay = if host == 0 { Duration::ZERO } else { delay };
@@ -190,6 +195,7 @@ impl RunDriver {
         self.edit_document(world);
         self.free_singleton_lease(world);
         if world.now > self.plan.ends_at {
+            self.lift_hopeless_topology(world);
             self.repair(world);
         }
         match self.stage {
@@ -198,6 +204,21 @@ impl RunDriver {
             RunStage::Later => self.poll_later_rollouts(world),
             RunStage::Settling => self.poll_settling(world),
             RunStage::Over => {}
+        }
+    }
+
+    /// Plays an admin who opens the firewalls. The time limits of the stages hold on missing links only
+    /// while one voter reaches all members (rule Links), and a fault may have taken the hub's vote.
+    fn lift_hopeless_topology(&mut self, world: &mut World) {
+        let hub = &world.hosts[HUB];
+        // A removed voter is cut off before the log has it.
+        let is_active = |daemon: &Node| daemon.voter().is_some() && daemon.connected().count() > 0;
+        let votes = hub.daemon.as_ref().is_some_and(is_active)
+            && world.checker.newest_state().voters().has_vote(hub.config.node);
+        let is_hopeless = !votes && world.now.since(self.plan.ends_at) > CALM_DELAY / 2;
+        let is_imposed = |it: &Topology| it.is_from_start || self.stage != RunStage::Joining;
+        if is_hopeless && self.topology.as_ref().is_some_and(is_imposed) {
+            self.topology.take().inspect(|topology| topology.lift(world));
         }
     }
 
@@ -255,6 +276,7 @@ impl RunDriver {
         }
         self.join_duration = world.now.since(Instant::ZERO);
         world.note("all are in");
+        self.topology.iter().filter(|it| !it.is_from_start).for_each(|it| it.impose(world));
         submit(world, 0, set_group(self.shape.policy.clone()));
         self.set_first_secret(world);
         self.deploy(world, ReleaseBehavior::Good);

@@ -14,6 +14,7 @@ use crate::engine::event::Event;
 use crate::engine::world::{World, panic_message};
 use crate::faults::plan::{FaultPlan, PlanItemId};
 use crate::host::balancer::BalancerParams;
+use crate::network::topology::Topology;
 use crate::report::picture::draw;
 use crate::report::restarts::RestartTimes;
 use crate::report::tally::SimulationTally;
@@ -54,6 +55,8 @@ pub struct SimulationOptions {
     pub churn: bool,
     /// Whether seed servers send portions (early batches of chunks) before they announce a release.
     pub portions: bool,
+    /// Whether some links are missing for good.
+    pub topologies: bool,
     /// Deliberate bug to enable.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
@@ -80,6 +83,7 @@ impl Default for SimulationOptions {
             once: false,
             churn: false,
             portions: false,
+            topologies: false,
             mutant: None,
             omitted_items: BTreeSet::new(),
             scenario: None,
@@ -187,6 +191,7 @@ fn run_to_end(
     world.note(&format!("seed {seed}: {shape:?}"));
     let mut driver = RunDriver::new(options.clone(), shape, plan);
     driver.site_owners.are_negligent = seed % 3 == 1;
+    driver.topology = options.topologies.then(|| Topology::draw(seed, options.hosts));
     driver.start(&mut world);
     while driver.stage != RunStage::Over && world.checker.violation().is_none() {
         let Some(event) = world.pop() else { break };

@@ -126,6 +126,14 @@ fn every_property_holds_under_faults_with_a_site_of_files_on_the_same_hosts() {
 }
 
 #[test]
+fn every_property_holds_under_faults_while_links_are_missing_for_good() {
+    assert_seeds_pass_with(
+        &SimulationOptions { hosts: 6, topologies: true, ..SimulationOptions::default() },
+        1..=8,
+    );
+}
+
+#[test]
 fn every_property_holds_while_servers_come_and_go() {
     assert_seeds_pass_with(
         &SimulationOptions { hosts: 9, churn: true, ..SimulationOptions::default() },
@@ -241,6 +249,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::FilesDrained
         | Mutant::ActivationWithoutPermit
         | Mutant::RoomUnchecked
+        | Mutant::LeaderStays
         | Mutant::TaskServerSkipped
         | Mutant::ForeignPortBelieved
         | Mutant::StaleServes

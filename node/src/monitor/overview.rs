@@ -57,11 +57,23 @@ pub(super) async fn merge_status(
             maintenance,
             level,
             node,
+            voters_to_spare,
+            missing_links,
             ..
         }) => {
             let level =
                 local.level.map(|local| local.with_leader(node.as_ref(), level, silent.as_deref()));
-            MeshStatus { groups, there_twice, silent, spreading, maintenance, level, ..local }
+            MeshStatus {
+                groups,
+                there_twice,
+                silent,
+                spreading,
+                maintenance,
+                level,
+                voters_to_spare,
+                missing_links,
+                ..local
+            }
         }
         None => local,
     };

@@ -201,6 +201,8 @@ pub enum Mutant {
     ActivationWithoutPermit,
     /// A rollout begins while a server has no room for the release.
     RoomUnchecked,
+    /// A leader stays although another voter reaches more members.
+    LeaderStays,
     /// A task for each server counts as done after the first one.
     TaskServerSkipped,
     /// A server that has missed a rollout starts the release that it has.

@@ -11,7 +11,7 @@ use crate::wire::Message;
 use baton_base::id::{GroupName, NodeId, PermitId, Round, Term};
 use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
-use baton_mesh::consensus::VoterRole;
+use baton_mesh::consensus::{Voter, VoterRole};
 use baton_mesh::gossip::{self, LogHead};
 use baton_mesh::membership;
 use baton_rollout::agent;
@@ -33,7 +33,8 @@ impl Node {
             VoterRole::Follower { .. } | VoterRole::Candidate => None,
         };
         if new_term != old_term {
-            self.coordinator = new_term.map(|term| Coordinator::new(now, term));
+            let by_transfer = self.voter.as_ref().is_some_and(Voter::leads_by_transfer);
+            self.coordinator = new_term.map(|term| Coordinator::new(now, term, by_transfer));
             self.pending_updates = PendingUpdates::all();
             self.replica.handle(now, replica::Input::Lead(new_term.is_some()));
         }

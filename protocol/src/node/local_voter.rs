@@ -124,6 +124,7 @@ impl Node {
             VoterStep::Replace { promote, remove } => {
                 consensus::Input::ReplaceVoters { promote, remove }
             }
+            VoterStep::TransferLeadership(voter) => consensus::Input::TransferLeadership(voter),
             VoterStep::Nominate(_) => return,
         };
         self.sync_voter_ids(now);

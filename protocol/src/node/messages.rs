@@ -8,7 +8,7 @@ use crate::node::sessions::SessionTrust;
 use crate::replica;
 use crate::wire::Message;
 use baton_base::codec;
-use baton_base::id::{NodeId, ServiceName};
+use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_base::machine::Machine as _;
@@ -17,8 +17,6 @@ use baton_mesh::consensus;
 use baton_mesh::gossip;
 use baton_mesh::membership;
 use baton_mesh::swarm::{self, ObjectId, SwarmMessage};
-use baton_mesh::trust::certificate::MemberRole;
-use baton_mesh::trust::credential::Scope;
 use baton_rollout::agent;
 
 impl Node {
@@ -88,6 +86,7 @@ impl Node {
             Message::Portion(signed_portion) => {
                 self.handle_portion_offer(now, from, &signed_portion)
             }
+            Message::Links(message) => self.handle_link_message(now, from, message),
             Message::Dismissed(voter) => self.handle_dismissal(now, from, voter),
             Message::Log(message) => self.handle_log_message(now, from, message),
             Message::PullBatches(after_index) => {
@@ -137,23 +136,9 @@ impl Node {
     pub(super) fn may_have_object(&self, node: NodeId, object: Option<ObjectId>) -> bool {
         object.is_none_or(|object_id| {
             let service = self.agent.release_manager().service_name(object_id.release);
-            self.may_have_service(node, service.or_else(|| self.portions.service_of(object_id)))
+            self.cluster()
+                .may_have_service(node, service.or_else(|| self.portions.service_of(object_id)))
         })
-    }
-
-    /// Returns whether a member may have the releases of a service. A server gets only those of the
-    /// groups in which it may take part, and a witness gets none.
-    pub fn may_have_service(&self, node: NodeId, service: Option<&ServiceName>) -> bool {
-        let cluster = self.cluster();
-        let Some(member) = cluster.members().get(&node) else { return true };
-        if member.role == MemberRole::Witness {
-            return false;
-        }
-        let Scope::Only(allowed_groups) = &member.rights.groups else { return true };
-        service.is_some()
-            && allowed_groups
-                .iter()
-                .any(|group| cluster.expected_service(group).as_ref() == service)
     }
 
     fn handle_log_message(&mut self, now: Instant, from: NodeId, message: replica::LogMessage) {

@@ -27,7 +27,7 @@
 //!   voters.
 //! - `leadership` tracks the leader, `local_voter` runs this node's voter, and `voters` decides
 //!   whose log entries to trust.
-//! - `relay` spreads the log through a large mesh.
+//! - `relay` spreads the log through a large mesh, and `links` crosses missing links.
 
 mod addresses;
 mod admission;
@@ -39,6 +39,7 @@ mod external_commands;
 mod golden;
 mod leadership;
 mod levels;
+mod links;
 mod local_voter;
 mod messages;
 mod operations;
@@ -84,6 +85,7 @@ use baton_rollout::coordinator::Coordinator;
 
 pub use event::{Input, NodeDiagnostic, Operation, OperationError, OperationResponse, Output};
 pub use levels::{LEVEL_RISE_DELAY, LevelOutlook};
+pub use links::{LinkMessage, LinkStatement};
 pub use relay::SignedBatch;
 pub use start::NodeConfig;
 pub use stored::StartError;
@@ -303,12 +305,7 @@ impl Node {
             Input::Measured(measurement, result) => {
                 self.agent.handle(now, agent::Input::Measured(measurement, result));
             }
-            Input::Fetch(release) => {
-                if let Some(registered_release) = self.replica.cluster().releases().get(&release) {
-                    self.agent
-                        .handle(now, agent::Input::Requested(registered_release.signed.clone()));
-                }
-            }
+            Input::Fetch(release) => self.fetch_release(now, release),
             Input::Addresses(addresses) => self.set_addresses(now, addresses),
             Input::TwinSearchDone { is_found } => self.handle_twin_search_result(is_found),
             Input::Scrub => self.agent.handle(now, agent::Input::Scrub),

@@ -143,8 +143,9 @@ impl Node {
             self.discard_portions(now, service.clone());
         }
         while let Some((signed, portion)) = self.next_offer() {
-            let may_have =
-                |neighbor: &NodeId| self.may_have_service(*neighbor, Some(&portion.service));
+            let may_have = |neighbor: &NodeId| {
+                self.cluster().may_have_service(*neighbor, Some(&portion.service))
+            };
             let receivers = Vec::from_iter(self.swarm.neighbors().filter(may_have));
             let (id, offer) = (signed.id(), Message::Portion(signed));
             receivers.into_iter().for_each(|to| self.send(to, &offer));

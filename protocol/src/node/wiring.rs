@@ -4,7 +4,7 @@ use crate::node::event::{NodeDiagnostic, Output};
 use crate::node::requests::INTERNAL_REQUEST;
 use crate::node::start::swarm_zone;
 use crate::node::updates::PendingUpdates;
-use crate::node::{BatchOwner, Node};
+use crate::node::{BatchOwner, LinkMessage, Node};
 use crate::replica;
 use crate::wire::Message;
 use baton_base::disk::DiskKey;
@@ -268,7 +268,8 @@ impl Node {
         }
     }
 
-    fn send_report(&mut self, now: Instant, report: agent::report::HealthReport) {
+    fn send_report(&mut self, now: Instant, mut report: agent::report::HealthReport) {
+        report.unreached_members = self.unreached_members();
         match self.leader {
             Some(leader) if leader == self.config.node => self.handle_report(now, leader, report),
             Some(leader) => self.send(leader, &Message::Report(report)),
@@ -282,6 +283,15 @@ impl Node {
             had_output = true;
             match output {
                 coordinator::Output::RequestReports(round) => self.request_reports(now, round),
+                coordinator::Output::RequestLinks { relay, member, round } => {
+                    self.send_link_message(now, relay, LinkMessage::Query(member, round));
+                }
+                coordinator::Output::Found(node) => {
+                    self.membership.handle(now, membership::Input::SeenByOthers(node));
+                }
+                coordinator::Output::Carry(node, release) => {
+                    self.send_link_message(now, node, LinkMessage::Carry(release));
+                }
                 coordinator::Output::Propose(command) => {
                     let signed = self.sign(INTERNAL_REQUEST, LogIndex::default(), command);
                     self.append(now, signed, None);

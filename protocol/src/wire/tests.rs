@@ -215,6 +215,19 @@ fn leader_messages() -> Vec<(&'static str, Message)> {
     ]
 }
 
+fn link_messages() -> Vec<(&'static str, Message)> {
+    let (key, round) = (SecretKey::from_seed([1; 32]), Round { term: Term(2), number: 5 });
+    let unreached_members = BTreeSet::from([node()]);
+    let mesh = baton_base::id::MeshId(key.public());
+    let statement = crate::node::LinkStatement::sign(&key, mesh, round, unreached_members.clone());
+    vec![
+        ("links-query", Message::Links(LinkMessage::Query(node(), round))),
+        ("links-statement", Message::Links(LinkMessage::Statement(statement))),
+        ("links-carry", Message::Links(LinkMessage::Carry(RELEASE))),
+        ("report-links", Message::Report(HealthReport { unreached_members, ..Default::default() })),
+    ]
+}
+
 #[test]
 fn wire_encoding_matches_the_golden_file() {
     let all = [
@@ -226,6 +239,7 @@ fn wire_encoding_matches_the_golden_file() {
         balancer_messages(),
         gate_messages(),
         leader_messages(),
+        link_messages(),
     ];
     let all: Vec<_> = all.into_iter().flatten().collect();
     for (name, message) in &all {

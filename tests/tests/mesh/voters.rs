@@ -131,3 +131,32 @@ fn clocks_that_jump_a_day_back_or_a_year_ahead_change_nothing() {
     }
     assert_eq!(prober.finish().max_down, 1);
 }
+
+#[test]
+fn leadership_returns_to_the_only_voter_that_reaches_all() {
+    let mut mesh = TestMesh::start(1, "1");
+    for _ in 0..2 {
+        // Nothing listens at the advertised address, as behind NAT.
+        let advertise = format!("advertise = ['127.0.0.1:{}']", free_port());
+        mesh.add_node_with(|data_dir| {
+            let path = data_dir.join("baton.toml");
+            let config = std::fs::read_to_string(&path).unwrap();
+            std::fs::write(path, format!("{advertise}\n{config}")).unwrap();
+        });
+    }
+    let status = wait("three voters and a missing link", || {
+        let status = mesh.json(0, "status")?;
+        let has_gap = status["missing_links"] == serde_json::json!([["n2", "n3"]]);
+        (has_gap && status["voters"].as_array()?.len() == 3).then_some(status)
+    });
+    assert_eq!(status["voters_to_spare"], 0);
+    let text = mesh.cli(0, &["status"]).stdout;
+    assert!(text.contains("no connection between n2 and n3"), "{text}");
+
+    // Any of the three may win the election.
+    mesh.kill_daemon(0);
+    mesh.start_daemon(0);
+    wait("the first node leads", || (mesh.json(0, "status")?["leader"] == "n1").then_some(()));
+    mesh.deploy("v1");
+    mesh.assert_version("v1");
+}

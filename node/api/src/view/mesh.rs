@@ -11,6 +11,7 @@ use baton_protocol::node::Node;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::roster::Member;
+use baton_rollout::coordinator::connectivity::LinkMap;
 use serde::{Deserialize, Serialize};
 
 use super::distribution::{ReleaseDistribution, active_distributions};
@@ -44,8 +45,11 @@ pub struct MeshStatus {
     pub leader: Option<String>,
     /// Voters of the log.
     pub voters: Vec<String>,
-    /// Number of voters that can be lost without losing the quorum.
+    /// Number of voters that can be lost without losing the quorum, with the links that exist.
     pub voters_to_spare: usize,
+    /// Pairs of running members that lastingly have no connection to each other.
+    #[serde(default)]
+    pub missing_links: Vec<[String; 2]>,
     /// Nodes that report under two incarnations, as from a cloned or a restored disk. They get no permit. Only
     /// the leader knows them.
     #[serde(default)]
@@ -189,8 +193,14 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
             .map(|node| cluster.node_name(*node))
             .collect()
     });
-    let voters: Vec<_> =
-        cluster.voters().voters.values().map(|node| cluster.node_name(*node)).collect();
+    let voter_nodes = Vec::from_iter(cluster.voters().voters.values().copied());
+    let voters = Vec::from_iter(voter_nodes.iter().map(|node| cluster.node_name(*node)));
+    let no_links = LinkMap::default();
+    let links = local_node.coordinator().map_or(&no_links, |leader| leader.links());
+    let mut missing_links =
+        Vec::from_iter(links.missing_links(now).map(|pair| pair.map(|it| cluster.node_name(it))));
+    missing_links.iter_mut().for_each(|pair| pair.sort());
+    missing_links.sort();
     MeshStatus {
         mesh: cluster.mesh().map(|(_, name)| name.to_string()),
         id: local_node.id().to_string(),
@@ -198,7 +208,8 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
         members: cluster.members().len(),
         connected: local_node.connected().count() + 1,
         leader: local_node.leader().map(|node| cluster.node_name(node)),
-        voters_to_spare: voters.len().saturating_sub(1) / 2,
+        voters_to_spare: links.voters_to_spare(now, &voter_nodes),
+        missing_links,
         voters,
         there_twice: duplicated_nodes,
         unreachable: Vec::new(),

@@ -135,10 +135,24 @@ impl MeshStatus {
             .then(|| format!("baton cannot see whether requests fail in {}", list_names(&groups)))
     }
 
+    /// Returns the running members that have no connection to `server`. If there are any, another
+    /// member hears `server`.
+    pub fn unlinked_from(&self, server: &str) -> Vec<&str> {
+        let pairs = self.missing_links.iter().filter(|pair| pair.iter().any(|it| it == server));
+        pairs.flatten().map(String::as_str).filter(|it| *it != server).collect()
+    }
+
     /// Says how many voters may fail. If none may, as with two servers and no witness, explains the
     /// consequence.
     pub fn describe_fault_tolerance(&self) -> String {
         match self.voters_to_spare {
+            0 if self.voters.len() > 2 => {
+                let is_between_voters =
+                    |pair: &&[String; 2]| pair.iter().all(|it| self.voters.contains(it));
+                let links = self.missing_links.iter().filter(is_between_voters);
+                let links = Vec::from_iter(links.map(|pair| pair.join(" and ")));
+                format!("not each one may fail: no connection between {}", links.join(", "))
+            }
             0 if self.members > 2 => {
                 "none may fail yet: three running servers are needed".to_owned()
             }

@@ -26,7 +26,17 @@ pub(super) fn unexplained(observations: &Observations, causes: &[Problem]) -> Ve
                 .any(|cause| cause.kind == ProblemKind::Silent && cause.servers == [server])
     };
     let silent_servers = observations.status.silent.iter().flatten().map(String::as_str);
-    let silent_servers = Vec::from_iter(silent_servers.filter(|server| !is_explained(server)));
+    let (silent_servers, unlinked_servers): (Vec<_>, Vec<_>) = silent_servers
+        .filter(|server| !is_explained(server))
+        .partition(|server| observations.status.unlinked_from(server).is_empty());
+    let is_explained = |server: &str| {
+        is_explained(server) || !observations.status.unlinked_from(server).is_empty()
+    };
+    let missing_links = unlinked_servers.into_iter().map(|server| {
+        let others = list_names(&observations.status.unlinked_from(server));
+        let problem = format!("runs, but has no connection to {others}. No voter reaches all servers, so rollouts wait for it");
+        ProblemKind::Connection.for_server(server, problem).with_topic("leader")
+    });
     let unreachable = observations.status.unreachable.iter().filter(|failed| {
         !failed
             .node
@@ -39,7 +49,12 @@ pub(super) fn unexplained(observations: &Observations, causes: &[Problem]) -> Ve
     let summary = (!silent_servers.is_empty()).then(|| {
         ProblemKind::Silent.with_message(format!("no answer from {}", list_names(&silent_servers)))
     });
-    summary.into_iter().chain(unreachable).map(|problem| problem.with_fix(Fix::doctor())).collect()
+    summary
+        .into_iter()
+        .chain(missing_links)
+        .chain(unreachable)
+        .map(|problem| problem.with_fix(Fix::doctor()))
+        .collect()
 }
 
 fn diagnose(observations: &Observations, name: &str) -> Problem {
@@ -90,6 +105,12 @@ fn diagnose(observations: &Observations, name: &str) -> Problem {
                     ),
                 )
                 .with_fixes(open_port_fixes(failed_dial))
+        }
+        (None, _) if !observations.status.unlinked_from(name).is_empty() => {
+            let others = list_names(&observations.status.unlinked_from(name));
+            ProblemKind::Connection
+                .for_server(name, format!("runs, but has no connection to {others}"))
+                .with_fixes(attempts.first().into_iter().flat_map(|(_, it)| open_port_fixes(it)))
         }
         (None, attempts) if attempts.iter().any(|(_, it)| it.failure == DialFailure::Refused) => {
             ProblemKind::Silent

@@ -95,7 +95,9 @@ fn resolve_release(node_state: &node::Node, text: &str) -> Result<ReleaseId, Api
         [] => Err(ApiError::unknown(format!(
             "there is no release {text}; to list the releases: baton release list"
         ))),
-        [(id, header)] if node_state.may_have_service(node_state.id(), Some(&header.service)) => {
+        [(id, header)]
+            if node_state.cluster().may_have_service(node_state.id(), Some(&header.service)) =>
+        {
             Ok(*id)
         }
         [(_, header)] => Err(ApiError::refused(format!(

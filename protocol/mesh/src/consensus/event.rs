@@ -41,6 +41,8 @@ pub enum Input {
         /// Voters or learners to remove.
         remove: Vec<VoterId>,
     },
+    /// Passes the leadership to this voter.
+    TransferLeadership(VoterId),
     /// Response to [`Output::CreateSnapshot`].
     SnapshotReady {
         /// Index from the request.

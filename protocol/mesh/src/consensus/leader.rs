@@ -123,16 +123,25 @@ impl Voter {
     /// Transfers leadership to the most advanced of the remaining voters. Recently active ones come
     /// first.
     fn transfer_leadership(&mut self, excluded_voters: &[VoterId]) {
-        if self.raft.raft.lead_transferee.is_some() {
-            return;
-        }
         let matched_index =
             |id: VoterId| self.raft.raft.prs().get(id.0).map_or(0, |progress| progress.matched);
         let voters = self.members.voters.keys().copied();
         let candidates = voters.filter(|id| *id != self.id && !excluded_voters.contains(id));
         let successor = candidates.max_by_key(|id| (self.is_active(*id), matched_index(*id)));
         if let Some(successor) = successor {
+            self.transfer_leadership_to(successor);
+        }
+    }
+
+    pub(super) fn transfer_leadership_to(&mut self, successor: VoterId) {
+        let raft = &self.raft.raft;
+        if raft.state == StateRole::Leader && raft.lead_transferee.is_none() {
             self.raft.transfer_leader(successor.0);
         }
+    }
+
+    /// Returns whether the previous leader has passed the current term to this voter.
+    pub fn leads_by_transfer(&self) -> bool {
+        self.transfer_term.is_some_and(|term| term + 1 == self.raft.raft.term)
     }
 }

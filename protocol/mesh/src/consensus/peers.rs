@@ -54,6 +54,9 @@ impl Voter {
         }
         // To start an election, raft-rs reads log entries that the pending snapshot has already
         // replaced.
+        if message.body == MessageBody::TimeoutNow {
+            self.transfer_term = Some(self.raft.raft.term);
+        }
         if message.body == MessageBody::TimeoutNow && self.outbox.is_installing_snapshot() {
             return Err(DropReason::Busy);
         }

@@ -55,6 +55,8 @@ pub struct Voter {
     pub(super) incoming_snapshot: Option<(SnapshotMeta, Arc<[u8]>)>,
     /// Time of the last message from each voter.
     pub(super) last_heard: BTreeMap<VoterId, Instant>,
+    /// Last term in which a leader has asked this voter to take over.
+    pub(super) transfer_term: Option<u64>,
     /// Number of ticks for which each member has been fetching a snapshot.
     pub(super) snapshot_offer_ticks: BTreeMap<VoterId, u32>,
     pub(super) drop_counts: BTreeMap<DropReason, u64>,
@@ -170,6 +172,7 @@ impl Voter {
             snapshot_fetch: None,
             incoming_snapshot: None,
             last_heard: BTreeMap::new(),
+            transfer_term: None,
             snapshot_offer_ticks: BTreeMap::new(),
             drop_counts: BTreeMap::new(),
             phase: VoterPhase::Running,
@@ -287,6 +290,7 @@ impl Voter {
             Input::ReplaceVoters { promote, remove } => {
                 self.propose_change(VoterChange::Replace { promote, remove });
             }
+            Input::TransferLeadership(successor) => self.transfer_leadership_to(successor),
             Input::SnapshotReady { index, data } => self.on_snapshot_ready(index, data),
             Input::SnapshotFetched { index, data } => self.on_snapshot_fetched(index, data),
             Input::SnapshotFailed { index } => self.on_snapshot_failed(index),

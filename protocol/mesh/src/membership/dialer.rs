@@ -89,6 +89,10 @@ impl Dialer {
         self.delay_next_dial(now, address, BACKOFF, BACKOFF.delay());
     }
 
+    pub(super) fn reset_backoff(&mut self, address: &NodeAddress) {
+        self.history.remove(address);
+    }
+
     pub(super) fn record_failure(&mut self, now: Instant, address: &NodeAddress) {
         self.in_flight.remove(address);
         let mut backoff = self.history.get(address).map_or(BACKOFF, |history| history.backoff);

@@ -65,6 +65,8 @@ pub enum Input {
         /// Current addresses of that member.
         addresses: Vec<NodeAddress>,
     },
+    /// Another member reaches this one, so a dial is worth trying before its backoff has passed.
+    SeenByOthers(NodeId),
     /// Current leader of the log, if known.
     Leader(Option<NodeId>),
 }

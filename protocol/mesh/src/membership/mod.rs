@@ -149,6 +149,14 @@ impl Membership {
         }
     }
 
+    /// Returns the members from which nothing arrives. The result is empty in a large mesh, where
+    /// most nodes are not meant to be connected.
+    pub fn unreached_members(&self) -> BTreeSet<NodeId> {
+        let is_reached = |node| self.connections.get(node).is_some_and(|it| self.is_alive(it));
+        let is_full_mesh = self.roster.len() <= FULL_MESH_MAX;
+        self.view.iter().filter(|node| is_full_mesh && !is_reached(node)).copied().collect_set()
+    }
+
     fn is_alive(&self, connection: &Connection) -> bool {
         connection.admitted && self.now.since(connection.last_heard) <= LIVENESS_TIMEOUT
     }
@@ -461,6 +469,10 @@ impl Machine for Membership {
             }
             Input::Moved { node, addresses } => {
                 self.updated_addresses.insert(node, addresses);
+                self.next_poll_at = now;
+            }
+            Input::SeenByOthers(node) => {
+                self.addresses(node).iter().for_each(|address| self.dialer.reset_backoff(address));
                 self.next_poll_at = now;
             }
             Input::Leader(leader) => {

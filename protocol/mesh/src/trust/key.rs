@@ -52,6 +52,8 @@ pub enum SignaturePurpose {
     Portion,
     /// Call to the server that builds for a key.
     BuildCall,
+    /// A member's list of the members that it does not reach, which another one passes on.
+    Links,
 }
 
 impl SignaturePurpose {
@@ -71,6 +73,7 @@ impl SignaturePurpose {
             Self::OutputPass => b"baton output pass v1\0",
             Self::BuildCall => b"baton build call v1\0",
             Self::Portion => b"baton portion v1\0",
+            Self::Links => b"baton links v1\0",
         }
     }
 

@@ -364,6 +364,7 @@ impl Agent {
             site_visits: self.site_visits.report(now),
             worker_limits: self.worker_limits.applied.clone(),
             site_closures: self.site_closures.clone(),
+            unreached_members: BTreeSet::new(), // the node adds them
             config_warnings: self
                 .config_warnings
                 .iter()

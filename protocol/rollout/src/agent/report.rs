@@ -19,7 +19,9 @@ use crate::cluster::suspension::ClosureReport;
 use crate::legacy_text;
 use crate::slot::Slot;
 use baton_base::codec::Field;
-use baton_base::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
+use baton_base::id::{
+    GroupName, Incarnation, NodeId, PermitId, ReleaseId, RevisionId, RolloutId, Round,
+};
 
 /// Response to the leader's request. A node also sends it unprompted when something changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +71,9 @@ pub struct HealthReport {
     /// Sites that this balancer has closed, each with its maintenance.
     #[serde(rename = "closures", with = "Field::<6>")]
     pub site_closures: BTreeMap<GroupName, ClosureReport>,
+    /// Members from which nothing arrives at this node.
+    #[serde(with = "Field::<7>")]
+    pub unreached_members: BTreeSet<NodeId>,
 }
 
 impl HealthReport {

@@ -7,7 +7,9 @@ use crate::cluster::ClusterState;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
 use crate::cluster::release::RegisteredRelease;
-use baton_base::id::{GroupName, ReleaseId, ServiceName};
+use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::credential::Scope;
 
 /// Command that lets a group without a service fetch a release. It binds the group to nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +32,18 @@ impl ClusterState {
         let seeded_service = || Some(self.seeded_release(group?)?.header.service.clone());
         let service = group.and_then(|group| group.service.clone());
         service.or_else(seeded_service).or_else(|| name.as_str().parse().ok())
+    }
+
+    /// Returns whether a member may have the releases of a service. A server gets only those of the
+    /// groups in which it may take part, and a witness gets none.
+    pub fn may_have_service(&self, node: NodeId, service: Option<&ServiceName>) -> bool {
+        let Some(member) = self.members().get(&node) else { return true };
+        if member.role == MemberRole::Witness {
+            return false;
+        }
+        let Scope::Only(allowed_groups) = &member.rights.groups else { return true };
+        service.is_some()
+            && allowed_groups.iter().any(|group| self.expected_service(group).as_ref() == service)
     }
 
     pub fn release_history(&self, name: &GroupName) -> Option<ReleaseHistory> {

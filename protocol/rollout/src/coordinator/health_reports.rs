@@ -89,6 +89,11 @@ impl HealthReports {
         self.round
     }
 
+    /// Returns the start of a recent round of this leader.
+    pub(super) fn round_start(&self, round: Round) -> Option<Instant> {
+        self.round_starts.iter().find(|(it, _)| *it == round).map(|(_, started_at)| *started_at)
+    }
+
     /// Stores a member's report, and returns whether it contains anything new. A report for an
     /// unknown round is ignored, because its age is unknown.
     pub fn record(&mut self, now: Instant, node: NodeId, report: HealthReport) -> bool {

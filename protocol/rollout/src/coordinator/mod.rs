@@ -6,7 +6,7 @@
 //! - judge the rollout of each group ([`judge`])
 //! - grant permits for [`maintenance`]
 //! - schedule `jobs` and monitor the `services`
-//! - manage the voters ([`voters`])
+//! - manage the voters ([`voters`]), by the links between the members ([`connectivity`], `reach`)
 //!
 //! A permit lets one server, its holder, go out of service. Every decision is proposed to the log,
 //! where `cluster` checks it again. A new leader has no reports, so it grants nothing until they
@@ -16,6 +16,7 @@
 //! is that of a [`Machine`](baton_base::machine::Machine).
 
 mod alarms;
+pub mod connectivity;
 pub mod gates;
 pub mod health_reports;
 mod jobs;
@@ -23,6 +24,7 @@ pub mod judge;
 pub mod maintenance;
 pub mod outage;
 mod presence;
+mod reach;
 mod real_site;
 pub mod request_errors;
 mod rollback_check;
@@ -38,7 +40,7 @@ pub mod voters;
 mod weights;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport};
@@ -48,10 +50,11 @@ use crate::cluster::command::ClusterCommand;
 use crate::cluster::group::Group;
 use crate::cluster::permit::{Permit, PermitPurpose};
 use crate::cluster::rollout::Rollout;
-use baton_base::id::{GroupName, NodeId, PermitId, Round, Term, VoterId};
+use baton_base::id::{GroupName, NodeId, PermitId, ReleaseId, Round, Term, VoterId};
 use baton_base::time::{Instant, UnixTime, earliest};
 use baton_mesh::consensus::ReplicationProgress;
 
+use connectivity::LinkMap;
 use health_reports::HealthReports;
 use jobs::JobScheduler;
 use judge::{RolloutEvaluation, RolloutProgress};
@@ -99,6 +102,9 @@ pub enum Input {
     },
     /// Report of a member, identified by its connection.
     Report(NodeId, HealthReport),
+    /// Members that a member does not hear, as it has stated them for a round. Another member has
+    /// relayed the statement.
+    RelayedLinks(NodeId, Round, BTreeSet<NodeId>),
     /// A proposal of this coordinator was applied or rejected, so the next decisions may follow.
     Decided,
     /// Time of the wall clock, once a second.
@@ -111,6 +117,12 @@ pub enum Input {
 pub enum Output {
     /// Request for a report from every member, including this node.
     RequestReports(Round),
+    /// Request to `relay` for the links of a member that sends no reports.
+    RequestLinks { relay: NodeId, member: NodeId, round: Round },
+    /// A member that sends no reports has turned out to run.
+    Found(NodeId),
+    /// Asks a member to fetch a release for others.
+    Carry(NodeId, ReleaseId),
     /// Command to put into the log. Answered by `Decided`.
     Propose(ClusterCommand),
     /// Change of the voters.
@@ -148,6 +160,7 @@ pub struct Coordinator {
     /// Members that have left, with the time at which this leader learned of it.
     left_since: BTreeMap<NodeId, Instant>,
     voters: VoterManager,
+    links: LinkMap,
     jobs: JobScheduler,
     last_poll_at: Option<Instant>,
     next_poll_at: Instant,
@@ -166,7 +179,7 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// Creates the coordinator of a node that became leader of `term` at `now`.
-    pub fn new(now: Instant, term: Term) -> Self {
+    pub fn new(now: Instant, term: Term, leads_by_transfer: bool) -> Self {
         Self {
             reports: HealthReports::new(term),
             undrained: UndrainedConnections::default(),
@@ -179,7 +192,8 @@ impl Coordinator {
             unserved_since: BTreeMap::new(),
             next_service_check_at: now,
             left_since: BTreeMap::new(),
-            voters: VoterManager::new(now),
+            voters: VoterManager::new(now, leads_by_transfer),
+            links: LinkMap::default(),
             jobs: JobScheduler::default(),
             last_poll_at: None,
             next_poll_at: now,
@@ -215,6 +229,13 @@ impl Coordinator {
                 if may_affect_traffic {
                     self.reports.count_requests(now, cluster, node);
                 }
+            }
+            Input::RelayedLinks(node, round, list) => {
+                let asked_at = self.reports.round_start(round);
+                if asked_at.is_some_and(|at| self.links.record_relayed(node, at, list)) {
+                    self.outputs.push_back(Output::Found(node));
+                }
+                return;
             }
             Input::Decided => {
                 self.decisions_in_flight.clear();
@@ -359,6 +380,10 @@ impl Coordinator {
         &self.reports
     }
 
+    pub fn links(&self) -> &LinkMap {
+        &self.links
+    }
+
     /// Returns the rollout that is under way on a group, with its progress.
     pub fn evaluation<'a>(
         &'a self,
@@ -408,7 +433,20 @@ impl Coordinator {
                 (Some(now), now.after(interval), false);
             let round = self.reports.start_round(now);
             self.outputs.push_back(Output::RequestReports(round));
+            self.bridge_missing_links(now, cluster, round);
         }
+    }
+
+    /// Asks for the links of silent members, and for releases that must cross a gap.
+    fn bridge_missing_links(&mut self, now: Instant, cluster: &ClusterState, round: Round) {
+        let Self { links, reports, outputs, .. } = self;
+        let members = cluster.members().keys().copied().take_while(|_| !links.is_empty());
+        for member in members.filter(|it| reports.fresh_report(now, cluster, *it).is_none()) {
+            let relays = links.relays_for(cluster, member).into_iter();
+            outputs.extend(relays.map(|relay| Output::RequestLinks { relay, member, round }));
+        }
+        let carriers = links.carriers(now, cluster, reports).into_iter();
+        outputs.extend(carriers.map(|(node, release)| Output::Carry(node, release)));
     }
 
     /// Sends a traffic update to each holder, and to each node with two instances, if the update
@@ -507,7 +545,10 @@ impl Coordinator {
             return;
         }
         self.next_voter_check_at = now.after(VOTER_CHECK_INTERVAL);
-        match self.voters.next_step(now, cluster, &self.reports) {
+        if let Some(leader) = self.voters.leader(cluster) {
+            self.links.update(now, cluster, &self.reports, leader);
+        }
+        match self.voters.next_step(now, cluster, &self.reports, &self.links) {
             None => {}
             Some(VoterStep::Nominate(node)) => {
                 self.outputs.push_back(Output::Propose(ClusterCommand::AllotVoter { node }));

@@ -1,13 +1,16 @@
 //! Manages the voters, the members that take part in consensus: adds voters as members join, and
-//! replaces voters that stay unreachable.
+//! replaces voters that stay unreachable. It also carries out what `reach` decides.
 //!
 //! A chosen member first receives the log as a learner, and is promoted once it has caught up.
 
+use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use crate::cluster::ClusterState;
+use crate::coordinator::connectivity::LinkMap;
 use crate::coordinator::health_reports::HealthReports;
+use crate::coordinator::reach::{ReachImprovement, ReachPlanner};
 use baton_base::backoff::Backoff;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{LogIndex, NodeId, VoterId, ZoneName};
@@ -41,6 +44,8 @@ pub enum VoterStep {
         /// Voters and learners to remove.
         remove: Vec<VoterId>,
     },
+    /// Pass the leadership to this voter.
+    TransferLeadership(VoterId),
 }
 
 #[derive(Debug)]
@@ -51,6 +56,7 @@ pub struct VoterManager {
     removal_requests: BTreeMap<NodeId, Instant>,
     replacement_backoff: Backoff,
     next_replacement_at: Instant,
+    reach: ReachPlanner,
 }
 
 /// Returns how many of these candidates should vote: 1 below 3 candidates, 3 below 7, then 5.
@@ -62,14 +68,19 @@ pub fn desired_voter_count(candidates: usize) -> usize {
     }
 }
 
+fn is_in_maintenance(cluster: &ClusterState, node: NodeId) -> bool {
+    cluster.permit_of(node).is_some_and(|permit| permit.maintenance().is_some())
+}
+
 impl VoterManager {
-    pub fn new(now: Instant) -> Self {
+    pub fn new(now: Instant, leads_by_transfer: bool) -> Self {
         Self {
             progress: BTreeMap::new(),
             last_active_at: BTreeMap::new(),
             removal_requests: BTreeMap::new(),
             replacement_backoff: REPLACEMENT_BACKOFF,
             next_replacement_at: now,
+            reach: ReachPlanner::new(now, leads_by_transfer),
         }
     }
 
@@ -115,6 +126,11 @@ impl VoterManager {
         ))
     }
 
+    /// Returns the node on which this manager runs.
+    pub(super) fn leader(&self, cluster: &ClusterState) -> Option<NodeId> {
+        cluster.voters().node(*self.progress.iter().find(|(_, it)| it.is_leader)?.0)
+    }
+
     fn is_active(&self, voter: VoterId) -> bool {
         self.progress.get(&voter).is_some_and(|progress| progress.recently_active)
     }
@@ -125,6 +141,7 @@ impl VoterManager {
         now: Instant,
         cluster: &ClusterState,
         reports: &HealthReports,
+        links: &LinkMap,
     ) -> Option<VoterStep> {
         let voters = cluster.voters();
         if voters.is_joint() || self.progress.is_empty() {
@@ -141,6 +158,10 @@ impl VoterManager {
         if let Some(learner) = lost_learner {
             return Some(VoterStep::Replace { promote: Vec::new(), remove: vec![*learner] });
         }
+        // A voter that seems lost may only lack a link to this leader, so a better leader comes first.
+        if let Some(step) = self.improve_reach(now, cluster, reports, links) {
+            return Some(step);
+        }
         let lost_voters: Vec<_> =
             voters.voters.keys().copied().filter(|voter| self.is_gone(now, *voter)).collect();
         // A voter that is gone is replaced, even if the remaining members need fewer.
@@ -153,7 +174,36 @@ impl VoterManager {
         }
         self.promote_learners(now, cluster, &lost_voters, missing_count)
             .or_else(|| self.add_learner(cluster, missing_count))
-            .or_else(|| self.nominate(now, cluster, reports, missing_count))
+            .or_else(|| self.nominate(now, cluster, (reports, links), missing_count))
+    }
+
+    /// Returns the next step toward a leader that reaches more members.
+    fn improve_reach(
+        &mut self,
+        now: Instant,
+        cluster: &ClusterState,
+        reports: &HealthReports,
+        links: &LinkMap,
+    ) -> Option<VoterStep> {
+        let candidates = self.candidates(now, cluster, reports).take_while(|_| links.has_gaps());
+        let available = Vec::from_iter(candidates.filter(|it| !is_in_maintenance(cluster, *it)));
+        let leader = self.leader(cluster)?;
+        let (member, displaced) =
+            match self.reach.poll(now, cluster, (links, leader), &available)? {
+                ReachImprovement::Leader(voter) => {
+                    return self.is_active(voter).then_some(VoterStep::TransferLeadership(voter));
+                }
+                ReachImprovement::Voter { member, displaced } => (member, displaced),
+            };
+        match cluster.members().get(&member)?.voter {
+            None => Some(VoterStep::Nominate(member)),
+            Some(voter) if cluster.voters().node(voter).is_none() => {
+                Some(VoterStep::AddLearner(voter, member))
+            }
+            Some(voter) => self
+                .has_caught_up(cluster, voter)
+                .then(|| VoterStep::Replace { promote: vec![voter], remove: vec![displaced] }),
+        }
     }
 
     /// Returns a second voter to remove with `leaving`, if an even number of voters would remain.
@@ -225,13 +275,13 @@ impl VoterManager {
         new_nominees.next().map(|(voter, node)| VoterStep::AddLearner(voter, node))
     }
 
-    /// Chooses one more member to become a voter. It comes from a zone with the fewest voters, and
-    /// a member with the witness role is preferred.
+    /// Chooses one more member to become a voter. It comes from a zone with the fewest voters. There,
+    /// a witness is preferred, and then the member that reaches the most others.
     fn nominate(
         &self,
         now: Instant,
         cluster: &ClusterState,
-        reports: &HealthReports,
+        (reports, links): (&HealthReports, &LinkMap),
         missing_count: usize,
     ) -> Option<VoterStep> {
         let voters = cluster.voters();
@@ -245,15 +295,15 @@ impl VoterManager {
         }
         let voters_and_learners =
             voters.voters.values().chain(voters.learners.values()).collect_set();
-        let in_maintenance =
-            |node: &NodeId| cluster.permit_of(*node).is_some_and(|it| it.maintenance().is_some());
         let eligible_members = self.candidates(now, cluster, reports);
-        let eligible_members = eligible_members
-            .filter(|node| !voters_and_learners.contains(node) && !in_maintenance(node));
+        let eligible_members = eligible_members.filter(|node| {
+            !voters_and_learners.contains(node) && !is_in_maintenance(cluster, *node)
+        });
         let rank = |node: &NodeId| {
             let is_witness =
                 cluster.members().get(node).is_some_and(|it| it.role == MemberRole::Witness);
-            (voters_per_zone.get(&zone(node)).copied().unwrap_or_default(), !is_witness, *node)
+            let zone_votes = voters_per_zone.get(&zone(node)).copied().unwrap_or_default();
+            (zone_votes, !is_witness, Reverse(links.reach(*node)), *node)
         };
         eligible_members.min_by_key(rank).map(VoterStep::Nominate)
     }
@@ -296,7 +346,7 @@ mod tests {
             recently_active: active.contains(&number),
             is_leader: number == 1,
         };
-        let mut voters = VoterManager::new(Instant::ZERO);
+        let mut voters = VoterManager::new(Instant::ZERO, false);
         let all = (1..=count).map(|number| (VoterId(number.into()), progress(number)));
         voters.update_progress(Instant::ZERO, all.collect());
         (mesh, voters)
@@ -309,7 +359,12 @@ mod tests {
         let remove = ClusterCommand::Remove { node: node(2), person: String::new() };
         assert!(mesh.submit(1, remove.clone()).outcome.is_err(), "it would be cut off as a voter");
         voters.remove_voter(Instant::ZERO, &mesh.cluster, node(2)).unwrap();
-        let step = voters.next_step(Instant::ZERO, &mesh.cluster, &HealthReports::new(Term(1)));
+        let step = voters.next_step(
+            Instant::ZERO,
+            &mesh.cluster,
+            &HealthReports::new(Term(1)),
+            &LinkMap::default(),
+        );
         let both = vec![VoterId(2), VoterId(3)];
         let expected = VoterStep::Replace { promote: Vec::new(), remove: both };
         assert_eq!(step, Some(expected));
@@ -325,7 +380,12 @@ mod tests {
         mesh.request_maintenance(4, 1).unwrap();
         mesh.grant_maintenance(4, &[], &[]).unwrap();
         voters.remove_voter(Instant::ZERO, &mesh.cluster, node(5)).unwrap();
-        let step = voters.next_step(Instant::ZERO, &mesh.cluster, &HealthReports::new(Term(1)));
+        let step = voters.next_step(
+            Instant::ZERO,
+            &mesh.cluster,
+            &HealthReports::new(Term(1)),
+            &LinkMap::default(),
+        );
         let remove = vec![VoterId(5), VoterId(4)];
         assert_eq!(step, Some(VoterStep::Replace { promote: Vec::new(), remove }));
     }
@@ -336,7 +396,12 @@ mod tests {
         let refused = voters.remove_voter(Instant::ZERO, &mesh.cluster, node(3)).unwrap_err();
         assert!(refused.contains("while n2 is away"), "{refused}");
         assert_eq!(
-            voters.next_step(Instant::ZERO, &mesh.cluster, &HealthReports::new(Term(1))),
+            voters.next_step(
+                Instant::ZERO,
+                &mesh.cluster,
+                &HealthReports::new(Term(1)),
+                &LinkMap::default()
+            ),
             None
         );
     }

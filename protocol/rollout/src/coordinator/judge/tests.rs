@@ -64,7 +64,7 @@ impl TestLeader {
     fn new(count: u8, cap: &str) -> Self {
         let mesh = TestCluster::new(count, cap);
         let mut leader = Self {
-            coordinator: Coordinator::new(Instant::ZERO, TERM),
+            coordinator: Coordinator::new(Instant::ZERO, TERM, false),
             now: Instant::ZERO,
             round: Round::default(),
             services: BTreeMap::new(),
@@ -165,6 +165,9 @@ impl TestLeader {
                 Output::Propose(_)
                 | Output::Visit(..)
                 | Output::Voters(_)
+                | Output::RequestLinks { .. }
+                | Output::Found(_)
+                | Output::Carry(..)
                 | Output::SharedFailure(..)
                 | Output::SendTraffic(..) => {}
             }

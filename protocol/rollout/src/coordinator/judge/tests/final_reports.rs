@@ -37,7 +37,7 @@ impl TestLeader {
     /// Replaces the leader by one that has no report, and gets none.
     fn lose_all_reports(&mut self) {
         self.unreachable = (1..=3).map(node).collect();
-        self.coordinator = Coordinator::new(self.now, TERM);
+        self.coordinator = Coordinator::new(self.now, TERM, false);
         self.handle(Input::Changed { members_changed: true });
     }
 
