@@ -40,7 +40,7 @@ pub fn select(
         }
         None if source.path.is_dir() => Ok(source),
         None => Err(CommandError::refused(format!(
-            "{} is no release file of `baton release sign`. Any other file needs a group with a directory, no --kind, and no earlier release with a \
+            "{} is neither a directory nor a release file. A single file needs a group with a directory, no --kind, and no earlier release with a \
              baton.toml, and {} is none. To make one: baton group create NAME --servers SERVER,… --directory /srv/NAME",
             source.path.file_name().unwrap_or_default().display(),
             plan.group

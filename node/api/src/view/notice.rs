@@ -146,7 +146,7 @@ impl MeshStatus {
     /// consequence.
     pub fn describe_fault_tolerance(&self) -> String {
         match self.voters_to_spare {
-            0 if self.voters.len() > 2 => {
+            0 if self.voters.len() > 2 && !self.missing_links.is_empty() => {
                 let is_between_voters =
                     |pair: &&[String; 2]| pair.iter().all(|it| self.voters.contains(it));
                 let links = self.missing_links.iter().filter(is_between_voters);

@@ -85,7 +85,7 @@ fn quorum_problem(observations: &Observations) -> Option<Problem> {
 /// Reports a mesh of several servers that cannot lose a single voter.
 fn voters_problem(status: &MeshStatus) -> Option<Problem> {
     let fix = match status.connected {
-        _ if status.voters.len() > 2 => Fix::doctor(),
+        _ if !status.missing_links.is_empty() => Fix::doctor(),
         ..=2 => Fix::add_server().hint("to add a server"),
         _ => Fix::manual("further servers are about to vote"),
     };
