@@ -110,11 +110,15 @@ impl Node {
     pub(super) fn handle_portion_event(&mut self, now: Instant, event: PortionEvent) {
         match event {
             PortionEvent::Cut(signed, portion) => {
-                // A portion cannot travel as a patch, which saves far more on a slow link.
-                let awaits_patches = portion.base.is_some() && self.swarm.prefers_patches();
-                let is_offered = self.cluster().level() >= Level::FIFTH && !awaits_patches;
-                if let Some(service_portions) =
-                    self.portions.charge_quota(now, &portion).filter(|_| is_offered)
+                // A portion cannot travel as a patch, which saves far more on a slow link. But patches
+                // save no more than the base has, so data far beyond its size does not wait for them.
+                let base = portion.base.and_then(|base| self.cluster().releases().get(&base));
+                let base = base.filter(|_| self.swarm.prefers_patches());
+                let held_bytes_max = base.map_or(0, |it| it.header.size_bytes.saturating_mul(2));
+                let has_portions = self.cluster().level() >= Level::FIFTH;
+                if let Some(service_portions) = self.portions.charge_quota(now, &portion)
+                    && has_portions
+                    && service_portions.bytes > held_bytes_max
                 {
                     service_portions.unoffered.push_back((signed, portion));
                 }

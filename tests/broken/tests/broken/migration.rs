@@ -105,10 +105,12 @@ fn migrate(
     }
     mesh.settle();
     let source = release(mesh, database, version);
-    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version, "--no-wait"])
-        .assert_code(0);
+    // The daemon that this command talks to may freeze before it has responded.
+    let deploy = ["deploy", &source, "-g", "web", "--version", version, "--no-wait"];
+    let mut deploy = mesh.command(0, &deploy).spawn().unwrap();
     let index =
         wait("a daemon is at its step", || all.clone().find(|index| mesh.is_frozen(*index)));
+    deploy.kill().and_then(|()| deploy.wait()).unwrap();
     inject_fault(mesh, index);
     for other in all.filter(|other| *other != index) {
         mesh.kill_daemon(other);
