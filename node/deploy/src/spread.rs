@@ -120,6 +120,13 @@ impl ReleaseSpread<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
             // The local daemon may be restarting.
             match self.servers().await {
+                // Without a server to wait for, the loop would end as if all had the release.
+                Ok(new_servers) if new_servers.is_empty() => {
+                    break Some(CommandError::refused(format!(
+                        "no server fetches {} any more, because its group has got another release or has lost its servers",
+                        self.release.version
+                    )));
+                }
                 Ok(new_servers) => servers = new_servers,
                 Err(error) if moved_at.elapsed() + POLL_INTERVAL >= STUCK_TIMEOUT => {
                     break Some(error);
