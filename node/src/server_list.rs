@@ -297,9 +297,7 @@ impl ServerListUpdater {
                     )
                     .join(", ")
                 ),
-                format!(
-                    "on {server}: start baton, open its port to {balancer}'s machine, or correct `advertise`"
-                ),
+                "for the cause: baton doctor".to_owned(),
             ),
         };
         let failure = self.last_failure.clone().map(|reason| {

@@ -17,12 +17,13 @@ use std::path::PathBuf;
 
 use baton_api::exit::CommandError;
 use baton_api::fix::{ShellContext, SshRoute};
+use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use projects::Project;
 
 use crate::options::global::GlobalOptions;
-use crate::ssh::SshSession;
 use crate::ssh::login::Login;
+use crate::ssh::{Input, SshSession};
 use crate::terminal::output::eprint_line;
 
 /// Maximum number of logins that are passed to a relayed command. They are part of its command
@@ -115,11 +116,7 @@ impl Laptop {
                         .first()
                         .filter(|_| !failures.is_empty() && server_without_daemon.is_none())
                     {
-                        eprint_line(&format!(
-                            "If {0} is lost for good: baton --ssh {1} recover (if {0} has founded the mesh), and then: baton server replace {0} USER@NEW_HOST",
-                            self.project.name_of(first_login),
-                            server.host
-                        ));
+                        warn_if_lost(self.project.name_of(first_login), &server);
                     }
                     return Ok(server);
                 }
@@ -227,4 +224,19 @@ fn announce_mesh(
         }
     }
     Ok(())
+}
+
+/// Says how to go on without a server that ssh cannot reach, unless the mesh still hears from it.
+fn warn_if_lost(name: &str, other: &SshSession) {
+    let Ok(status) = other.run_json::<MeshStatus>("status", Input::Empty) else { return };
+    // Without a leader, nobody has the list of silent servers.
+    let is_silent = status.silent.as_ref().map_or(status.connected < status.members, |silent| {
+        silent.iter().any(|it| it == name) && status.unlinked_from(name).is_empty()
+    });
+    if is_silent {
+        eprint_line(&format!(
+            "If {name} is lost for good: baton --ssh {} recover (if {name} has founded the mesh), and then: baton server replace {name} USER@NEW_HOST",
+            other.host
+        ));
+    }
 }

@@ -9,7 +9,7 @@ use baton_api::http_client;
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::{MeshStatus, SiteView};
 use baton_base::id::GroupName;
-use baton_rollout::agent::address_choice::is_private;
+use baton_mesh::diagnosis::is_private;
 use baton_rollout::agent::visit::VisitResponse;
 use baton_service::visit::VisitClient;
 use baton_spec::http_probe::HttpProbeOptions;

@@ -3,6 +3,7 @@
 
 mod connection;
 pub mod login;
+mod nat;
 mod progress;
 pub mod setup;
 pub mod shell;

@@ -113,6 +113,8 @@ pub enum SetupStep {
     CanAdmit,
     /// Returns the id of the mesh from which this one was imported, if any.
     Predecessor,
+    /// Stores the address that NAT gives this server. Returns whether it is newly announced.
+    KeepAddress(std::net::IpAddr),
     /// Creates a join token for one server.
     Token(MemberRole),
     /// Creates a signing key.
@@ -176,6 +178,7 @@ impl SetupStep {
             Self::Predecessor => {
                 json!(import::predecessor(&globals.data_dir).map(|it| it.to_string()))
             }
+            Self::KeepAddress(ip) => json!(super::setup::addresses::keep_local(globals, ip).await?),
             Self::Token(role) => json!(
                 token::issue(
                     &context,

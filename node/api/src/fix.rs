@@ -38,6 +38,7 @@ macro_rules! commands {
 commands! {
     add_server() => "baton server add USER@HOST",
     admit(server, group) => "baton server allow {server} --group {group}",
+    advertise(port) => "baton config set advertise ADDRESS:{port}",
     allow_downtime(group) => "baton group set {group} --allow-downtime",
     apply_haproxy(group) => "baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg",
     apply_nginx(group) => "baton lb nginx -g {group} --apply",
@@ -73,6 +74,7 @@ commands! {
     journal(unit) => "journalctl -u {unit} -n 50",
     large_directories(inodes, path) => "du --inodes -xd3 --threshold={inodes} {path}",
     large_files(kibibytes, path) => "du -xahd3 --threshold={kibibytes}K {path}",
+    listeners(port) => "ss -tlnp sport = :{port}",
     make_private(path) => "chmod 600 {path}",
     open_ports(address, ports) => "ufw allow proto tcp from {address} to any port {ports}",
     restart_unit(unit) => "systemctl restart {unit}",

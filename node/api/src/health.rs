@@ -2,9 +2,10 @@
 //! in the replicated state.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use baton_base::id::GroupName;
+use baton_mesh::diagnosis::ConnectionFailure;
 use serde::{Deserialize, Serialize};
 
 /// Self-checks of all nodes that were asked.
@@ -36,6 +37,15 @@ pub struct NodeHealth {
     /// IP addresses of the machine.
     #[serde(default)]
     pub addresses: Vec<IpAddr>,
+    /// Address that NAT gives the machine, if `init` or `server add` has found one.
+    #[serde(default)]
+    pub external_address: Option<IpAddr>,
+    /// Address on which the daemon listens for other nodes.
+    #[serde(default)]
+    pub listen: Option<SocketAddr>,
+    /// Members that have accepted a new connection from this node, and proved their keys.
+    #[serde(default)]
+    pub reached: Vec<String>,
     /// Members that accept no new connection from this node.
     pub unreachable: Vec<UnreachableMember>,
     /// Services of this node that are not ready.
@@ -265,14 +275,36 @@ pub enum BalancerFault {
 pub struct UnreachableMember {
     /// Name of the member.
     pub node: String,
-    /// First address of the member, as `host:port`.
+    /// Address of the member at which the attempt got furthest, as `host:port`.
     pub address: String,
     /// Result of the attempt.
     pub failure: DialFailure,
+    /// The same result in more detail. Nodes before level 7 do not report it.
+    #[serde(default)]
+    detail: Option<ConnectionFailure>,
 }
 
-/// Reason why a connection was not accepted. The first ones say more about the other machine.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+impl UnreachableMember {
+    pub fn new(node: String, address: String, detail: ConnectionFailure) -> Self {
+        let failure = match detail {
+            ConnectionFailure::Refused => DialFailure::Refused,
+            ConnectionFailure::NoAnswer => DialFailure::NoAnswer,
+            other => DialFailure::Error(other.to_string()),
+        };
+        Self { node, address, failure, detail: Some(detail) }
+    }
+
+    pub fn detail(&self) -> ConnectionFailure {
+        self.detail.unwrap_or(match self.failure {
+            DialFailure::Refused => ConnectionFailure::Refused,
+            DialFailure::NoAnswer => ConnectionFailure::NoAnswer,
+            DialFailure::Error(_) => ConnectionFailure::NoRoute,
+        })
+    }
+}
+
+/// Reason why a connection was not accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum DialFailure {

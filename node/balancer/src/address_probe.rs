@@ -46,7 +46,7 @@ impl ProbeTarget<'_> {
             .announced
             .iter()
             .filter_map(|it| ip_of(it))
-            .find(|it| address_choice::is_private(*it));
+            .find(|it| baton_mesh::diagnosis::is_private(*it));
         let is_preferred = |ip: &IpAddr| {
             preference == AddressPreference::KeepCurrent || first_private.is_none_or(|it| it == *ip)
         };

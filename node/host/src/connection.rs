@@ -1,17 +1,21 @@
 //! TLS connections over TCP, between nodes and from machines outside the mesh. Each end
 //! authenticates with an Ed25519 key.
 
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use baton_base::id::NodeId;
+use baton_mesh::diagnosis::{ConnectionEvidence, ConnectionFailure, diagnose};
 use baton_mesh::trust::credential::Signer;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade};
 use libp2p::identity::{Keypair, PublicKey, ed25519};
 use libp2p::{PeerId, tls};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
 
 pub type TlsStream = Compat<tls::TlsStream<Compat<TcpStream>>>;
@@ -19,9 +23,12 @@ pub type TlsStream = Compat<tls::TlsStream<Compat<TcpStream>>>;
 /// Applies separately to the TCP connect and to the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for identifying the node at an address. A daemon with a new address waits this long when
-/// it starts.
-const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Applies separately to the connect, with its name lookup, and to the handshake of a probe. It allows
+/// for one retransmission. A daemon with a new address waits this long when it starts.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Number of a name's addresses that are tried.
+const ADDRESSES_PER_NAME_MAX: usize = 8;
 
 /// Limit on the unsent bytes that the kernel buffers for one socket. A larger buffer would only
 /// delay later messages: a canceled chunk could not be withdrawn, and the node would respond late.
@@ -38,9 +45,10 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     #[error(
-        "{address} does not answer: {reason}. Run there: baton config set remote_listen 0.0.0.0:7402, and open the port to this machine"
+        "{address} does not answer ({failure}): {}. If it takes no deployments yet, run there: baton config set remote_listen 0.0.0.0:7402",
+        diagnose(&ConnectionEvidence::new(address, *failure))
     )]
-    Unreachable { address: String, reason: String },
+    Unreachable { address: String, failure: ConnectionFailure },
     #[error("{address} is no baton server, or breaks the connection off: {reason}")]
     Handshake { address: String, reason: String },
 }
@@ -48,13 +56,11 @@ pub enum ConnectError {
 /// Connects to a server (`host:port`) with the key of `signer`. Returns the server's authenticated
 /// key. The caller must check that this key belongs to the mesh.
 pub async fn connect(address: &str, signer: &Signer) -> Result<(NodeId, TlsStream), ConnectError> {
-    let unreachable_error =
-        |reason: String| ConnectError::Unreachable { address: address.to_owned(), reason };
     let handshake_error =
         |reason: String| ConnectError::Handshake { address: address.to_owned(), reason };
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = stream.map_err(|_| unreachable_error("no answer in time".to_owned()))?;
-    let stream = stream.map_err(|error| unreachable_error(error.to_string()))?;
+    let stream = open(address, CONNECT_TIMEOUT)
+        .await
+        .map_err(|failure| ConnectError::Unreachable { address: address.to_owned(), failure })?;
     set_options(&stream);
     let config = tls_config(signer.seed()).map_err(&handshake_error)?;
     let handshake = config.upgrade_outbound(stream.compat(), "");
@@ -67,19 +73,65 @@ pub async fn connect(address: &str, signer: &Signer) -> Result<(NodeId, TlsStrea
     Ok((node, stream.compat()))
 }
 
-/// Returns the authenticated key of the node at `host:port`, and the address that the host resolved
-/// to. Only a handshake takes place, with a throwaway key, so no connection of the mesh is
-/// disturbed.
-pub async fn identify_node(address: &str) -> Option<(NodeId, SocketAddr)> {
-    let mut seed = [0; 32];
-    getrandom::fill(&mut seed).ok()?;
+/// Opens a TCP connection to the address of a host that accepts it first.
+async fn open(address: &str, limit: Duration) -> Result<TcpStream, ConnectionFailure> {
+    let deadline = Instant::now() + limit;
+    let sockets = timeout_at(deadline, lookup_host(address)).await.ok().and_then(Result::ok);
+    let mut attempts = FuturesUnordered::from_iter(
+        (sockets.into_iter().flatten().take(ADDRESSES_PER_NAME_MAX))
+            .map(|socket| timeout_at(deadline, TcpStream::connect(socket))),
+    );
+    let mut failure = ConnectionFailure::Unresolved;
+    while let Some(result) = attempts.next().await {
+        failure = failure.max(match result {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => connect_failure(&error),
+            Err(_) => ConnectionFailure::NoAnswer,
+        });
+    }
+    Err(failure)
+}
+
+/// Classifies the error of a TCP connect.
+pub fn connect_failure(error: &io::Error) -> ConnectionFailure {
+    match error.kind() {
+        ErrorKind::ConnectionRefused => ConnectionFailure::Refused,
+        ErrorKind::NetworkUnreachable | ErrorKind::NetworkDown | ErrorKind::AddrNotAvailable => {
+            ConnectionFailure::NoNetwork
+        }
+        ErrorKind::HostUnreachable | ErrorKind::PermissionDenied => ConnectionFailure::NoRoute,
+        _ => ConnectionFailure::NoAnswer,
+    }
+}
+
+/// An open connection on which a node has proved its key.
+pub struct ProbedNode {
+    pub node: NodeId,
+    /// Address that the host resolved to.
+    pub remote: SocketAddr,
+    pub local: SocketAddr,
+    _stream: tls::TlsStream<Compat<TcpStream>>,
+}
+
+/// Finds out which node is at `host:port`. Only a handshake takes place, with a throwaway key, so no
+/// connection of the mesh is disturbed.
+pub async fn probe(address: &str) -> Result<ProbedNode, ConnectionFailure> {
+    let stream = open(address, PROBE_TIMEOUT).await?;
     let handshake = async {
-        let stream = TcpStream::connect(address).await.ok()?;
-        let resolved_address = stream.peer_addr().ok()?;
-        let (peer, _) = tls_config(seed).ok()?.upgrade_outbound(stream.compat(), "").await.ok()?;
-        Some((node_id_from_peer(&peer)?, resolved_address))
+        let mut seed = [0; 32];
+        getrandom::fill(&mut seed).ok()?;
+        let (remote, local) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
+        let (peer, _stream) =
+            tls_config(seed).ok()?.upgrade_outbound(stream.compat(), "").await.ok()?;
+        Some(ProbedNode { node: node_id_from_peer(&peer)?, remote, local, _stream })
     };
-    timeout(IDENTIFY_TIMEOUT, handshake).await.ok()?
+    let result = timeout(PROBE_TIMEOUT, handshake).await;
+    result.or(Err(ConnectionFailure::HandshakeTimeout))?.ok_or(ConnectionFailure::HandshakeBroken)
+}
+
+/// Returns the key of the node at `host:port`, and the address that the host resolved to.
+pub async fn identify_node(address: &str) -> Option<(NodeId, SocketAddr)> {
+    probe(address).await.ok().map(|it| (it.node, it.remote))
 }
 
 /// Returns the TLS configuration for the Ed25519 key with this seed.

@@ -19,6 +19,7 @@ pub mod connection_limit;
 pub mod daemon;
 pub mod dir_handle;
 pub mod executable;
+pub mod external_address;
 pub mod follower_state;
 pub mod hash_cache;
 pub mod kernel;

@@ -25,6 +25,10 @@ use libp2p::swarm::{
 use super::transport::ip_address;
 use baton_host::connection_limit::{ConnectionQuota, ConnectionSource};
 
+#[derive(Debug, thiserror::Error)]
+#[error("connected already")]
+pub(super) struct ConnectedAlready;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConnectionPurpose {
     Control,
@@ -196,7 +200,7 @@ impl NetworkBehaviour for Behaviour {
             // This is another address of a node that is already connected. The other end would take
             // a second pair of connections as a replacement for the first, and close the first.
             if self.dialed_control_connections.values().any(|connected| *connected == peer) {
-                return Err(ConnectionDenied::new(super::CONNECTED_ALREADY));
+                return Err(ConnectionDenied::new(ConnectedAlready));
             }
             self.dialed_control_connections.insert(connection, peer);
         }

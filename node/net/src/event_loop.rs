@@ -2,12 +2,12 @@
 //! connections to its stream tasks.
 
 use std::collections::BTreeMap;
-use std::error::Error as _;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use baton_base::id::NodeId;
+use baton_mesh::diagnosis::ConnectionFailure;
 use futures::StreamExt as _;
 use libp2p::core::transport::TransportError;
 use libp2p::identity::{Keypair, PublicKey, ed25519};
@@ -17,13 +17,12 @@ use libp2p::swarm::{ConnectionId, DialError, SwarmEvent};
 use libp2p::{PeerId, Swarm};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::behaviour::{Behaviour, ConnectionPurpose, OpenedStream, UNPROVEN_MAX};
+use super::behaviour::{
+    Behaviour, ConnectedAlready, ConnectionPurpose, OpenedStream, UNPROVEN_MAX,
+};
 use super::pairs::{ConnectionPair, ConnectionPairs, StreamDecision};
 use super::stream::{self, SendQueue};
-use super::{
-    BulkEvent, CONNECTED_ALREADY, NetCommand, NetConfig, NetError, NetEvent, SendQueueMap,
-    transport,
-};
+use super::{BulkEvent, NetCommand, NetConfig, NetError, NetEvent, SendQueueMap, transport};
 use baton_host::connection::{node_id_from_key, node_id_from_peer};
 use baton_host::connection_limit::ConnectionLimiter;
 
@@ -35,6 +34,8 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a port that is in use. If a daemon was killed while it spawned a process,
 /// that process briefly holds a copy of its sockets.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+const NAMES_MAX: usize = 4096;
 
 /// Channels on which the loop and the readers of all streams report events.
 #[derive(Clone)]
@@ -52,7 +53,6 @@ struct PendingDial {
     address: String,
     multiaddr: Multiaddr,
     purpose: ConnectionPurpose,
-    started_at: Instant,
 }
 
 /// Message to the event loop from a task that it has spawned.
@@ -60,7 +60,7 @@ enum TaskMessage {
     /// The connection's time to become part of a complete pair has run out.
     PairDeadline(ConnectionId),
     /// The dialed address, the node that is expected there, and the result of the DNS lookup.
-    Resolved(String, Option<NodeId>, Result<SocketAddr, String>),
+    Resolved(String, Option<NodeId>, Vec<SocketAddr>),
     /// The node, the generation of its connection pair, and the reason.
     StreamsClosed(NodeId, u64, String),
 }
@@ -71,6 +71,9 @@ struct EventLoop {
     handshake_slots: ConnectionLimiter,
     pairs: ConnectionPairs,
     dials: BTreeMap<ConnectionId, PendingDial>,
+    /// Number of failed dials of each name that has several addresses. The next dial takes the next
+    /// address, because one family, or one machine behind the name, may never answer.
+    name_failures: BTreeMap<String, usize>,
     channels: EventChannels,
     task_messages: mpsc::UnboundedSender<TaskMessage>,
     open_timeout: Duration,
@@ -94,8 +97,16 @@ pub(super) async fn start(
     let (task_messages, task_receiver) = mpsc::unbounded_channel();
     let (pairs, dials, open_timeout) =
         (ConnectionPairs::new(local_id), BTreeMap::new(), config.open_timeout);
-    let task =
-        EventLoop { swarm, handshake_slots, pairs, dials, channels, task_messages, open_timeout };
+    let task = EventLoop {
+        swarm,
+        handshake_slots,
+        pairs,
+        dials,
+        name_failures: BTreeMap::new(),
+        channels,
+        task_messages,
+        open_timeout,
+    };
     tokio::spawn(task.run(commands, task_receiver));
     Ok(bound_addresses)
 }
@@ -191,10 +202,7 @@ impl EventLoop {
     fn resolve(&self, address: String, expected_node: Option<NodeId>) {
         let task_messages = self.task_messages.clone();
         tokio::spawn(async move {
-            let resolved = match tokio::net::lookup_host(&address).await {
-                Ok(mut addresses) => addresses.next().ok_or_else(|| "no such host".to_owned()),
-                Err(error) => Err(error.to_string()),
-            };
+            let resolved = tokio::net::lookup_host(&address).await.into_iter().flatten().collect();
             let _ = task_messages.send(TaskMessage::Resolved(address, expected_node, resolved));
         });
     }
@@ -203,23 +211,31 @@ impl EventLoop {
         &mut self,
         address: String,
         expected_node: Option<NodeId>,
-        resolved: Result<SocketAddr, String>,
+        resolved: Vec<SocketAddr>,
     ) {
-        let is_connected = expected_node.is_some_and(|node| self.pairs.contains(node));
-        let resolved = if is_connected { Err(CONNECTED_ALREADY.to_owned()) } else { resolved };
-        match resolved {
-            Err(reason) => self.emit(NetEvent::DialFailed { address, reason }).await,
-            Ok(socket) => {
-                let peer = expected_node.and_then(to_peer_id);
-                self.open_connection(
-                    address,
-                    to_multiaddr(socket),
-                    peer,
-                    ConnectionPurpose::Control,
-                )
-                .await;
-            }
+        if expected_node.is_some_and(|node| self.pairs.contains(node)) {
+            return self.report_failure(address, None).await;
         }
+        if self.name_failures.len() >= NAMES_MAX {
+            self.name_failures.clear();
+        }
+        let index = match resolved.len() {
+            0 | 1 => 0,
+            count => *self.name_failures.entry(address.clone()).or_default() % count,
+        };
+        let Some(socket) = resolved.get(index) else {
+            return self.report_failure(address, Some(ConnectionFailure::Unresolved)).await;
+        };
+        let peer = expected_node.and_then(to_peer_id);
+        self.open_connection(address, to_multiaddr(*socket), peer, ConnectionPurpose::Control)
+            .await;
+    }
+
+    async fn report_failure(&mut self, address: String, failure: Option<ConnectionFailure>) {
+        if let Some(count) = self.name_failures.get_mut(&address).filter(|_| failure.is_some()) {
+            *count = count.wrapping_add(1);
+        }
+        self.emit(NetEvent::DialFailed { address, failure }).await;
     }
 
     async fn open_connection(
@@ -243,20 +259,16 @@ impl EventLoop {
         };
         let id = options.connection_id();
         self.swarm.behaviour_mut().register_dial(id, purpose);
-        self.dials
-            .insert(id, PendingDial { address, multiaddr, purpose, started_at: Instant::now() });
+        self.dials.insert(id, PendingDial { address, multiaddr, purpose });
         if let Err(error) = self.swarm.dial(options) {
-            self.dial_failed(id, describe_dial_error(&error)).await;
+            self.dial_failed(id, classify(&error)).await;
         }
     }
 
-    async fn dial_failed(&mut self, id: ConnectionId, reason: String) {
+    async fn dial_failed(&mut self, id: ConnectionId, failure: Option<ConnectionFailure>) {
         self.swarm.behaviour_mut().forget_dial(id);
         if let Some(dial) = self.dials.remove(&id) {
-            let is_within_timeout = dial.started_at.elapsed() < self.open_timeout;
-            let reason = if is_within_timeout { reason } else { "timed out".to_owned() };
-            tracing::debug!(address = dial.address, purpose = ?dial.purpose, reason, "dial failed");
-            self.emit(NetEvent::DialFailed { address: dial.address, reason }).await;
+            self.report_failure(dial.address, failure).await;
         }
     }
 
@@ -267,12 +279,12 @@ impl EventLoop {
                 self.start_pair_deadline(connection_id)
             }
             SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
-                self.dial_failed(connection_id, describe_dial_error(&error)).await;
+                self.dial_failed(connection_id, classify(&error)).await;
             }
             SwarmEvent::ConnectionClosed { connection_id, cause, .. } => {
                 self.swarm.behaviour_mut().forget_connection(connection_id);
                 if self.dials.contains_key(&connection_id) {
-                    self.dial_failed(connection_id, "closed by the other end".to_owned()).await;
+                    self.dial_failed(connection_id, Some(ConnectionFailure::Stalled)).await;
                 }
                 if let Some(node) = self.pairs.owner(connection_id) {
                     let reason = cause.map_or_else(|| "closed".to_owned(), |it| it.to_string());
@@ -322,8 +334,7 @@ impl EventLoop {
             StreamDecision::Reject => {
                 self.swarm.close_connection(connection);
                 if let Some(address) = address {
-                    let reason = CONNECTED_ALREADY.to_owned();
-                    self.emit(NetEvent::DialFailed { address, reason }).await;
+                    self.report_failure(address, None).await;
                 }
                 return;
             }
@@ -395,28 +406,29 @@ impl EventLoop {
             let reason = reason.to_owned();
             self.emit(NetEvent::Disconnected { node, reason }).await;
         } else if let Some(address) = pair.address {
-            let reason = reason.to_owned();
-            self.emit(NetEvent::DialFailed { address, reason }).await;
+            tracing::debug!(address, reason, "the connections did not open");
+            self.report_failure(address, Some(ConnectionFailure::Stalled)).await;
         }
     }
 }
 
-/// Returns a short reason for a failed dial, such as "connection refused".
-fn describe_dial_error(error: &DialError) -> String {
-    let text = match error {
-        DialError::WrongPeerId { .. } => "another node answers there".to_owned(),
-        DialError::Denied { cause } => {
-            cause.source().map_or_else(|| cause.to_string(), ToString::to_string)
+/// Returns how a dial has failed; `None` if its node is connected already.
+fn classify(error: &DialError) -> Option<ConnectionFailure> {
+    tracing::debug!(%error, "dial failed");
+    let failure = match error {
+        DialError::Denied { cause } if cause.downcast_ref::<ConnectedAlready>().is_some() => {
+            return None;
+        }
+        DialError::WrongPeerId { .. } | DialError::LocalPeerId { .. } => {
+            Some(ConnectionFailure::WrongNode)
         }
         DialError::Transport(attempts) => match attempts.last() {
-            Some((_, TransportError::Other(error))) => error.to_string(),
-            _ => error.to_string(),
+            Some((_, TransportError::Other(error))) => transport::failure_of(error),
+            _ => None,
         },
-        _ => error.to_string(),
+        _ => None,
     };
-    let text = text.split(" (os error").next().unwrap_or_default();
-    let (first_char, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
-    first_char.to_lowercase() + rest
+    Some(failure.unwrap_or(ConnectionFailure::NoAnswer))
 }
 
 fn to_peer_id(node: NodeId) -> Option<PeerId> {

@@ -31,6 +31,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
+use baton_mesh::diagnosis::ConnectionFailure;
 use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -67,9 +68,6 @@ pub struct NetConfig {
 /// stranger cannot hold a connection for long.
 pub const DEFAULT_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The `reason` in [`NetEvent::DialFailed`] if the node is connected already.
-pub const CONNECTED_ALREADY: &str = "connected already";
-
 #[derive(Debug)]
 pub enum NetEvent {
     /// Both connections to a node are open.
@@ -82,13 +80,11 @@ pub enum NetEvent {
         level: Level,
     },
     /// Both connections are closed.
-    Disconnected {
-        node: NodeId,
-        reason: String,
-    },
+    Disconnected { node: NodeId, reason: String },
     DialFailed {
         address: String,
-        reason: String,
+        /// `None` if the node is connected already.
+        failure: Option<ConnectionFailure>,
     },
     Control {
         from: NodeId,

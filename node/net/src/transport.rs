@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use libp2p::core::Transport;
 use libp2p::core::muxing::StreamMuxerBox;
-use libp2p::core::transport::timeout::TransportTimeout;
+use libp2p::core::transport::timeout::{TransportTimeout, TransportTimeoutError};
 use libp2p::core::transport::{
     Boxed, DialOpts, ListenerId, TransportError, TransportEvent as Event,
 };
@@ -22,23 +22,48 @@ use libp2p::{PeerId, tcp};
 use super::single_stream::SingleStreamMuxer;
 use super::socket;
 use super::tls::Tls;
-use baton_host::connection::set_options;
+use baton_host::connection::{connect_failure, set_options};
 use baton_host::connection_limit::ConnectionLimiter;
+use baton_mesh::diagnosis::ConnectionFailure;
 
 /// An authenticated peer and its connection.
 type Connection = (PeerId, StreamMuxerBox);
 
-/// Builds the transport for the node with `key`. Each connection must be usable before the timeout.
-/// Until then, an incoming connection occupies one of the handshake slots.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct SetupError(ConnectionFailure);
+
+/// Returns the failure that an error of the transport stands for.
+pub(super) fn failure_of(error: &io::Error) -> Option<ConnectionFailure> {
+    // Each boxing of a transport wraps its errors once more.
+    let inner = error.get_ref()?;
+    match inner.downcast_ref() {
+        Some(SetupError(failure)) => Some(*failure),
+        None => failure_of(inner.downcast_ref()?),
+    }
+}
+
+/// Builds the transport for the node with `key`. The connect and the handshake each get `timeout`.
+/// Until its handshake ends, an incoming connection occupies one of the handshake slots.
 pub(super) fn build(
     key: &Keypair,
     timeout: Duration,
     handshake_slots: ConnectionLimiter,
 ) -> io::Result<Boxed<Connection>> {
     let tls = Tls::new(key)?;
-    let transport = tcp::tokio::Transport::default()
-        .and_then(move |stream, endpoint| set_up(stream, endpoint.is_dialer(), tls));
-    let transport = TransportTimeout::new(transport, timeout).boxed();
+    let transport = TransportTimeout::new(tcp::tokio::Transport::default(), timeout)
+        .map_err(|error| match error {
+            TransportTimeoutError::Other(error) => SetupError(connect_failure(&error)),
+            _ => SetupError(ConnectionFailure::NoAnswer),
+        })
+        .and_then(move |stream, endpoint| async move {
+            match tokio::time::timeout(timeout, set_up(stream, endpoint.is_dialer(), tls)).await {
+                Ok(result) => result.or(Err(SetupError(ConnectionFailure::HandshakeBroken))),
+                Err(_) => Err(SetupError(ConnectionFailure::HandshakeTimeout)),
+            }
+        })
+        .map_err(|error| error.into_inner())
+        .boxed();
     Ok(LimitedTransport { transport, handshake_slots }.boxed())
 }
 

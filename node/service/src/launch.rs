@@ -16,7 +16,7 @@ use baton_release::header::ReadHeader as _;
 use baton_rollout::cluster::job::RunId;
 use baton_rollout::slot::{InstanceName, Slot};
 use baton_spec::container::ContainerSpec;
-use baton_spec::service::{Readiness, ReadinessProbe, ServiceSpec, fill};
+use baton_spec::service::{LISTEN_IP_VARIABLE, Readiness, ReadinessProbe, ServiceSpec, fill};
 
 use super::container::Container;
 use super::container::volumes::{self, Volumes};
@@ -228,6 +228,9 @@ impl Launcher {
         let mut vars = revision.vars.clone();
         vars.extend(self.config.vars.clone());
         vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
+        if self.mesh_settings.needs_ipv6() {
+            vars.entry(LISTEN_IP_VARIABLE.to_owned()).or_insert_with(|| "::".to_owned());
+        }
         let completed_spec = self
             .conversion()?
             .filter(|_| spec.needs_custom_unit())

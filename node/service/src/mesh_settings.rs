@@ -53,6 +53,10 @@ impl SharedMeshSettings {
         self.get().proxies
     }
 
+    pub(crate) fn needs_ipv6(&self) -> bool {
+        self.0.borrow().needs_ipv6
+    }
+
     /// Returns the main domain of the group.
     pub(crate) fn domain(&self) -> Option<String> {
         self.0.borrow().domain.as_ref().map(ToString::to_string)

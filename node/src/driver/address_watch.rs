@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{Driver, NodeError, local_addresses};
-use baton_host::connection::identify_node;
+use baton_host::connection::probe;
 use baton_host::store::write_atomically;
 
 /// File in the data directory with this node's last addresses, one per line. Older daemons ignore
@@ -91,17 +91,12 @@ async fn find_twin(
     addresses: &[NodeAddress],
     listen_addresses: &[SocketAddr],
 ) -> Option<NodeAddress> {
-    let responses = join_all(addresses.iter().map(|it| identify_node(it.as_str()))).await;
-    let is_twin = |response: Option<(NodeId, SocketAddr)>| {
-        response.is_some_and(|(responder, at)| {
-            responder == node && !local_addresses::is_listened_on(at, listen_addresses)
-        })
-    };
-    addresses
-        .iter()
-        .zip(responses)
-        .find(|(_, response)| is_twin(*response))
-        .map(|(it, _)| it.clone())
+    let probes = join_all(addresses.iter().map(|address| async move {
+        let response = probe(address.as_str()).await.ok()?;
+        (response.node == node && !local_addresses::is_local(&response, listen_addresses))
+            .then(|| address.clone())
+    }));
+    probes.await.into_iter().flatten().next()
 }
 
 impl Driver {
@@ -111,6 +106,7 @@ impl Driver {
         let addresses = local_addresses::discover(
             self.resources.net.listen_addresses(),
             &config.bootstrap_addresses,
+            &self.config.data_dir,
         );
         // Without any network, the last addresses are the best guess.
         let is_offline = addresses.iter().all(local_addresses::is_loopback);

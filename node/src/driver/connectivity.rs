@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use baton_mesh::diagnosis::ConnectionFailure;
+
 /// Number of addresses that are tracked: as many as a node uses to find the mesh.
 const ADDRESSES_MAX: usize = 64;
 
@@ -25,7 +27,7 @@ struct ConnectivityState {
 /// Dials of one address since it was last reached.
 struct DialAttempts {
     since: Instant,
-    failure: Option<String>,
+    failure: Option<ConnectionFailure>,
 }
 
 impl Connectivity {
@@ -39,9 +41,9 @@ impl Connectivity {
         dials.entry(address.to_owned()).or_insert_with(first_attempt);
     }
 
-    pub(super) fn record_failure(&self, address: &str, reason: &str) {
+    pub(super) fn record_failure(&self, address: &str, failure: ConnectionFailure) {
         if let Some(dial) = self.lock().dials.get_mut(address) {
-            dial.failure = Some(reason.to_owned());
+            dial.failure = Some(failure);
         }
     }
 
@@ -63,10 +65,10 @@ impl Connectivity {
     }
 
     /// Returns the addresses that were not reached, each with the reason.
-    pub fn unreachable_addresses(&self) -> Vec<(String, String)> {
-        let reason = |dial: &DialAttempts| match &dial.failure {
-            Some(reason) => Some(reason.clone()),
-            None => (dial.since.elapsed() >= DIAL_REPORT_DELAY).then(|| "no answer".to_owned()),
+    pub fn unreachable_addresses(&self) -> Vec<(String, ConnectionFailure)> {
+        let reason = |dial: &DialAttempts| {
+            let is_overdue = dial.since.elapsed() >= DIAL_REPORT_DELAY;
+            dial.failure.or(is_overdue.then_some(ConnectionFailure::NoAnswer))
         };
         let state = self.lock();
         state

@@ -1,7 +1,10 @@
 //! Finds the addresses at which other machines can reach this one.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::Path;
 
+use baton_host::connection::ProbedNode;
+use baton_host::{external_address, tcp_table};
 use baton_mesh::membership::NodeAddress;
 use if_addrs::IfOperStatus;
 
@@ -28,9 +31,17 @@ pub(super) fn listen_addresses(address: SocketAddr) -> Vec<SocketAddr> {
 
 /// Returns where others reach a node that listens on `listening`, the most likely address first.
 /// Loopback addresses are used only on a machine that has no others.
-pub(super) fn discover(listening: &[SocketAddr], bootstrap: &[NodeAddress]) -> Vec<NodeAddress> {
+pub(super) fn discover(
+    listening: &[SocketAddr],
+    bootstrap: &[NodeAddress],
+    data_dir: &Path,
+) -> Vec<NodeAddress> {
     let mut candidates: Vec<_> = routed_addresses(bootstrap).chain(interface_addresses()).collect();
     candidates.retain(|ip| !ip.is_loopback());
+    // Second: servers in the same network use the first address, and no limit cuts this one off.
+    if let Some(external) = external_address::load(data_dir).filter(|_| !candidates.is_empty()) {
+        candidates.insert(1, external);
+    }
     candidates.extend([IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()]);
     choose(listening, &candidates)
 }
@@ -40,12 +51,16 @@ pub(super) fn is_loopback(address: &NodeAddress) -> bool {
     address.as_str().parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
 }
 
-/// Returns whether a connection to `address` leads to a daemon that listens on `listening` on this
-/// machine.
-pub(super) fn is_listened_on(address: SocketAddr, listening: &[SocketAddr]) -> bool {
+/// Returns whether a probe has reached the daemon that listens on `listening` on this machine.
+pub(super) fn is_local(probe: &ProbedNode, listening: &[SocketAddr]) -> bool {
+    let is_listened_on =
+        |address: SocketAddr| listening.iter().any(|it| it.port() == address.port());
     // Only an address of this machine can be bound.
-    listening.iter().any(|it| it.port() == address.port())
-        && UdpSocket::bind((address.ip(), 0)).is_ok()
+    let is_direct = is_listened_on(probe.remote) && UdpSocket::bind((probe.remote.ip(), 0)).is_ok();
+    // NAT can send the connection back to this machine, and keeps its source port.
+    is_direct
+        || (tcp_table::connections(std::process::id()).unwrap_or_default().iter())
+            .any(|it| is_listened_on(it.local) && it.peer.port() == probe.local.port())
 }
 
 fn choose(listening: &[SocketAddr], candidates: &[IpAddr]) -> Vec<NodeAddress> {

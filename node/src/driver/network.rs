@@ -9,7 +9,7 @@ use baton_protocol::node::Input;
 
 use super::Driver;
 use super::uploads::Upload;
-use baton_net::{CONNECTED_ALREADY, NetEvent};
+use baton_net::NetEvent;
 
 impl Driver {
     pub(super) fn handle_net_event(&mut self, event: NetEvent) {
@@ -26,11 +26,11 @@ impl Driver {
                 self.uploads.cancel_all_to(node);
                 Input::Connection(ConnectionEvent::Disconnected { node })
             }
-            NetEvent::DialFailed { address, reason } => {
-                tracing::debug!(address, reason, "dial failed");
-                match reason.as_str() {
-                    CONNECTED_ALREADY => self.resources.connectivity.record_success(&address),
-                    reason => self.resources.connectivity.record_failure(&address, reason),
+            NetEvent::DialFailed { address, failure } => {
+                tracing::debug!(address, reason = ?failure, "dial failed");
+                match failure {
+                    None => self.resources.connectivity.record_success(&address),
+                    Some(failure) => self.resources.connectivity.record_failure(&address, failure),
                 }
                 match address.parse() {
                     Ok(address) => Input::Connection(ConnectionEvent::DialFailed { address }),

@@ -98,7 +98,7 @@ fn node_config(
     let contact_addresses = identity.mesh.contacts.addresses.iter().chain(&config.bootstrap);
     let bootstrap: Vec<_> = contact_addresses.filter_map(parse).collect();
     let addresses = match config.advertise.is_empty() {
-        true => local_addresses::discover(net.listen_addresses(), &bootstrap),
+        true => local_addresses::discover(net.listen_addresses(), &bootstrap, &config.data_dir),
         false => config.advertise.iter().filter_map(parse).collect(),
     };
     let seed = keys::random_seed()?;

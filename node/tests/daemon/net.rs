@@ -7,7 +7,7 @@ use baton_mesh::chunk::ChunkSet;
 use baton_mesh::compression::Encoding;
 use baton_mesh::swarm::{ObjectId, ReleasePart};
 use baton_mesh::trust::key::SecretKey;
-use baton_net::{BulkFrame, CONNECTED_ALREADY, DEFAULT_OPEN_TIMEOUT, Net, NetConfig, NetEvent};
+use baton_net::{BulkFrame, DEFAULT_OPEN_TIMEOUT, Net, NetConfig, NetEvent};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::timeout;
 
@@ -169,9 +169,7 @@ async fn dialing_a_connected_node_again_keeps_its_connections() {
     a.net.handle.admit(b.id);
     b.net.handle.admit(a.id);
     a.net.handle.dial(address(&b), None);
-    assert!(
-        matches!(next_event(&mut a).await, NetEvent::DialFailed { reason, .. } if reason == CONNECTED_ALREADY)
-    );
+    assert!(matches!(next_event(&mut a).await, NetEvent::DialFailed { failure: None, .. }));
     a.net.handle.send_control(b.id, b"still here".to_vec());
     assert!(
         matches!(next_event(&mut b).await, NetEvent::Control { bytes, .. } if bytes == b"still here")

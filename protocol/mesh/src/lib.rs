@@ -9,6 +9,7 @@ pub mod chunk;
 pub mod chunker;
 pub mod compression;
 pub mod consensus;
+pub mod diagnosis;
 #[cfg(test)]
 #[path = "../../golden/check.rs"]
 mod golden;

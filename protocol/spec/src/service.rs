@@ -13,7 +13,7 @@ use super::http_probe::HttpProbeOptions;
 use super::job::{JobSpec, JobSummary};
 use super::site::SiteRules;
 use super::task::{TaskSpec, TaskSummary};
-pub use super::template::TemplateError;
+pub use super::template::{LISTEN_IP_VARIABLE, TemplateError};
 use crate::intended::IntendedResponses;
 pub use crate::parser::{
     BuildRecipe, BuildSpec, EXAMPLE, ImageRecipe, InstallStep, MINIMAL_FILE, ServiceFile,

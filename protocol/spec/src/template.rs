@@ -1,7 +1,11 @@
 //! Substitution of variables (`${name}`) in a service definition. `$${` stands for a literal `${`,
 //! for example in a shell command.
 
+use core::net::Ipv6Addr;
 use std::collections::BTreeMap;
+
+/// Variable with the address on which a service listens so that its balancers reach it.
+pub const LISTEN_IP_VARIABLE: &str = "listen_ip";
 
 /// Why the variables in a text cannot be replaced.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +36,15 @@ pub(super) fn fill(
         }
         let (name, after) =
             split_name(after).ok_or_else(|| TemplateError::Malformed(text.into()))?;
-        filled.push_str(&lookup(name).ok_or_else(|| TemplateError::Missing(name.into()))?);
+        let value = lookup(name).ok_or_else(|| TemplateError::Missing(name.into()))?;
+        // As in a URL, an IPv6 address needs brackets before a port.
+        match name == LISTEN_IP_VARIABLE
+            && after.starts_with(':')
+            && value.parse::<Ipv6Addr>().is_ok()
+        {
+            true => filled.extend(["[", &value, "]"]),
+            false => filled.push_str(&value),
+        }
         rest = after;
     }
     filled.push_str(rest);
@@ -43,7 +55,8 @@ pub(super) fn fill_from(
     text: &str,
     values: &BTreeMap<String, String>,
 ) -> Result<String, TemplateError> {
-    fill(text, |name| values.get(name).cloned())
+    let default = |name: &str| (name == LISTEN_IP_VARIABLE).then(|| "0.0.0.0".to_owned());
+    fill(text, |name| values.get(name).cloned().or_else(|| default(name)))
 }
 
 fn split_name(text: &str) -> Option<(&str, &str)> {
@@ -58,6 +71,14 @@ mod tests {
 
     fn filled(text: &str) -> Result<String, TemplateError> {
         fill_from(text, &[("port".to_owned(), "80".to_owned())].into())
+    }
+
+    #[test]
+    fn listen_ip_has_a_default_and_gets_brackets_before_a_port() {
+        let text = "--bind ${listen_ip}:80 --host ${listen_ip}";
+        assert_eq!(fill_from(text, &[].into()).unwrap(), "--bind 0.0.0.0:80 --host 0.0.0.0");
+        let values = [("listen_ip".to_owned(), "::".to_owned())].into();
+        assert_eq!(fill_from(text, &values).unwrap(), "--bind [::]:80 --host ::");
     }
 
     #[test]

@@ -40,6 +40,7 @@ mod golden;
 mod leadership;
 mod levels;
 mod links;
+mod listen_ip;
 mod local_voter;
 mod messages;
 mod operations;

@@ -14,6 +14,7 @@ use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_mesh::trust::credential::Signer;
 use baton_mesh::trust::key::SecretKey;
+use baton_rollout::agent::server_list::host_of;
 use baton_rollout::cluster::closed_paths::InheritedClosedPaths;
 use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::event::CommandRejection;
@@ -55,6 +56,8 @@ pub struct ProcessSettings {
     pub keeps_volumes: bool,
     /// Hosts of each balancer whose headers the service may trust.
     pub proxies: Vec<Vec<String>>,
+    /// Whether a balancer can connect to the service only by IPv6.
+    pub needs_ipv6: bool,
     /// Main domain of the group.
     pub domain: Option<Domain>,
     /// Paths that stay blocked even when an earlier release runs; `None` before the log is known,
@@ -79,6 +82,7 @@ struct SettingsFingerprint {
     lacks_keys: bool,
     keeps_volumes: bool,
     proxies: Vec<Vec<String>>,
+    needs_ipv6: bool,
     domain: Option<Domain>,
     inherited_closed_paths: Option<InheritedClosedPaths>,
 }
@@ -122,6 +126,7 @@ impl Node {
             current: decrypt_revision(desired.in_force),
             keeps_volumes: self.keeps_volumes(),
             proxies: self.cluster().trusted_proxies(group, self.config.node),
+            needs_ipv6: self.needs_ipv6(group),
             domain: self.main_domain(group),
             inherited_closed_paths: self.inherited_closed_paths(group),
             trial_revision: desired.on_trial.map(|(release, id)| (release, decrypt_revision(id))),
@@ -130,6 +135,12 @@ impl Node {
 
     fn main_domain(&self, group: &GroupName) -> Option<Domain> {
         self.cluster().groups().get(group)?.domains().first().cloned()
+    }
+
+    fn needs_ipv6(&self, group: &GroupName) -> bool {
+        let local_hosts = self.config.addresses.iter().map(|it| host_of(it.as_str()).to_owned());
+        let balancers = self.cluster().trusted_proxies(group, self.config.node);
+        super::listen_ip::needs_ipv6(balancers.iter().chain([&local_hosts.collect()]))
     }
 
     fn keeps_volumes(&self) -> bool {
@@ -150,6 +161,7 @@ impl Node {
                 lacks_keys: !is_readable,
                 keeps_volumes: self.keeps_volumes(),
                 proxies: self.cluster().trusted_proxies(&name, self.config.node),
+                needs_ipv6: self.needs_ipv6(&name),
                 domain: self.main_domain(&name),
                 inherited_closed_paths: self.inherited_closed_paths(&name),
             };

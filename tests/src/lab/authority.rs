@@ -41,9 +41,11 @@ impl Lab {
     /// does.
     #[track_caller]
     pub fn point_domain_on(&self, machine: &LabServer, domain: &str, to: &[&str]) {
-        let lines =
-            String::from_iter(to.iter().map(|name| format!("{} {domain}\\n", self[*name].address)));
-        machine.output(&format!("(grep -v ' {domain}$' /etc/hosts; printf '{lines}') >/etc/hosts.new && mv /etc/hosts.new /etc/hosts"));
+        // The hosts file has the servers' addresses also after a test has changed the network.
+        let lines = String::from_iter(
+            to.iter().map(|name| format!("sed -n 's/ {name}$/ {domain}/p' /etc/hosts; ")),
+        );
+        machine.output(&format!("(grep -v ' {domain}$' /etc/hosts; {lines}) >/etc/hosts.new && mv /etc/hosts.new /etc/hosts"));
     }
 }
 

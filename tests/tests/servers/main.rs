@@ -28,6 +28,7 @@ mod journeys;
 mod laptop;
 mod macos;
 mod maintenance;
+mod networks;
 mod packages;
 mod problems;
 mod provisioning;

@@ -101,8 +101,9 @@ fn one_command_sets_up_three_servers_and_doctor_reports_later_faults() {
     let [first, second] = [lb1, web1]
         .map(|server| format!("ufw allow proto tcp from {} to any port 7400", server.address));
     let expected = format!(
-        "web2: tcp/7400 is open one way only: lb1 and web1 cannot connect to web2 (no answer)\n    \
-                    on web2: {first}\n    on web2: {second}\n    or the same in another firewall\n"
+        "web2: lb1, web1 cannot connect to {}:7400 (no answer): a firewall blocks tcp/7400\n    \
+                    on web2: {first}\n    on web2: {second}\n    or the same in another firewall\n",
+        web2.address
     );
     assert_eq!(closed, expected);
     web2.shell("nft flush ruleset").assert_code(0);

@@ -44,7 +44,8 @@ impl ServerSetup {
                 remote.host
             )));
         }
-        let has_new_config = configure(globals, &host, Some(&remote))?;
+        let has_new_config = configure(globals, &host, Some(&remote))?
+            | super::addresses::keep_for_server(globals, &remote).await?;
         if current_mesh.is_none() {
             let output = remote.run(&format!("exec baton init {name} -o json"), Input::Empty)?;
             // Print the recovery key even if the daemon then fails to start, because it is never

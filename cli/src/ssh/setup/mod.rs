@@ -4,6 +4,7 @@
 //! Each step first checks whether it is already done, so the command can be repeated after any
 //! failure.
 
+pub mod addresses;
 mod arguments;
 mod check;
 mod config;
@@ -127,6 +128,9 @@ impl ServerSetup {
         mesh: &MeshHandle,
     ) -> Result<(Vec<JoinedServer>, MeshStatus), CommandError> {
         let Self { packages: package_set, servers, founder, gives_keys, .. } = self;
+        if let Some((_, new_server)) = servers.first().filter(|_| founder.is_none()) {
+            addresses::keep_for_founder(globals, mesh, new_server).await?;
+        }
         let set_up = |(host, remote)| {
             set_up((globals.clone(), mesh.clone()), Arc::clone(&package_set), host, remote)
         };
@@ -327,7 +331,8 @@ async fn set_up(
     // Check this first: it fails for a server of another mesh, whose configuration must not be
     // changed.
     let was_member = server::is_member(&mesh, &remote).await?;
-    let has_new_config = configure(&globals, &host, Some(&remote))?;
+    let has_new_config = configure(&globals, &host, Some(&remote))?
+        | addresses::keep_for_server(&globals, &remote).await?;
     if was_member {
         print_host_status(&globals, &host, "was in the mesh already");
     } else {
@@ -405,7 +410,11 @@ fn configure(
 }
 
 fn print_host_status(globals: &GlobalOptions, host: &SetupHost, message: &str) {
+    print_status(globals, &host.login.host, message);
+}
+
+fn print_status(globals: &GlobalOptions, host: &str, message: &str) {
     if globals.output == OutputFormat::Text {
-        print_line(&format!("{}: {message}", host.login.host));
+        print_line(&format!("{host}: {message}"));
     }
 }

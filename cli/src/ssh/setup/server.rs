@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use baton_api::exit::CommandError;
 use baton_api::view::MeshStatus;
+use baton_mesh::diagnosis::TargetState;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::Rights;
 use baton_mesh::trust::token::JoinToken;
@@ -146,12 +147,13 @@ pub async fn join(
         Input::Text(&token),
     )?;
     if !output.succeeded {
-        let reason = output.stderr.trim().trim_start_matches("baton: ");
-        let status = server.run_json::<MeshStatus>("status", Input::Empty);
-        let got_no_response =
-            status.is_ok_and(|status| status.refused.is_none() && status.node.is_none());
-        let advice = if got_no_response { "\nOpen tcp/7400 between all servers" } else { "" };
-        return Err(CommandError::error(format!("{}: {reason}{advice}", server.host)));
+        let status = server.run_json::<MeshStatus>("status", Input::Empty).ok();
+        // The server cannot know that the founder runs, which has just issued the token.
+        let reason = match status.filter(|it| it.node.is_none() && !it.unreachable.is_empty()) {
+            Some(status) => status.describe_pending_join_to(TargetState::Heard),
+            None => output.stderr.trim().trim_start_matches("baton: ").to_owned(),
+        };
+        return Err(CommandError::error(format!("{}: {reason}", server.host)));
     }
     Ok(())
 }

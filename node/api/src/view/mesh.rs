@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
+use baton_mesh::diagnosis::{ConnectionEvidence, ConnectionFailure, TargetState, diagnose};
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::node::Node;
 use baton_rollout::cluster::ClusterState;
@@ -137,13 +138,26 @@ pub struct UnreachableView {
     pub address: String,
     /// Node that has the address, if known.
     pub node: Option<String>,
-    /// Reason, in the system's words.
+    /// `failure`, in words.
     pub reason: String,
+    /// How the last attempt has failed.
+    #[serde(default)]
+    pub failure: Option<ConnectionFailure>,
+}
+
+impl UnreachableView {
+    /// Describes the attempt with its possible causes.
+    pub fn explain(&self, target: TargetState) -> String {
+        // An older daemon reports only the words.
+        let Some(failure) = self.failure else { return self.to_string() };
+        let evidence = ConnectionEvidence::new(&self.address, failure);
+        format!("{self}: {}", diagnose(&ConnectionEvidence { target, ..evidence }))
+    }
 }
 
 impl fmt::Display for UnreachableView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { address, node, reason } = self;
+        let Self { address, node, reason, .. } = self;
         match node {
             Some(node) => write!(f, "cannot reach {node} at {address}: {reason}"),
             None => write!(f, "cannot reach {address}: {reason}"),
@@ -254,7 +268,7 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
 /// node is not connected in another way.
 pub fn unreachable_addresses(
     local_node: &Node,
-    failed_dials: Vec<(String, String)>,
+    failed_dials: Vec<(String, ConnectionFailure)>,
 ) -> Vec<UnreachableView> {
     let (cluster, connected): (_, BTreeSet<_>) =
         (local_node.cluster(), local_node.connected().collect_set());
@@ -263,7 +277,7 @@ pub fn unreachable_addresses(
             |member: &Member| member.addresses.iter().any(|it| it.as_str() == address);
         cluster.members().iter().find(|(_, member)| has_address(member)).map(|(node, _)| *node)
     };
-    let view = |(address, reason): (String, String)| {
+    let view = |(address, failure): (String, ConnectionFailure)| {
         let owner = owner(&address);
         // An address of an unknown node matters only while this node has no connection at all.
         let should_report = match owner {
@@ -271,7 +285,12 @@ pub fn unreachable_addresses(
             None => connected.is_empty(),
         };
         let node = owner.map(|node| cluster.node_name(node));
-        should_report.then_some(UnreachableView { address, node, reason })
+        should_report.then_some(UnreachableView {
+            address,
+            node,
+            reason: failure.to_string(),
+            failure: Some(failure),
+        })
     };
     failed_dials.into_iter().filter_map(view).collect()
 }

@@ -1,6 +1,7 @@
 //! The status messages ("notices") of a mesh: problems, activities in progress, and advice. The
 //! rules that produce them are in `monitor/rules/`.
 
+use baton_mesh::diagnosis::TargetState;
 use baton_rollout::coordinator::user_impact::Trouble;
 use serde::{Deserialize, Serialize};
 
@@ -169,13 +170,18 @@ impl MeshStatus {
 impl MeshStatus {
     /// Explains why a node is not a member of a mesh yet.
     pub fn describe_pending_join(&self) -> String {
+        self.describe_pending_join_to(TargetState::Unknown)
+    }
+
+    /// Like [`Self::describe_pending_join`], for a caller that knows the state of the voters.
+    pub fn describe_pending_join_to(&self, voters: TargetState) -> String {
         let mut lines = vec!["not a member of a mesh yet".to_owned()];
         lines.extend(
             self.refused
                 .iter()
                 .map(|reason| format!("the mesh does not let this server join: {reason}")),
         );
-        lines.extend(self.unreachable.iter().map(ToString::to_string));
+        lines.extend(self.unreachable.iter().map(|it| it.explain(voters)));
         if lines.len() == 1 {
             lines.push(match self.connected {
                 0 | 1 => "looking for the mesh".to_owned(),

@@ -355,7 +355,7 @@ pub fn plan(
     }
     if let Some(coordinator) = local_node.coordinator().filter(|_| has_stages) {
         let advice = cluster.hotfix_advice((group_name, group), release, |node| {
-            is_unreachable(local_node, now, node)
+            coordinator.reports().is_silent_for_all(now, cluster, node)
         });
         let blocker = coordinator.reports().traffic_share_blocker(now, cluster, group_name, group);
         plan.share_obstacle = blocker.map(|blocker| advice.unwrap_or(blocker));
@@ -551,7 +551,7 @@ fn balancer_warnings(
     let warning = |(server, state)| match state {
         AgentCheckState::Works => None,
         AgentCheckState::Unreachable => Some(format!(
-            "the balancer cannot connect to the agent-check of {server}: open its port to the balancer"
+            "the balancer cannot connect to the agent-check of {server}. For the cause: baton doctor"
         )),
         AgentCheckState::Missing => Some(format!(
             "the balancer has no agent-check for {server}, and would go on sending to it: on its machine, \
@@ -642,9 +642,11 @@ fn blockers(
     }
     let is_rollback = cluster.level() >= Level::FOURTH
         && release.is_some_and(|id| group.completed.contains(&id) && group.stable != Some(id));
-    match cluster
-        .hotfix_advice((name, group), release, |node| is_unreachable(local_node, now, node))
-    {
+    match cluster.hotfix_advice((name, group), release, |node| {
+        local_node
+            .coordinator()
+            .is_some_and(|it| it.reports().is_silent_for_all(now, cluster, node))
+    }) {
         _ if is_rollback => {}
         Some(advice) => {
             blockers.retain(|blocker| *blocker != CapError::SingleServer.to_string());

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_rollout::agent::address_choice::is_private;
+use baton_mesh::diagnosis::is_private;
 use baton_rollout::agent::certificate::DomainTarget;
 use baton_rollout::domain::Domain;
 use futures::future::join_all;

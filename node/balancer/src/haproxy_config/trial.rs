@@ -146,8 +146,8 @@ impl ReloadTrial<'_> {
                     && server.slot == Slot::First =>
             {
                 Some(format!(
-                    "HAProxy cannot reach the agent of {name}, so it does not learn whether the service is ready, and no drain \
-                 succeeds. Open tcp/{port} on {name}, and see that baton runs there"
+                    "HAProxy cannot reach the agent of {name} at tcp/{port}, so it does not learn whether the service is ready, and no drain \
+                 succeeds. For the cause: baton doctor"
                 ))
             }
             // The agent itself takes an empty slot down. So this service should get requests,

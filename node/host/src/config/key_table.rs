@@ -117,8 +117,8 @@ pub const KEYS: &[ConfigKey] = &[
         default: None,
         sample: "web-1.example:7400",
         doc: &[
-            "host:port at which other nodes reach this node. Needed behind NAT or with several networks.",
-            "Default: derived from the addresses of the host.",
+            "host:port at which other nodes reach this node. Needed with several networks.",
+            "Default: the addresses of the host, and behind NAT the one at which baton init or server add has reached it.",
         ],
     },
     ConfigKey {

@@ -80,8 +80,11 @@ impl<S: Supervisor> InstanceTask<S> {
             addresses.clone().min().filter(|_| addresses.all(|it| it.is_loopback()));
         // If systemd passes the socket, its address was chosen by the server and not by the
         // release.
-        if let Some(address) = loopback_address.filter(|_| launcher.shared_socket().is_none()) {
-            self.report(ServiceEvent::ListensLocally(address)).await;
+        let is_ipv4_only = !listeners.is_empty() && listeners.iter().all(|it| it.address.is_ipv4());
+        let event = (loopback_address.map(ServiceEvent::ListensLocally))
+            .or(is_ipv4_only.then_some(ServiceEvent::ListensOnIpv4Only));
+        if let Some(event) = event.filter(|_| launcher.shared_socket().is_none()) {
+            self.report(event).await;
         }
         match self.port_check.evaluate(&listeners, launcher.config.port_owner.as_deref()) {
             PortCheckResult::Passed => Ok(()),

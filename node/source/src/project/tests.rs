@@ -214,9 +214,9 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
                 ("config/application.rb", ""),
                 ("config/routes.rb", "get \"up\" => 'x'"),
             ],
-            "Rails|bundle exec puma --bind tcp://0.0.0.0:${port}||/up",
+            "Rails|bundle exec puma --bind tcp://${listen_ip}:${port}||/up",
         ),
-        (&[("config.ru", "")], "a Rack application|puma --bind tcp://0.0.0.0:${port}||/"),
+        (&[("config.ru", "")], "a Rack application|puma --bind tcp://${listen_ip}:${port}||/"),
         (&[("_config.yml", ""), ("Gemfile", "gem 'jekyll'")], "Jekyll||_site|/"),
         (
             &[

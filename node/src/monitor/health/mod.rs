@@ -29,7 +29,7 @@ use baton_balancer::HaProxyClient;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
 use baton_host::config::Config;
-use baton_host::follower_state;
+use baton_host::{external_address, follower_state};
 use baton_service::preflight::PreflightFacts;
 use baton_service::systemd;
 use reachability::DialTarget;
@@ -100,6 +100,7 @@ impl SelfCheck {
         let must_reach = |id: &NodeId| {
             *id != local_id && (cluster.members().len() <= FULL_MESH_MAX || cluster.is_voter(*id))
         };
+        let connected = node.connected().collect_set();
         let targets = cluster.members().iter().filter(|(id, member)| {
             must_reach(id)
                 && match dials {
@@ -160,7 +161,9 @@ impl SelfCheck {
             config: Arc::clone(config),
             setup: setup::ExpectedSetup::new(node, config),
             scrub: state.scrub.get().cloned(),
-            targets: targets.map(|(_, member)| DialTarget::from(member)).collect(),
+            targets: targets
+                .map(|(id, member)| DialTarget::new(*id, member, connected.contains(id)))
+                .collect(),
             all_groups: cluster.groups().keys().cloned().collect(),
             adopted_groups: adopted.map(|(name, _)| name.clone()).collect(),
             samples: node.agent().report(now).balancers,
@@ -177,7 +180,7 @@ impl SelfCheck {
     /// Runs the check, and returns the encoded response.
     pub(crate) async fn run(self) -> Vec<u8> {
         let dials = join_all(self.targets.iter().map(DialTarget::dial));
-        let (dial_failures, balancer_problems) = tokio::join!(
+        let (dial_results, balancer_problems) = tokio::join!(
             dials,
             balancer::problems(&self.haproxy, &self.balanced_servers, self.samples, &self.config)
         );
@@ -226,7 +229,11 @@ impl SelfCheck {
                 .iter()
                 .map(if_addrs::Interface::ip)
                 .collect(),
-            unreachable: dial_failures.into_iter().flatten().collect(),
+            external_address: external_address::load(&self.config.data_dir),
+            // With port 0, the configuration does not say where the daemon listens.
+            listen: Some(self.config.listen).filter(|it| it.port() != 0),
+            reached: dial_results.iter().flatten().flatten().cloned().collect(),
+            unreachable: dial_results.into_iter().flatten().filter_map(Result::err).collect(),
             balancer: balancer_problems,
             followers: follower_state::load(&self.config.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),

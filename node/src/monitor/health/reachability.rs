@@ -1,76 +1,94 @@
 //! Tests whether other members accept new connections. An established connection does not prove
 //! that a firewall lets new ones in.
 
-use std::io::ErrorKind;
-use std::time::Duration;
+use std::cmp::Reverse;
 
+use baton_base::id::NodeId;
+use baton_mesh::diagnosis::ConnectionFailure;
 use baton_rollout::cluster::roster::Member;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-use baton_api::health::{DialFailure, UnreachableMember};
-
-/// Allows for a name lookup and one retransmission on a slow link.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+use baton_api::health::UnreachableMember;
+use baton_host::connection::probe;
 
 pub(super) struct DialTarget {
+    node: NodeId,
     name: String,
     addresses: Vec<String>,
-}
-
-impl From<&Member> for DialTarget {
-    fn from(member: &Member) -> Self {
-        let addresses = member.addresses.iter().map(ToString::to_string).collect();
-        Self { name: member.name.to_string(), addresses }
-    }
+    is_connected: bool,
 }
 
 impl DialTarget {
-    /// Tries all addresses at once. Returns `None` if one of them accepts.
-    pub(super) async fn dial(&self) -> Option<UnreachableMember> {
-        let mut attempts: FuturesUnordered<_> = self.addresses.iter().map(|it| dial(it)).collect();
-        let mut failures = Vec::new();
-        while let Some(result) = attempts.next().await {
-            failures.push(result.err()?);
-        }
-        let failure = failures.into_iter().min()?;
-        Some(UnreachableMember {
-            node: self.name.clone(),
-            address: self.addresses.first()?.clone(),
-            failure,
-        })
+    pub(super) fn new(node: NodeId, member: &Member, is_connected: bool) -> Self {
+        let addresses = member.addresses.iter().map(ToString::to_string).collect();
+        Self { node, name: member.name.to_string(), addresses, is_connected }
     }
-}
 
-async fn dial(address: &str) -> Result<(), DialFailure> {
-    match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-        Err(_) => Err(DialFailure::NoAnswer),
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(DialFailure::Refused),
-        Ok(Err(error)) => Err(DialFailure::Error(error.to_string())),
-        Ok(Ok(_)) => Ok(()),
+    /// Tries all addresses at once. Returns the member's name if it proves its key at one of them,
+    /// and `None` if the attempts prove nothing.
+    pub(super) async fn dial(&self) -> Option<Result<String, UnreachableMember>> {
+        let mut attempts = FuturesUnordered::from_iter(
+            self.addresses.iter().enumerate().map(async |(index, it)| (index, probe(it).await)),
+        );
+        let mut failures = Vec::new();
+        while let Some((index, result)) = attempts.next().await {
+            let failure = match result {
+                Ok(response) if response.node == self.node => return Some(Ok(self.name.clone())),
+                Ok(_) => ConnectionFailure::WrongNode,
+                Err(failure) => failure,
+            };
+            failures.push((failure, Reverse(index)));
+        }
+        let (failure, Reverse(index)) = failures.into_iter().max()?;
+        // The port is open and the mesh's connection works, so the daemon is only busy.
+        if self.is_connected && failure == ConnectionFailure::HandshakeTimeout {
+            return None;
+        }
+        let address = self.addresses.get(index)?.clone();
+        Some(Err(UnreachableMember::new(self.name.clone(), address, failure)))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use baton_host::connection::{accept, tls_config};
+    use baton_mesh::trust::key::SecretKey;
     use tokio::net::TcpListener;
 
     use super::*;
 
-    #[tokio::test]
-    async fn one_address_that_accepts_is_enough() {
+    /// Returns the address of a listener that proves the key with this seed.
+    async fn node_with(seed: u8) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let open = listener.local_addr().unwrap().to_string();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                accept(tls_config([seed; 32]).unwrap(), stream).await;
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn one_address_with_the_right_key_is_enough() {
+        let (right, wrong) = (node_with(1).await, node_with(2).await);
         let closed =
             TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-        let target = |addresses: &[&String]| DialTarget {
-            name: "web2".to_owned(),
-            addresses: addresses.iter().map(|it| (*it).clone()).collect(),
+        let dial = async |addresses: &[&String]| {
+            let target = DialTarget {
+                node: NodeId(SecretKey::from_seed([1; 32]).public()),
+                name: "web2".to_owned(),
+                addresses: addresses.iter().map(|it| (*it).clone()).collect(),
+                is_connected: false,
+            };
+            target.dial().await.unwrap().map_err(|it| (it.detail(), it.address))
         };
-        assert_eq!(target(&[&closed, &open]).dial().await, None);
-        let failed = target(&[&closed]).dial().await.unwrap();
-        assert_eq!((failed.address, failed.failure), (closed, DialFailure::Refused));
+        assert_eq!(dial(&[&closed, &wrong, &right]).await, Ok("web2".to_owned()));
+        assert_eq!(dial(&[&wrong]).await, Err((ConnectionFailure::WrongNode, wrong.clone())));
+        assert_eq!(
+            dial(&[&wrong, &closed]).await,
+            Err((ConnectionFailure::Refused, closed.clone()))
+        );
     }
 }

@@ -180,14 +180,20 @@ fn to_problem(
                     } else {
                         Vec::from_iter(ports.iter().map(u16::to_string)).join(",")
                     };
-                    let mut fixes = observations.firewall_fixes(server, *address, &ports, &[node]);
+                    let diagnosis = observations.diagnose_port((node, server), *address, &ports);
+                    let mut fixes = observations.connection_fixes(
+                        &diagnosis,
+                        (server, *address),
+                        &ports,
+                        &[node],
+                    );
                     fixes.extend(
                         (*balancer == BalancerKind::Haproxy)
                             .then(|| Fix::allow_haproxy().on(node).hint("with SELinux")),
                     );
                     (
                         format!(
-                            "{balancer_name} cannot connect to the agent-check of {server}{address_suffix}"
+                            "{balancer_name} cannot connect to the agent-check of {server}{address_suffix}: {diagnosis}"
                         ),
                         fixes,
                     )

@@ -1,19 +1,25 @@
 //! Rules for the connections between servers. In its self-check, each server tries to connect to
 //! the others.
 
+use std::net::{IpAddr, SocketAddr};
+
 use super::Observations;
 use baton_api::fix::Fix;
-use baton_api::health::{DialFailure, UnreachableMember};
+use baton_api::health::{NodeHealth, UnreachableMember};
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::{LISTED_NAMES_MAX, list_names};
 use baton_base::collect::CollectTree as _;
+use baton_mesh::diagnosis::{
+    ConnectionCause, ConnectionDiagnosis, ConnectionEvidence, ConnectionFailure, TargetState,
+    diagnose,
+};
 
 /// Reports servers that do not respond, and ports that are closed in one or both directions.
 pub fn check(observations: &Observations) -> Vec<Problem> {
     let failed_dials = observations.health.nodes.iter().flat_map(|node| &node.unreachable);
     let names = failed_dials.map(|it| &it.node).chain(&observations.health.silent);
     let names = names.map(String::as_str).collect_set();
-    names.into_iter().map(|name| diagnose(observations, name)).collect()
+    names.into_iter().map(|name| connection_problem(observations, name)).collect()
 }
 
 /// Reports the servers that the leader or this node cannot reach at the moment, unless one of the
@@ -57,113 +63,152 @@ pub(super) fn unexplained(observations: &Observations, causes: &[Problem]) -> Ve
         .collect()
 }
 
-fn diagnose(observations: &Observations, name: &str) -> Problem {
-    let attempts = observations.health.nodes.iter().filter_map(|from| {
-        let failed = from.unreachable.iter().find(|it| it.node == name)?;
-        Some((from.node.as_str(), failed))
-    });
-    let attempts: Vec<_> = attempts.collect();
-    let dialers: Vec<_> = attempts.iter().map(|(from, _)| *from).collect();
-    let open_port_fixes = |failed: &UnreachableMember| {
-        let ip = failed.address.parse::<std::net::SocketAddr>().ok().map(|it| it.ip());
-        observations.firewall_fixes(
-            name,
-            ip,
-            failed.address.rsplit(':').next().unwrap_or_default(),
-            &dialers,
-        )
-    };
-    let self_check = observations.health.nodes.iter().find(|node| node.node == name);
-    match (self_check, attempts.as_slice()) {
-        (Some(health), [(_, failed_dial), ..]) => {
-            let announced = failed_dial.address.parse::<std::net::SocketAddr>().ok();
-            if let Some(actual_addresses) =
-                announced.and_then(|address| observations.actual_addresses(name, address.ip()))
-            {
-                let problem = format!(
-                    "the others know it at {}, and do not reach it there. Its address is {actual_addresses}",
-                    failed_dial.address
-                );
-                return ProblemKind::Connection
-                    .for_server(name, problem)
-                    .with_fix(
-                        Fix::reload_config()
-                            .on(name)
-                            .hint("correct or remove `advertise` in node.toml; then"),
-                    )
-                    .with_fix(Fix::manual(format!("behind NAT, forward {}", port(failed_dial))));
+impl Observations {
+    /// Whether some member has just heard from the daemon of a server.
+    pub(super) fn is_heard(&self, server: &str) -> bool {
+        self.self_check(server).is_some()
+            || self.is_port_reached(server)
+            || !self.status.unlinked_from(server).is_empty()
+    }
+
+    fn is_port_reached(&self, server: &str) -> bool {
+        self.health.nodes.iter().flat_map(|node| &node.reached).any(|it| it == server)
+    }
+
+    fn diagnose_dial(
+        &self,
+        dialer: &NodeHealth,
+        failed: &UnreachableMember,
+    ) -> ConnectionDiagnosis {
+        let target = self.self_check(&failed.node);
+        let target_ips =
+            target.iter().flat_map(|it| it.addresses.iter().chain(&it.external_address));
+        diagnose(&ConnectionEvidence {
+            target: self.target_state(&failed.node),
+            is_port_reached: self.is_port_reached(&failed.node),
+            listener: target.and_then(|it| it.listen),
+            target_ips: &Vec::from_iter(target_ips.copied()),
+            dialer_ips: &dialer.addresses,
+            ..ConnectionEvidence::new(&failed.address, failed.detail())
+        })
+    }
+
+    /// Diagnoses a balancer's failed connection to the first of `ports`, which is not the mesh's.
+    pub(super) fn diagnose_port(
+        &self,
+        (dialer, server): (&str, &str),
+        ip: Option<IpAddr>,
+        ports: &str,
+    ) -> ConnectionDiagnosis {
+        let port = ports.split(',').next().and_then(|it| it.parse().ok()).unwrap_or_default();
+        let address =
+            ip.map_or(format!("{server}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
+        let dialer = self.self_check(dialer);
+        diagnose(&ConnectionEvidence {
+            target: self.target_state(server),
+            is_host_reached: dialer.is_some_and(|it| it.reached.iter().any(|it| it == server)),
+            dialer_ips: dialer.map_or(&[], |it| &it.addresses),
+            ..ConnectionEvidence::new(&address, ConnectionFailure::NoAnswer)
+        })
+    }
+
+    fn target_state(&self, server: &str) -> TargetState {
+        if self.is_heard(server) { TargetState::Heard } else { TargetState::Silent }
+    }
+
+    /// Returns the steps that remove the possible causes.
+    pub(super) fn connection_fixes(
+        &self,
+        diagnosis: &ConnectionDiagnosis,
+        (server, ip): (&str, Option<IpAddr>),
+        ports: &str,
+        dialers: &[&str],
+    ) -> Vec<Fix> {
+        let edit = |instruction: &str| {
+            vec![Fix::reload_config().on(server).hint(format!("{instruction} in node.toml; then"))]
+        };
+        let fixes_of = |cause: &ConnectionCause| match cause {
+            ConnectionCause::ListensElsewhere(_) | ConnectionCause::Ipv4Only => {
+                edit("correct or remove `listen`")
             }
-            let connects_back = |from: &&str| health.unreachable.iter().all(|it| it.node != *from);
-            ProblemKind::Connection
-                .for_server(
-                    name,
-                    describe_closed_port(
-                        name,
-                        &dialers,
-                        failed_dial,
-                        dialers.iter().any(connects_back),
-                    ),
-                )
-                .with_fixes(open_port_fixes(failed_dial))
-        }
-        (None, _) if !observations.status.unlinked_from(name).is_empty() => {
-            let others = list_names(&observations.status.unlinked_from(name));
-            ProblemKind::Connection
-                .for_server(name, format!("runs, but has no connection to {others}"))
-                .with_fixes(attempts.first().into_iter().flat_map(|(_, it)| open_port_fixes(it)))
-        }
-        (None, attempts) if attempts.iter().any(|(_, it)| it.failure == DialFailure::Refused) => {
-            ProblemKind::Silent
-                .for_server(name, "the daemon does not run")
-                .with_topic("daemon")
-                .with_fixes([
-                    Fix::restart_unit("baton").on(name),
-                    Fix::journal("baton").on(name).hint("if it stops again"),
-                    Fix::replace_server(name).hint("after the loss of its disk"),
-                ])
-        }
-        (None, [(_, failed_dial), ..]) => {
-            let problem =
-                format!("the server is off, or a firewall is in the way of {}", port(failed_dial));
-            let recover = Fix::recover().hint(format!("if {name} is lost for good, and had the mesh's key as the founding server does, first"));
-            ProblemKind::Silent
-                .for_server(name, problem)
-                .with_topic("machine")
-                .with_fix(Fix::manual(format!(
-                    "start {name}, or open that port to the other servers"
-                )))
-                .with_fixes(
-                    observations.status.node.as_ref().map(|local_name| recover.on(local_name)),
-                )
-                .with_fix(Fix::replace_server(name).hint("for a new machine"))
-        }
-        (_, []) => ProblemKind::Silent
-            .for_server(name, "the daemon accepts connections, but does not answer")
-            .with_fix(Fix::journal("baton").on(name)),
+            ConnectionCause::UnknownName => edit("correct the name in DNS, or `advertise`"),
+            ConnectionCause::WrongAddress | ConnectionCause::OtherNode => {
+                edit("correct or remove `advertise`")
+            }
+            ConnectionCause::NoNetwork | ConnectionCause::OtherNetwork => vec![
+                Fix::advertise(diagnosis.port)
+                    .on(server)
+                    .hint(format!("if {} can reach it at another address", list_names(dialers))),
+            ],
+            ConnectionCause::NotForwarded => {
+                vec![Fix::manual(format!("behind NAT, forward and open tcp/{ports}"))]
+            }
+            ConnectionCause::Firewall if self.is_heard(server) => {
+                self.firewall_fixes(server, ip, ports, dialers)
+            }
+            ConnectionCause::Firewall => Vec::new(),
+            ConnectionCause::ServerOff => {
+                let condition = format!(
+                    "if {server} is lost for good, and had the mesh's key as the founding server does, first"
+                );
+                let recover =
+                    self.status.node.iter().map(|it| Fix::recover().hint(&condition).on(it));
+                [Fix::manual(format!("start {server}, or open that port to the other servers"))]
+                    .into_iter()
+                    .chain(recover)
+                    .chain([Fix::replace_server(server).hint("for a new machine")])
+                    .collect()
+            }
+            ConnectionCause::DaemonStopped => vec![
+                Fix::restart_unit("baton").on(server),
+                Fix::journal("baton").on(server).hint("if it stops again"),
+                Fix::replace_server(server).hint("after the loss of its disk"),
+            ],
+            ConnectionCause::DaemonFrozen => vec![Fix::restart_unit("baton").on(server)],
+            ConnectionCause::OtherProgram => {
+                vec![Fix::listeners(diagnosis.port).on(server).hint("to see who has the port")]
+            }
+            ConnectionCause::Mtu => vec![Fix::manual(
+                "if small pings arrive and those of `ping -M do -s 1400` do not, lower the MTU of the interface",
+            )],
+        };
+        diagnosis.causes.iter().flat_map(fixes_of).collect()
     }
 }
 
-fn describe_closed_port(
-    name: &str,
-    dialers: &[&str],
-    failed: &UnreachableMember,
-    one_way: bool,
-) -> String {
-    let (from, port) = (dialers.join(" and "), port(failed));
-    let reason = match &failed.failure {
-        DialFailure::Refused => "connection refused",
-        DialFailure::NoAnswer => "no answer",
-        DialFailure::Error(text) => text,
+fn connection_problem(observations: &Observations, name: &str) -> Problem {
+    let attempts = Vec::from_iter(observations.health.nodes.iter().filter_map(|from| {
+        let failed = from.unreachable.iter().find(|it| it.node == name)?;
+        Some((from.node.as_str(), failed, observations.diagnose_dial(from, failed)))
+    }));
+    // Reversed, so that the first attempt wins a tie.
+    let Some((_, failed, diagnosis)) = attempts.iter().rev().max_by_key(|it| it.1.detail()) else {
+        let diagnosis = diagnose(&ConnectionEvidence::new("", ConnectionFailure::Stalled));
+        let problem = format!("accepts connections, but does not answer: {diagnosis}");
+        let fixes = observations.connection_fixes(&diagnosis, (name, None), "", &[]);
+        return ProblemKind::Silent.for_server(name, problem).with_fixes(fixes);
     };
-    match one_way {
-        true => format!("{port} is open one way only: {from} cannot connect to {name} ({reason})"),
-        false => format!("{port} is closed for {from} ({reason})"),
+    let dialers = Vec::from_iter(attempts.iter().filter(|it| it.2 == *diagnosis).map(|it| it.0));
+    let ip = failed.address.parse::<SocketAddr>().ok().map(|it| it.ip());
+    let port = diagnosis.port.to_string();
+    let fixes = observations.connection_fixes(diagnosis, (name, ip), &port, &dialers);
+    if !observations.is_heard(name) {
+        let topic =
+            if diagnosis.includes(ConnectionCause::ServerOff) { "machine" } else { "daemon" };
+        return ProblemKind::Silent.for_server(name, diagnosis).with_topic(topic).with_fixes(fixes);
     }
-}
-
-/// Returns the port as `tcp/7400`.
-fn port(failed: &UnreachableMember) -> String {
-    format!("tcp/{}", failed.address.rsplit(':').next().unwrap_or_default())
+    let actual_addresses = ip
+        .filter(|_| diagnosis.includes(ConnectionCause::WrongAddress))
+        .and_then(|ip| observations.actual_addresses(name, ip))
+        .map(|addresses| format!(". Its address is {addresses}"));
+    let problem = format!(
+        "{} cannot connect to {} ({}): {diagnosis}{}",
+        list_names(&dialers),
+        failed.address,
+        failed.detail(),
+        actual_addresses.unwrap_or_default()
+    );
+    ProblemKind::Connection.for_server(name, problem).with_fixes(fixes)
 }
 
 #[cfg(test)]
@@ -172,49 +217,53 @@ mod tests {
     use super::*;
 
     /// Three servers, with `failures` as (from, to, failure). Servers in `silent` do not respond.
-    fn problem_texts(failures: &[(&str, &str, DialFailure)], silent: &[&str]) -> Vec<String> {
+    fn observations(failures: &[(&str, &str, ConnectionFailure)], silent: &[&str]) -> Observations {
         let mut observations = three_servers();
-        for (from, to, failure) in failures {
-            let node =
-                observations.health.nodes.iter_mut().find(|node| node.node == *from).unwrap();
-            let (address, failure) = (format!("{to}.example:7400"), failure.clone());
-            node.unreachable.push(UnreachableMember { node: (*to).to_owned(), address, failure });
-        }
-        for (number, node) in observations.health.nodes.iter_mut().enumerate() {
-            node.addresses = vec![format!("10.0.0.{number}").parse().unwrap()];
+        let names = Vec::from_iter(observations.health.nodes.iter().map(|it| it.node.clone()));
+        let ip_of =
+            |name: &str| format!("10.0.0.{}", names.iter().position(|it| it == name).unwrap());
+        for node in &mut observations.health.nodes {
+            node.addresses = vec![ip_of(&node.node).parse().unwrap()];
+            for (_, to, failure) in failures.iter().filter(|it| it.0 == node.node) {
+                let address = format!("{}:7400", ip_of(to));
+                node.unreachable.push(UnreachableMember::new((*to).to_owned(), address, *failure));
+            }
         }
         observations.health.nodes.retain(|node| !silent.contains(&node.node.as_str()));
         observations.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
-        check(&observations).iter().map(text).collect()
+        observations
+    }
+
+    fn texts(observations: &Observations) -> Vec<String> {
+        check(observations).iter().map(text).collect()
     }
 
     #[test]
-    fn one_way_port_lists_the_servers_that_cannot_connect() {
-        let closed = DialFailure::NoAnswer;
-        let found =
-            problem_texts(&[("lb1", "web2", closed.clone()), ("web1", "web2", closed)], &[]);
-        let expected = "web2: tcp/7400 is open one way only: lb1 and web1 cannot connect to web2 (no answer)\n    \
+    fn closed_port_lists_the_servers_that_cannot_connect() {
+        let closed = ConnectionFailure::NoAnswer;
+        let found = texts(&observations(&[("lb1", "web2", closed), ("web1", "web2", closed)], &[]));
+        let expected = "web2: lb1, web1 cannot connect to 10.0.0.2:7400 (no answer): a firewall blocks tcp/7400\n    \
                         on web2: ufw allow proto tcp from 10.0.0.0 to any port 7400\n    \
                         on web2: ufw allow proto tcp from 10.0.0.1 to any port 7400\n    or the same in another firewall";
         assert_eq!(found, [expected]);
     }
 
     #[test]
-    fn ports_closed_both_ways_are_two_problems() {
-        let closed = DialFailure::NoAnswer;
-        let found =
-            problem_texts(&[("web1", "web2", closed.clone()), ("web2", "web1", closed)], &[]);
-        assert!(found[0].starts_with("web1: tcp/7400 is closed for web2 (no answer)"), "{found:?}");
-        assert!(found[1].starts_with("web2: tcp/7400 is closed for web1 (no answer)"), "{found:?}");
+    fn stopped_daemon_is_distinguished_from_a_powered_off_server() {
+        let silent =
+            |failure| texts(&observations(&[("lb1", "web2", failure)], &["web2"])).remove(0);
+        assert!(silent(ConnectionFailure::Refused).starts_with("web2: the daemon does not run\n"));
+        assert!(silent(ConnectionFailure::NoAnswer).contains("the server is off, or a firewall"));
+        assert!(texts(&observations(&[], &["web2"]))[0].contains("does not answer"));
     }
 
     #[test]
-    fn stopped_daemon_is_distinguished_from_a_powered_off_server() {
-        let found = problem_texts(&[("lb1", "web2", DialFailure::Refused)], &["web2"]);
-        assert!(found[0].starts_with("web2: the daemon does not run\n"), "{found:?}");
-        let found = problem_texts(&[("lb1", "web2", DialFailure::NoAnswer)], &["web2"]);
-        assert!(found[0].contains("the server is off, or a firewall is in the way"), "{found:?}");
-        let found = problem_texts(&[], &["web2"]);
-        assert!(found[0].contains("does not answer"), "{found:?}");
+    fn recovery_is_advised_only_if_no_member_reaches_the_server() {
+        let mut observed =
+            observations(&[("web1", "web2", ConnectionFailure::NoAnswer)], &["web2"]);
+        assert!(texts(&observed)[0].contains("baton recover"));
+        observed.health.nodes[0].reached.push("web2".to_owned());
+        let found = texts(&observed).remove(0);
+        assert!(found.contains("web1 cannot connect") && !found.contains("recover"), "{found}");
     }
 }

@@ -8,10 +8,9 @@ use baton_api::view::{MaintenanceState, MeshStatus};
 
 /// Explains why this server is in no mesh. All other problems follow from that.
 pub fn membership_problem(status: &MeshStatus) -> Problem {
-    ProblemKind::Membership.for_server("this server", status.describe_pending_join()).with_fix(
-        Fix::new_token()
-            .hint("open tcp/7400 on the servers of the mesh; for a new token, run there"),
-    )
+    ProblemKind::Membership
+        .for_server("this server", status.describe_pending_join())
+        .with_fix(Fix::new_token().hint("for a new token, on a server of the mesh"))
 }
 
 pub fn check(observations: &Observations) -> Vec<Problem> {
@@ -47,9 +46,10 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
 
 fn quorum_problem(observations: &Observations) -> Option<Problem> {
     let status = &observations.status;
-    let silent_voters = Vec::from_iter(
-        status.voters.iter().filter(|name| observations.health.silent.contains(name)),
-    );
+    let silent_voters =
+        Vec::from_iter((status.voters.iter()).filter(|name| {
+            observations.health.silent.contains(name) && !observations.is_heard(name)
+        }));
     // The status still names a lost leader for a few seconds. A self-check may predate the return
     // of a server.
     if silent_voters.len() <= status.voters_to_spare || status.connected >= status.members {
@@ -105,6 +105,7 @@ mod tests {
         assert_eq!(check(&observations), []);
         (observations.status.leader, observations.status.connected) = (None, 1);
         observations.health.silent = vec!["lb1".to_owned(), "web2".to_owned()];
+        observations.health.nodes.retain(|it| it.node == "web1");
         let found = text(&check(&observations)[0]);
         assert!(found.starts_with("no quorum: 2 of 3 voters do not answer"), "{found}");
         assert!(found.contains("on web2: systemctl start baton"), "{found}");

@@ -21,7 +21,7 @@ pub(super) mod sites;
 
 use std::net::IpAddr;
 
-use baton_rollout::agent::address_choice::is_private;
+use baton_mesh::diagnosis::is_private;
 use baton_rollout::monitor::problems::ProblemTracker;
 
 use baton_api::fix::{Fix, ShellContext};
@@ -134,10 +134,15 @@ impl Observations {
         local.iter().map(move |fact| (local_name, fact)).chain(other_items)
     }
 
+    fn self_check(&self, server: &str) -> Option<&NodeHealth> {
+        self.health.nodes.iter().find(|it| it.node == server)
+    }
+
     /// If a server reports that it does not have `address`, returns its addresses of the same
     /// family.
     fn actual_addresses(&self, server: &str, address: IpAddr) -> Option<String> {
-        let server_addresses = &self.health.nodes.iter().find(|it| it.node == server)?.addresses;
+        let health = self.self_check(server).filter(|it| it.external_address != Some(address))?;
+        let server_addresses = &health.addresses;
         let same_family = server_addresses
             .iter()
             .filter(|ip| !ip.is_loopback() && ip.is_ipv4() == address.is_ipv4());
@@ -160,8 +165,8 @@ impl Observations {
             IpAddr::V6(ip) => ip.to_bits(),
         };
         let rule = |name: &&str| {
-            let source_addresses =
-                self.health.nodes.iter().filter(|it| it.node == *name).flat_map(|it| &it.addresses);
+            let source_addresses = (self.self_check(name).into_iter())
+                .flat_map(|it| it.addresses.iter().chain(&it.external_address));
             // A machine sends from the address that is closest to the target.
             let distance = |ip: &&IpAddr| {
                 server_ip.map(|at| (is_private(**ip) != is_private(at), bits(**ip) ^ bits(at)))
@@ -174,7 +179,16 @@ impl Observations {
             let source = source.map_or_else(|| format!("ADDRESS_OF_{name}"), ToString::to_string);
             Fix::open_ports(source, ports).on(server)
         };
-        sources.iter().map(rule).chain([Fix::manual("or the same in another firewall")]).collect()
+        // A server behind NAT does not know whether another one shares its private network.
+        let external_rules = sources.iter().filter_map(|name| {
+            let source = self.self_check(name)?.external_address?;
+            let rule = Fix::open_ports(source, ports).on(server);
+            server_ip
+                .is_some_and(is_private)
+                .then(|| rule.hint(format!("if {name} is in another network")))
+        });
+        let rules = sources.iter().map(rule).chain(external_rules);
+        rules.chain([Fix::manual("or the same in another firewall")]).collect()
     }
 }
 
@@ -273,7 +287,9 @@ mod tests {
             summaries,
             [
                 ["no answer from web2"],
-                ["no answer from web2: the daemon accepts connections, but does not answer"]
+                [
+                    "no answer from web2: accepts connections, but does not answer: the daemon is frozen or overloaded, or large packets get lost on the way (MTU)"
+                ]
             ]
         );
     }

@@ -2,6 +2,8 @@
 
 use core::net::IpAddr;
 
+use baton_mesh::diagnosis::is_private;
+
 /// Result of probing one address at which the server has authenticated with its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressProbe {
@@ -21,14 +23,6 @@ pub enum AddressPreference {
     /// The address is also replaced by a preferred one at which the service responds, so that all
     /// balancers choose the same address.
     Converge,
-}
-
-/// Whether an address belongs to a private network, that of a VPN (RFC 6598) included.
-pub fn is_private(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => ip.is_private() || matches!(ip.octets(), [100, 64..128, ..]),
-        IpAddr::V6(ip) => ip.is_unique_local(),
-    }
 }
 
 /// Returns the index of the address to use. `probes` has an entry for each announced address, which

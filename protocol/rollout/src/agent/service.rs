@@ -129,6 +129,8 @@ pub enum ServiceEvent {
     /// The process listens only on this address, which no other machine can reach. This comes
     /// before its first successful probe.
     ListensLocally(IpAddr),
+    /// The process has no IPv6 socket. This also comes before its first successful probe.
+    ListensOnIpv4Only,
     /// Whether a balancer checks the health path of the whole server, rather than that of a single
     /// slot.
     CheckedAsWhole(bool),
@@ -222,6 +224,7 @@ impl InstanceProcess {
             | ServiceEvent::Workers(_)
             | ServiceEvent::Visited(..)
             | ServiceEvent::ListensLocally(_)
+            | ServiceEvent::ListensOnIpv4Only
             | ServiceEvent::CheckedAsWhole(_)
             | ServiceEvent::AssetsShared(..)
             | ServiceEvent::RoomChecked(..)

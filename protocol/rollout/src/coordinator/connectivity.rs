@@ -93,6 +93,10 @@ impl LinkMap {
             gaps.map(|pair| (pair, self.gaps.get(&pair).copied().unwrap_or(now))).collect_map();
     }
 
+    pub(super) fn relayed_members(&self) -> impl Iterator<Item = NodeId> {
+        self.relayed_lists.keys().copied()
+    }
+
     fn are_linked(&self, a: NodeId, b: NodeId) -> bool {
         [a, b].iter().all(|it| self.lists.contains_key(it)) && !self.gaps.contains_key(&pair(a, b))
     }

@@ -50,6 +50,8 @@ pub struct HealthReports {
     /// When each watcher last read each of its balancers. Before the first success, this is the
     /// time of the first attempt.
     read_at: BTreeMap<NodeId, BTreeMap<GroupName, Instant>>,
+    /// Members that are known to run only because a third member has relayed their word.
+    pub(super) relayed_members: BTreeSet<NodeId>,
     pub(super) requests: BTreeMap<GroupName, RequestHistory>,
     pub(super) outages: BTreeMap<GroupName, Outage>,
     pub(super) visit_checks: BTreeMap<GroupName, VisitChecks>,
@@ -65,11 +67,17 @@ impl HealthReports {
             incarnations: BTreeMap::new(),
             duplicates: BTreeMap::new(),
             read_at: BTreeMap::new(),
+            relayed_members: BTreeSet::new(),
             requests: BTreeMap::new(),
             outages: BTreeMap::new(),
             visit_checks: BTreeMap::new(),
             site_checks: BTreeMap::new(),
         }
+    }
+
+    /// Whether no member hears from `node`. Only then does the leader advise to go on without it.
+    pub fn is_silent_for_all(&self, now: Instant, cluster: &ClusterState, node: NodeId) -> bool {
+        self.fresh_report(now, cluster, node).is_none() && !self.relayed_members.contains(&node)
     }
 
     pub fn round(&self) -> Round {

@@ -50,6 +50,7 @@ use crate::cluster::command::ClusterCommand;
 use crate::cluster::group::Group;
 use crate::cluster::permit::{Permit, PermitPurpose};
 use crate::cluster::rollout::Rollout;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, PermitId, ReleaseId, Round, Term, VoterId};
 use baton_base::time::{Instant, UnixTime, earliest};
 use baton_mesh::consensus::ReplicationProgress;
@@ -547,6 +548,7 @@ impl Coordinator {
         self.next_voter_check_at = now.after(VOTER_CHECK_INTERVAL);
         if let Some(leader) = self.voters.leader(cluster) {
             self.links.update(now, cluster, &self.reports, leader);
+            self.reports.relayed_members = self.links.relayed_members().collect_set();
         }
         match self.voters.next_step(now, cluster, &self.reports, &self.links) {
             None => {}

@@ -5,13 +5,14 @@
 //! it too. If it fails there as well, the release is not to blame. The leader also checks that the
 //! balancers can connect to each new instance.
 
+use core::net::IpAddr;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::health_reports::HealthReports;
 use super::traffic::server_name;
 use super::{Coordinator, Output};
-use crate::agent::balancer::BackendServer;
+use crate::agent::balancer::{AgentCheckState, BackendServer};
 use crate::agent::report::{ServiceCondition, ServiceReport};
 use crate::agent::visit::{BalancerSite, VisitMessage};
 use crate::cluster::ClusterState;
@@ -20,11 +21,15 @@ use baton_base::id::{GroupName, NodeId, NodeName, Round};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
+use baton_mesh::diagnosis::{
+    ConnectionCause, ConnectionDiagnosis, ConnectionEvidence, ConnectionFailure, TargetState,
+    diagnose,
+};
 
 /// Maximum number of other servers that repeat a failed visit.
 const REFERENCE_SERVERS_MAX: usize = 3;
 
-/// How long a balancer must fail to connect to an instance that listens only locally. The
+/// How long a balancer must fail to connect to an instance that listens in the wrong place. The
 /// balancer's last check may predate the instance's start.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -33,7 +38,7 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct VisitChecks {
     /// Round in which each server was first seen to fail its visit.
     failing_since: BTreeMap<NodeId, Round>,
-    /// Time since which no balancer can connect to each instance that listens only locally.
+    /// Time since which no balancer can connect to each instance that listens in the wrong place.
     unreached_since: BTreeMap<NodeId, Instant>,
     /// Failure that all reference servers have too.
     pub shared_failure: Option<SharedPageFailure>,
@@ -51,6 +56,25 @@ pub struct SharedPageFailure {
     pub holder: NodeId,
     /// Server on which the page fails too.
     pub reference: NodeId,
+}
+
+/// Diagnoses a balancer's failed check of a ready instance that listens on `listener`.
+fn diagnose_check(server: &BackendServer, listener: Option<IpAddr>) -> ConnectionDiagnosis {
+    let address = server.address.map(|it| it.to_string()).unwrap_or_default();
+    let port = server.address.map_or(0, |it| it.port());
+    diagnose(&ConnectionEvidence {
+        target: TargetState::Heard,
+        is_host_reached: server.agent_check == AgentCheckState::Works,
+        listener: listener.map(|ip| (ip, port).into()),
+        ..ConnectionEvidence::new(&address, ConnectionFailure::NoAnswer)
+    })
+}
+
+fn is_listener_at_fault(diagnosis: &ConnectionDiagnosis) -> bool {
+    matches!(
+        diagnosis.causes[..],
+        [ConnectionCause::ListensElsewhere(_) | ConnectionCause::Ipv4Only]
+    )
 }
 
 impl HealthReports {
@@ -101,17 +125,15 @@ impl HealthReports {
         let (balancer, server) = self.failed_check(now, cluster, name, node)?;
         let (display_name, address) =
             (cluster.node_name(node), server.address.map(|it| format!(" at {it}")));
-        let advice = match self.service(now, cluster, name, node)?.visit.local_address {
-            Some(local_address) if balancer.as_str() != display_name => {
-                format!("It listens on {local_address} only")
-            }
-            _ if server.has_http_check => format!("Its own health check says: {}", server.state),
-            _ => format!(
-                "Open that port to {balancer}, in the firewall of {display_name} or of its network"
-            ),
+        let listener = self.service(now, cluster, name, node)?.visit.listener();
+        let listener = listener.filter(|_| balancer.as_str() != display_name);
+        let diagnosis = diagnose_check(server, listener);
+        let cause = match server.has_http_check && !is_listener_at_fault(&diagnosis) {
+            true => format!(". Its own health check says: {}", server.state),
+            false => format!(": {diagnosis}"),
         };
         Some(format!(
-            "{display_name} is ready, but the balancer on {balancer} does not reach it{}. {advice}",
+            "{display_name} is ready, but the balancer on {balancer} does not reach it{}{cause}",
             address.unwrap_or_default()
         ))
     }
@@ -246,9 +268,10 @@ impl VisitChecks {
             return messages;
         }
         for (node, report) in reports.fresh_reports(now, cluster, group.members.keys().copied()) {
-            let is_local =
-                report.and_then(|fresh| fresh.services.get(name)?.visit.local_address).is_some();
-            let check = is_local.then(|| reports.failed_check(now, cluster, name, node)).flatten();
+            let listener = report.and_then(|fresh| fresh.services.get(name)?.visit.listener());
+            let check = listener
+                .and_then(|_| reports.failed_check(now, cluster, name, node))
+                .filter(|(_, server)| is_listener_at_fault(&diagnose_check(server, listener)));
             let balancer =
                 check.map(|(it, _)| it.to_string()).filter(|it| *it != cluster.node_name(node));
             let Some(balancer) = balancer else { continue };

@@ -111,7 +111,8 @@ fn rollout_does_not_finish_while_the_balancer_cannot_reach_the_service() {
     on_both(rule);
     site.write_release("v3", "", "");
     site.baton("deploy --version v3 --no-wait", 0);
-    site.0["web1"].wait_for("baton rollout show | grep 'Open that port to lb1'");
+    site.0["web1"]
+        .wait_for("baton rollout show | grep 'does not reach it.*: a firewall blocks tcp/'");
     on_both("nft delete table inet t");
     let output = site.baton("rollout show --wait", 0);
     assert!(output.contains("http://shop.example/ answers 200"), "{output}");

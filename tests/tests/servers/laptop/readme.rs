@@ -110,6 +110,17 @@ pub(crate) fn set_up(lab: &Lab, python: PythonSource) {
     assert_contains_all(&run_as_user(laptop, "baton audit", 0), &["dev"]);
 }
 
+/// Deploys a changed project after [`set_up`], while visitors use the site.
+pub(crate) fn update_without_failed_request(lab: &Lab) {
+    let laptop = &lab[LAPTOP];
+    laptop.output(VISITORS);
+    laptop.put_in_project("shop/urls.py", &urls("'second'", GREETING));
+    run_as_user(laptop, "baton group set web --min-healthy 1s && baton deploy", 0);
+    laptop.output("systemctl stop visitors");
+    assert_eq!(laptop.output("cut -d ' ' -f 2 /tmp/statuses | sort -u | xargs"), "200");
+    assert_eq!(laptop.output("curl -sf https://shop.example https://shop.example"), "secondsecond");
+}
+
 #[test]
 fn archive_binary_runs_the_demo_and_the_five_setup_commands() {
     let Some(lab) = Lab::start(["web1", "web2", "lb1", LAPTOP]) else { return };

@@ -350,7 +350,7 @@ impl ServiceController {
             ),
             (DrainBlocker::Balancer, AgentCheckState::Works) => "the balancer still sends".to_owned(),
             (DrainBlocker::Balancer, AgentCheckState::Unreachable) => "the balancer still sends, because it cannot connect to the \
-                 agent-check of this server: open its port (7401, or `agent_check` in the node's config)"
+                 agent-check of this server (tcp/7401, or `agent_check` in node.toml). For the cause: baton doctor"
                 .to_owned(),
             (DrainBlocker::Balancer, AgentCheckState::Missing) => format!(
                 "the balancer still sends, because it has no agent-check for this server: on its machine, \

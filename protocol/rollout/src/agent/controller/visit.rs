@@ -90,6 +90,7 @@ pub(super) struct InstanceVisits {
     running: Option<RunningVisit>,
     /// Address on which the process listens, if only this machine can reach it.
     local_address: Option<IpAddr>,
+    is_ipv4_only: bool,
     /// Reason why the process counts as not ready, whatever its probe says.
     unreachable_reason: Option<String>,
     /// Whether the next start is an automatic restart by the supervisor.
@@ -134,6 +135,7 @@ impl InstanceVisits {
                 *self = Self::default();
             }
             ServiceEvent::ListensLocally(address) => self.local_address = Some(*address),
+            ServiceEvent::ListensOnIpv4Only => self.is_ipv4_only = true,
             ServiceEvent::Probed(Ok(())) => {
                 return self
                     .unreachable_reason
@@ -447,9 +449,11 @@ impl ServiceController {
             }
             (VisitMessage::Unreached(balancer), Some(slot)) => {
                 let visits = &mut self.instance_in(slot).visits;
-                visits.unreachable_reason = visits.local_address.map(|address| {
+                let listener = (visits.local_address.map(|it| it.to_string()))
+                    .or(visits.is_ipv4_only.then(|| "IPv4".to_owned()));
+                visits.unreachable_reason = listener.map(|listener| {
                     format!(
-                        "it listens on {address} only, so the balancer on {} cannot reach it. Let it listen on 0.0.0.0",
+                        "it listens on {listener} only, so the balancer on {} cannot reach it. In baton.toml, let it listen on ${{listen_ip}}",
                         text::shorten(&balancer, PROBLEM_BYTES_MAX)
                     )
                 });
@@ -484,6 +488,7 @@ impl ServiceController {
             warnings: self.visits.warnings.clone().filter(|(_, warnings)| !warnings.is_empty()),
             redirects_since: self.visits.redirects_since,
             local_address: new_visits.and_then(|it| it.local_address),
+            is_ipv4_only: new_visits.is_some_and(|it| it.is_ipv4_only),
             is_unreached: new_visits.is_some_and(|it| it.unreachable_reason.is_some()),
         }
     }

@@ -150,7 +150,7 @@ pub struct VisitReport {
     pub redirects_since: Option<RolloutId>,
     /// Address on which the new instance listens, if no other machine can reach it there.
     pub local_address: Option<IpAddr>,
-    /// Whether the instance counts as not ready because a balancer cannot reach `local_address`.
+    /// Whether the instance counts as not ready because it listens where a balancer cannot reach it.
     pub is_unreached: bool,
     /// Whether visits are enabled for the release being rolled out.
     #[serde(rename = "is_on", with = "Field::<6>")]
@@ -161,6 +161,16 @@ pub struct VisitReport {
     /// Files that the new instance lacks, which is why it gets no users.
     #[serde(with = "Field::<6>")]
     pub missing_files: Vec<String>,
+    /// Whether the new instance has no IPv6 socket.
+    #[serde(with = "Field::<7>")]
+    pub is_ipv4_only: bool,
+}
+
+impl VisitReport {
+    /// Returns the address on which the new instance listens, if that can keep a balancer out.
+    pub fn listener(&self) -> Option<IpAddr> {
+        self.local_address.or(self.is_ipv4_only.then_some(core::net::Ipv4Addr::UNSPECIFIED.into()))
+    }
 }
 
 impl BalancerSite {

@@ -98,7 +98,20 @@ impl<'a> RolloutEvaluation<'a> {
             && behind.iter().any(|node| !self.is_unreachable(*node));
         let advice = cluster
             .hotfix_advice((name, group), Some(rollout.release), |node| self.is_unreachable(node));
-        advice.filter(|_| needs_consent)
+        self.missing_link_blocker().or(advice.filter(|_| needs_consent))
+    }
+
+    /// Names a server of the group that other members hear, and the leader does not. Downtime is no
+    /// remedy for that.
+    pub(super) fn missing_link_blocker(self) -> Option<String> {
+        let node = self.group.counted_members().find(|node| {
+            self.is_unreachable(*node)
+                && !self.reports.is_silent_for_all(self.now, self.cluster, *node)
+        })?;
+        Some(format!(
+            "{} runs, but has no connection to the leader: baton doctor",
+            self.node_name(node)
+        ))
     }
 
     /// Whether a holder of this rollout is in a step with its own deadline.

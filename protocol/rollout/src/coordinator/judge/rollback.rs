@@ -122,10 +122,10 @@ impl RolloutEvaluation<'_> {
         let node = behind.iter().find(|node| {
             !unavailable.contains(node) && rollback.is_indispensable(&unavailable, **node)
         })?;
-        Some(format!(
+        Some(self.missing_link_blocker().unwrap_or_else(|| format!(
             "{} is the last server that serves, and all requests would fail during its restart. To go on: baton rollback -g {name} --allow-downtime",
             self.node_name(*node)
-        ))
+        )))
     }
 
     /// Suggests the command that raises the cap, so that the other servers can roll back despite
