@@ -238,5 +238,7 @@ fn warn_if_lost(name: &str, other: &SshSession) {
             "If {name} is lost for good: baton --ssh {} recover (if {name} has founded the mesh), and then: baton server replace {name} USER@NEW_HOST",
             other.host
         ));
+    } else {
+        eprint_line(&format!("The mesh still hears {name}, so only ssh to it fails"));
     }
 }

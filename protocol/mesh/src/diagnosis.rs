@@ -75,6 +75,8 @@ pub struct ConnectionEvidence<'a> {
     pub is_port_reached: bool,
     /// Address on which the target listens. `[::]` includes IPv4.
     pub listener: Option<SocketAddr>,
+    /// Whether NAT has to lead the address to the target.
+    pub is_translated: bool,
     /// Addresses of the target, with the one that NAT gives it.
     pub target_ips: &'a [IpAddr],
     pub dialer_ips: &'a [IpAddr],
@@ -90,6 +92,7 @@ impl<'a> ConnectionEvidence<'a> {
             is_host_reached: false,
             is_port_reached: false,
             listener: None,
+            is_translated: false,
             target_ips: &[],
             dialer_ips: &[],
         }
@@ -146,7 +149,7 @@ pub fn is_private(ip: IpAddr) -> bool {
 }
 
 /// Compares by the smallest usual subnets, /24 and /64.
-fn share_subnet(a: IpAddr, b: IpAddr) -> bool {
+pub fn share_subnet(a: IpAddr, b: IpAddr) -> bool {
     match (a, b) {
         (IpAddr::V4(a), IpAddr::V4(b)) => a.to_bits() >> 8 == b.to_bits() >> 8,
         (IpAddr::V6(a), IpAddr::V6(b)) => a.to_bits() >> 64 == b.to_bits() >> 64,
@@ -207,6 +210,7 @@ pub fn diagnose(evidence: &ConnectionEvidence<'_>) -> ConnectionDiagnosis {
         (_, Failure::NoAnswer | Failure::NoRoute) => &[
             (Cause::ServerOff, !is_heard),
             (Cause::Firewall, true),
+            (Cause::NotForwarded, evidence.is_translated && !evidence.is_port_reached),
             (Cause::OtherNetwork, may_be_elsewhere && !is_silent),
         ],
         (_, Failure::HandshakeBroken) => &[(Cause::OtherProgram, true)],

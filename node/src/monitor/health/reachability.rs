@@ -2,9 +2,10 @@
 //! that a firewall lets new ones in.
 
 use std::cmp::Reverse;
+use std::net::SocketAddr;
 
 use baton_base::id::NodeId;
-use baton_mesh::diagnosis::ConnectionFailure;
+use baton_mesh::diagnosis::{ConnectionFailure, is_private, share_subnet};
 use baton_rollout::cluster::roster::Member;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -38,9 +39,13 @@ impl DialTarget {
                 Ok(_) => ConnectionFailure::WrongNode,
                 Err(failure) => failure,
             };
-            failures.push((failure, Reverse(index)));
+            failures.push((
+                failure,
+                self.addresses.get(index).is_some_and(|it| is_routable(it)),
+                Reverse(index),
+            ));
         }
-        let (failure, Reverse(index)) = failures.into_iter().max()?;
+        let (failure, _, Reverse(index)) = failures.into_iter().max()?;
         // The port is open and the mesh's connection works, so the daemon is only busy.
         if self.is_connected && failure == ConnectionFailure::HandshakeTimeout {
             return None;
@@ -48,6 +53,15 @@ impl DialTarget {
         let address = self.addresses.get(index)?.clone();
         Some(Err(UnreachableMember::new(self.name.clone(), address, failure)))
     }
+}
+
+/// Whether an address is public, or in a subnet of this machine. Of two addresses that fail alike, that
+/// is the one which should have worked.
+fn is_routable(address: &str) -> bool {
+    address.parse::<SocketAddr>().map_or(true, |address| {
+        let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+        !is_private(address.ip()) || interfaces.iter().any(|it| share_subnet(it.ip(), address.ip()))
+    })
 }
 
 #[cfg(test)]

@@ -262,7 +262,7 @@ mod tests {
             ports: vec![7401, 8000],
         };
         let closed = &problem_texts(at("10.0.0.1"), &[])[0];
-        let advice = "web1 at 10.0.0.1\n    on web1: ufw allow proto tcp from 10.0.0.7 to any port 7401,8000\n";
+        let advice = "web1 at 10.0.0.1: a firewall blocks tcp/7401\n    on web1: ufw allow proto tcp from 10.0.0.7 to any port 7401,8000\n";
         assert!(closed.contains(advice), "{closed}");
         let problems = &problem_texts(at("10.0.0.9"), &[])[0];
         assert!(

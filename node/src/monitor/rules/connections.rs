@@ -87,6 +87,8 @@ impl Observations {
             target: self.target_state(&failed.node),
             is_port_reached: self.is_port_reached(&failed.node),
             listener: target.and_then(|it| it.listen),
+            is_translated: (target.and_then(|it| it.external_address))
+                .is_some_and(|ip| failed.address.parse().is_ok_and(|it: SocketAddr| it.ip() == ip)),
             target_ips: &Vec::from_iter(target_ips.copied()),
             dialer_ips: &dialer.addresses,
             ..ConnectionEvidence::new(&failed.address, failed.detail())
@@ -141,7 +143,12 @@ impl Observations {
                     .hint(format!("if {} can reach it at another address", list_names(dialers))),
             ],
             ConnectionCause::NotForwarded => {
-                vec![Fix::manual(format!("behind NAT, forward and open tcp/{ports}"))]
+                vec![
+                    Fix::manual(format!("behind NAT, forward and open tcp/{ports}")),
+                    Fix::add_server().hint(format!(
+                        "if the public address of {server} has changed, repeat for it"
+                    )),
+                ]
             }
             ConnectionCause::Firewall if self.is_heard(server) => {
                 self.firewall_fixes(server, ip, ports, dialers)

@@ -179,16 +179,7 @@ impl Observations {
             let source = source.map_or_else(|| format!("ADDRESS_OF_{name}"), ToString::to_string);
             Fix::open_ports(source, ports).on(server)
         };
-        // A server behind NAT does not know whether another one shares its private network.
-        let external_rules = sources.iter().filter_map(|name| {
-            let source = self.self_check(name)?.external_address?;
-            let rule = Fix::open_ports(source, ports).on(server);
-            server_ip
-                .is_some_and(is_private)
-                .then(|| rule.hint(format!("if {name} is in another network")))
-        });
-        let rules = sources.iter().map(rule).chain(external_rules);
-        rules.chain([Fix::manual("or the same in another firewall")]).collect()
+        sources.iter().map(rule).chain([Fix::manual("or the same in another firewall")]).collect()
     }
 }
 

@@ -344,7 +344,8 @@ impl HealthReports {
         let reason = self
             .balancer_problem(now, cluster, group, node)
             .unwrap_or_else(|| self.describe_unavailability(now, cluster, group, node));
-        text::shorten(&reason, REASON_BYTES_MAX)
+        let cause = self.listener_fault(now, cluster, group, node).map(|it| format!(": {it}"));
+        text::shorten(&(reason + &cause.unwrap_or_default()), REASON_BYTES_MAX)
     }
 
     /// Describes why no balancer is seen to send traffic to a service that is ready.

@@ -33,6 +33,10 @@ const REFERENCE_SERVERS_MAX: usize = 3;
 /// balancer's last check may predate the instance's start.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Like `UNREACHABLE_TIMEOUT`, for an instance without IPv6. The balancer's node may be about to move
+/// to an IPv4 address of the server.
+const IPV4_ONLY_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// State of the cross-checks of one group's new instances.
 #[derive(Clone, Debug, Default)]
 pub struct VisitChecks {
@@ -112,6 +116,19 @@ impl HealthReports {
                 |server: &&BackendServer| server.fails_check && !server.state.starts_with("MAINT");
             Some((balancer, servers.get(&display_name).filter(fails)?))
         })
+    }
+
+    /// Returns why a balancer cannot connect to a ready service, if that listens in the wrong place.
+    pub(super) fn listener_fault(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<ConnectionDiagnosis> {
+        let listener = self.service(now, cluster, name, node)?.visit.listener()?;
+        let (_, server) = self.failed_check(now, cluster, name, node)?;
+        Some(diagnose_check(server, Some(listener))).filter(is_listener_at_fault)
     }
 
     /// Describes the balancer that [`Self::failed_check`] finds, with the fix.
@@ -279,7 +296,10 @@ impl VisitChecks {
                 .unreached_since
                 .entry(node)
                 .or_insert(*previous_unreached.get(&node).unwrap_or(&now));
-            if now.since(since) >= UNREACHABLE_TIMEOUT {
+            let is_ipv4_only = listener.is_some_and(|ip| ip.is_unspecified());
+            if now.since(since)
+                >= if is_ipv4_only { IPV4_ONLY_TIMEOUT } else { UNREACHABLE_TIMEOUT }
+            {
                 messages.push((node, VisitMessage::Unreached(balancer)));
             }
         }

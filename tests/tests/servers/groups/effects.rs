@@ -31,9 +31,11 @@ struct ServiceCase {
 /// Options of `group create` that are settings. `env` stands for the variables.
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
-/// Options that have no effect on a service. The modules `provisioning`, `containers`, `domains`
-/// and `cloud` test them.
-const OTHER_OPTIONS: [&str; 20] = [
+/// Options that have no effect on a service. The modules `provisioning`, `containers`, `domains`,
+/// `cloud` and `guide::files` test them.
+const OTHER_OPTIONS: [&str; 22] = [
+    "--directory",
+    "--activate",
     "--request-timeout",
     "--max-upload",
     "--cdn",

@@ -488,7 +488,7 @@ impl ServiceController {
             warnings: self.visits.warnings.clone().filter(|(_, warnings)| !warnings.is_empty()),
             redirects_since: self.visits.redirects_since,
             local_address: new_visits.and_then(|it| it.local_address),
-            is_ipv4_only: new_visits.is_some_and(|it| it.is_ipv4_only),
+            is_ipv4_only: new_visits.unwrap_or(&self.active.visits).is_ipv4_only,
             is_unreached: new_visits.is_some_and(|it| it.unreachable_reason.is_some()),
         }
     }

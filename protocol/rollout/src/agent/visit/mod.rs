@@ -161,7 +161,7 @@ pub struct VisitReport {
     /// Files that the new instance lacks, which is why it gets no users.
     #[serde(with = "Field::<6>")]
     pub missing_files: Vec<String>,
-    /// Whether the new instance has no IPv6 socket.
+    /// Whether the newest instance has no IPv6 socket.
     #[serde(with = "Field::<7>")]
     pub is_ipv4_only: bool,
 }

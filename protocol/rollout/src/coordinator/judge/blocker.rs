@@ -354,8 +354,15 @@ impl<'a> RolloutEvaluation<'a> {
             if report.staged.contains(&target) {
                 return None;
             }
-            let fetch_error =
-                report.fetch_errors.get(&target).map(|fetch_error| format!(" ({fetch_error})"));
+            let unreached = report.unreached_members.iter().map(|it| self.node_name(*it));
+            let missing_links = join_truncated(unreached.collect())
+                .map(|it| format!("it has no connection to {it}"));
+            let fetch_error = report
+                .fetch_errors
+                .get(&target)
+                .cloned()
+                .or(missing_links)
+                .map(|it| format!(" ({it})"));
             Some(format!("{}{}", self.node_name(*node), fetch_error.unwrap_or_default()))
         };
         let missing = join_truncated(behind.iter().filter_map(describe_missing).collect());
