@@ -94,6 +94,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
         Mutant::SharedRouteBlamed => return scenario!("one-route-fails-everywhere.toml"),
         Mutant::RealSiteIgnored => return scenario!("real-site-fails.toml"),
         Mutant::NoServerReturns => return scenario!("one-route-fails-late.toml"),
+        Mutant::PreviousTrusted => return scenario!("migration-breaks-old-release.toml"),
         Mutant::HangsIgnored => return scenario!("pages-hang.toml"),
         Mutant::SuspicionIgnored => return scenario!("quiet-site.toml"),
         Mutant::ErrorsIgnored => return scenario!("release-errs.toml"),
@@ -148,7 +149,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
 }
 
 /// Deliberate bugs that the simulator must catch.
-pub const MUTANTS: [Mutant; 113] = [
+pub const MUTANTS: [Mutant; 114] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -260,6 +261,7 @@ pub const MUTANTS: [Mutant; 113] = [
     Mutant::SharedRouteBlamed,
     Mutant::RealSiteIgnored,
     Mutant::NoServerReturns,
+    Mutant::PreviousTrusted,
     Mutant::HangsIgnored,
     Mutant::SuspicionIgnored,
 ];

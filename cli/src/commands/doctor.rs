@@ -38,11 +38,16 @@ async fn examine_from_laptop(laptop: &Laptop) -> Result<DoctorReport, CommandErr
             .iter()
             .filter_map(|(group, views)| Some((group.clone(), site_check::public_url(views)?))),
     );
-    for outcome in futures::future::join_all(Vec::from_iter(
-        site_urls.iter().map(|(group, url)| site_check::check(group, url)),
-    ))
-    .await
-    {
+    let checks = site_urls.iter().map(async |(group, url)| {
+        let marker =
+            report.sites.get(group).and_then(|it| it.iter().find_map(|view| view.marker.as_ref()));
+        match (site_check::check(group, url).await, marker) {
+            (page @ site_check::SiteCheckResult::Broken(_), _) | (page, None) => vec![page],
+            (page, Some(marker)) => vec![page, site_check::check_marker(group, marker).await],
+        }
+    });
+    let outcomes = futures::future::join_all(Vec::from_iter(checks)).await;
+    for outcome in outcomes.into_iter().flatten() {
         match outcome {
             site_check::SiteCheckResult::Reachable => {}
             site_check::SiteCheckResult::Broken(problem) => {

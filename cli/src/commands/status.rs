@@ -9,7 +9,7 @@ use std::path::Path;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::problems::Problem;
 use baton_api::view::{
-    GroupView, MessageLevel, Overview, ServiceState, StatusMessage, format_duration,
+    GroupView, MeshStatus, MessageLevel, Overview, ServiceState, StatusMessage, format_duration,
     format_local_time,
 };
 use baton_api::wall_clock::unix_time;
@@ -31,20 +31,24 @@ pub async fn run(globals: &GlobalOptions, check: bool) -> CommandResult {
     if check {
         wait_out_transient_problems(globals).await;
     }
+    let add_hints = async |status: &mut MeshStatus| {
+        let (unshared_hints, deployer_hint) = tokio::join!(
+            unshared_files_hints(globals, &status.groups),
+            crate::provision::deployers::status_hint(globals)
+        );
+        status.notices.extend(unshared_hints.into_iter().chain(deployer_hint));
+    };
     let status = match globals.output {
         OutputFormat::Json => {
             let mut status = globals.client().status().await.map_err(explain)?;
+            add_hints(&mut status).await;
             status.render_problems(relay::shell_context());
             show(OutputFormat::Json, &status, |_| String::new());
             status
         }
         OutputFormat::Text => {
             let mut overview = globals.client().overview().await.map_err(explain)?;
-            let (unshared_hints, deployer_hint) = tokio::join!(
-                unshared_files_hints(globals, &overview.status.groups),
-                crate::provision::deployers::status_hint(globals)
-            );
-            overview.status.notices.extend(unshared_hints.into_iter().chain(deployer_hint));
+            add_hints(&mut overview.status).await;
             print_line(&format_overview(&overview));
             overview.status
         }

@@ -176,6 +176,36 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
     broken_result(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
 }
 
+/// Requests a file that only the group's balancers have. Another server behind the name can answer the
+/// front page just as well.
+pub async fn check_marker(group: &str, marker: &str) -> SiteCheckResult {
+    let (Ok(url), Some((_, name))) = (Url::parse(marker), marker.rsplit_once('/')) else {
+        return SiteCheckResult::Reachable;
+    };
+    let host = url.host_str().unwrap_or_default().to_owned();
+    let request = async {
+        let client =
+            http_client::builder().ok()?.user_agent("baton-visit").timeout(CONNECT_TIMEOUT);
+        let response = client.build().ok()?.get(url).send().await.ok()?;
+        let (status, ip) = (response.status().as_u16(), response.remote_addr()?.ip());
+        Some((status, ip, http_client::read_text(response).await.unwrap_or_default()))
+    };
+    match request.await {
+        // A closed port 80 tells nothing, and the request for the page reports the rest.
+        None => SiteCheckResult::Reachable,
+        Some((200, _, body)) if body == name => SiteCheckResult::Reachable,
+        Some((200 | 404, ip, _)) => SiteCheckResult::Broken(
+            ProblemKind::Site
+                .for_group(group, format!("from this machine, {host} leads to {ip}, and not on to a balancer of {group}"))
+                .with_topic("dns")
+                .with_fix(Fix::manual("correct the address in DNS, or the origin of a CDN")),
+        ),
+        Some((status, ip, _)) => SiteCheckResult::Unknown(format!(
+            "{group}: {host} leads to {ip}, which answers a test file with {status}. That is a CDN, or a server other than the balancer"
+        )),
+    }
+}
+
 /// Requests a page without verifying its certificate. The request holds no secret, and the caller
 /// does not trust a successful response.
 async fn request_unverified(page: &Url) -> Option<VisitResponse> {

@@ -61,6 +61,10 @@ impl World {
         let run = task.run.clone();
         if run.group != site() {
             self.checker.record_task_end(&run, &outcome);
+            let sequence = super::users::sequence_of(&self.catalog, run.release);
+            let is_migration = !fails && run.name.as_str() == "migrate";
+            self.conditions.migrated_to =
+                self.conditions.migrated_to.max(sequence.filter(|_| is_migration));
         } else if !fails {
             self.checker.site.task_successes.insert((run.release, self.hosts[host].config.node));
         }

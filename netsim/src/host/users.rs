@@ -2,8 +2,10 @@
 
 use core::time::Duration;
 
+use baton_base::id::{ReleaseId, Sequence};
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
+use baton_release::header::ReadHeader as _;
 use serde::Deserialize;
 
 use crate::engine::event::{Host, ProcessStep};
@@ -26,6 +28,8 @@ pub(crate) struct UserLoad {
     pub(crate) errors: u64,
     /// Additional share that fails with a release whose behavior is "errs" or "broken".
     pub(crate) release_errors: u64,
+    /// Additional share that fails with the releases before the last one whose migration has run.
+    pub(crate) migration_errors: u64,
     /// Whether the failing release answers these requests with 404, as if the site had vanished.
     pub(crate) refuses: bool,
     /// Whether the failing release lets these requests hang until their clients give up.
@@ -60,6 +64,7 @@ impl Default for UserLoad {
             rate: 50,
             errors: 0,
             release_errors: 1_000,
+            migration_errors: 0,
             refuses: false,
             hangs: false,
             routes: 0,
@@ -79,6 +84,8 @@ pub(crate) struct ExternalConditions {
     pub(crate) burst: (u64, Instant),
     /// Whether a failing release has ever had all the traffic.
     pub(crate) failing_release_had_all_traffic: bool,
+    /// Sequence of the newest release whose migration has run.
+    pub(crate) migrated_to: Option<Sequence>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +120,10 @@ impl UserLoad {
         } else {
             1_000
         };
+        let sequence = || service.release().and_then(|it| sequence_of(catalog, it));
+        let is_outdated = self.migration_errors > 0 && sequence() < conditions.migrated_to;
         let failure_shares = [
+            is_outdated.then_some(self.migration_errors),
             Some(self.errors),
             (!service.is_ready()).then_some(unready_failure_permille),
             self.bad_server.filter(|(bad_host, _)| *bad_host == host).map(|(_, share)| share),
@@ -127,6 +137,10 @@ impl UserLoad {
             RequestResult::Succeeded
         }
     }
+}
+
+pub(crate) fn sequence_of(catalog: &Catalog, release: ReleaseId) -> Option<Sequence> {
+    Some(catalog.get(&release)?.signed.header().ok()?.sequence)
 }
 
 impl World {

@@ -36,7 +36,12 @@ const REQUESTS_MIN: usize = 100;
 /// finds it.
 type ForbiddenState = (&'static str, u64, fn(&World, &Group) -> bool);
 
-const FORBIDDEN_STATES: [ForbiddenState; 14] = [
+const FORBIDDEN_STATES: [ForbiddenState; 15] = [
+    (
+        "rule No way back: an automatic rollback moves the users to a release that fails clearly more",
+        0,
+        returns_to_broken_release,
+    ),
     (
         "rule Routes: a rollout is done although its release fails a frequent route",
         0,
@@ -222,8 +227,35 @@ fn leaves_for_dead_release(world: &World, group: &Group) -> bool {
 /// Whether the group has completed a release that breaks this part of the site.
 fn completed_broken_release(world: &World, group: &Group, part: BrokenPart) -> bool {
     let stable = group.stable.and_then(|release| world.catalog.get(&release));
-    world.load().is_some_and(|load| load.breaks == part)
+    // After a migration, an admin may prefer the release to the old one.
+    world.load().is_some_and(|load| load.breaks == part && load.migration_errors == 0)
         && stable.is_some_and(|release_model| release_model.behavior == ReleaseBehavior::Errs)
+}
+
+/// Only a rollback for failed requests counts: a release that does not start serves nobody.
+fn returns_to_broken_release(world: &World, group: &Group) -> bool {
+    let is_migrated = |release| {
+        let sequence = crate::host::users::sequence_of(&world.catalog, release);
+        sequence.is_some() && sequence == world.conditions.migrated_to
+    };
+    let is_blamed = group.active_rollout().is_some_and(|rollout| {
+        rollout.is_rolling_back()
+            && is_migrated(rollout.release)
+            && rollout.observations.error_record.is_some_and(|it| it.result == GuardResult::Failed)
+            && rollout.rollback_reason().is_some_and(|it| !it.contains("ordered by"))
+    });
+    is_blamed
+        && world.checker.newest_state.level() >= Level::SEVENTH
+        && world.load().is_some_and(|load| {
+            load.migration_errors
+                > 2 * load.release_errors.min(
+                    if load.routes > 0 && load.breaks == BrokenPart::FirstRoute {
+                        1_000 / load.routes
+                    } else {
+                        1_000
+                    },
+                )
+        })
 }
 
 fn pauses_without_old_server(world: &World, group: &Group) -> bool {

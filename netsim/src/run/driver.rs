@@ -316,6 +316,11 @@ impl RunDriver {
         self.sequence += 1;
         let tasks = if self.has_random_faults() && !self.shape.is_unattended() {
             draw_tasks(&mut rng)
+        } else if self.stage != RunStage::First
+            && world.load().is_some_and(|it| it.migration_errors > 0)
+            && self.options.scenario.is_some()
+        {
+            vec![TaskSummary { name: name("migrate"), when: TaskTime::Before, each_server: false }]
         } else {
             Vec::new()
         };

@@ -176,6 +176,9 @@ impl MeshShape {
         balancer.load = (!seed.is_multiple_of(3)).then(|| UserLoad {
             errors: seed % 40,
             routes: if balancer.is_steered { 12 } else { 0 },
+            // The old release then fails far more requests than a bad new one.
+            migration_errors: if seed % 4 == 1 { 400 } else { 0 },
+            release_errors: if seed % 4 == 1 { 70 } else { 1_000 },
             ..UserLoad::default()
         });
         if rng.chance(1, 2) {

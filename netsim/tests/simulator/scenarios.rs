@@ -54,6 +54,7 @@ fn scenario_mutants_break_the_expected_rule() {
         (Mutant::SharedRouteBlamed, "a good release is taken back"),
         (Mutant::RealSiteIgnored, "rule Real site"),
         (Mutant::NoServerReturns, "rule Control"),
+        (Mutant::PreviousTrusted, "rule No way back"),
         (Mutant::HangsIgnored, "the last old server leaves"),
         (Mutant::SuspicionIgnored, "the last old server leaves"),
         (Mutant::WatchSkipped, "rule Watch"),

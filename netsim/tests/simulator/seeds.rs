@@ -222,6 +222,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::SharedRouteBlamed
         | Mutant::RealSiteIgnored
         | Mutant::NoServerReturns
+        | Mutant::PreviousTrusted
         | Mutant::HangsIgnored
         | Mutant::SuspicionIgnored
         | Mutant::ErrorsIgnored

@@ -106,9 +106,25 @@ pub struct NodeHealth {
     /// Static and PHP sites of this server whose nginx does not run.
     #[serde(default)]
     pub stopped_sites: Vec<GroupName>,
+    /// Units that the server needs, and that would not start at its next boot.
+    #[serde(default)]
+    pub disabled_units: Vec<String>,
+    /// Most frequent error in the output of each service that has an alarm.
+    #[serde(default)]
+    pub frequent_errors: BTreeMap<GroupName, FrequentError>,
     /// Setup that the mesh does not have.
     #[serde(default)]
     pub local_setup: LocalSetup,
+}
+
+/// Line that a service has written several times.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct FrequentError {
+    /// Last such line, without the values of variables.
+    pub text: String,
+    /// Number of lines that differ from it at most in their digits.
+    pub count: usize,
 }
 
 /// File that the scrub has found different from its release.
@@ -188,6 +204,9 @@ pub struct ServiceProblem {
     pub reason: String,
     /// Whether the service was ready before on this node.
     pub was_ready: bool,
+    /// Whether the process takes connections, and does not answer in time.
+    #[serde(default)]
+    pub hangs: bool,
     /// Unit that systemd has given up.
     #[serde(default)]
     pub failed_unit: Option<String>,

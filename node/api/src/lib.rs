@@ -19,7 +19,6 @@ pub mod environment;
 pub mod error;
 pub mod exit;
 pub mod export;
-pub mod fix;
 pub mod health;
 pub mod http_client;
 mod leader_query;
@@ -39,5 +38,6 @@ pub mod version_names;
 pub mod view;
 pub mod wall_clock;
 
+pub use baton_rollout::fix;
 pub use command_names::with_current_names;
 pub use leader_query::LeaderQuery;

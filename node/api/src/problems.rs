@@ -143,7 +143,7 @@ kinds! {
     Site => "site", Critical, Both;
     /// An alarm is on.
     Alarm => "users", Critical, End;
-    /// A tenth of the requests fail.
+    /// Many requests fail. Only versions before 0.7.0 report this; later ones raise an alarm.
     Requests => "users", Critical, Both;
     /// Servers run a release that they should not.
     Release => "releases", Warning, Both;
@@ -289,14 +289,7 @@ impl Problem {
 
     /// Returns the summary with the first fix, and then each further fix.
     pub fn lines(&self, shell: &ShellContext) -> Vec<String> {
-        let sentence = |fix: &Fix| {
-            let mut text = fix.to_text(shell);
-            if let Some(first_letter) = text.get_mut(..1).filter(|_| !fix.parts(shell).0.is_empty())
-            {
-                first_letter.make_ascii_uppercase();
-            }
-            text
-        };
+        let sentence = |fix: &Fix| fix.to_sentence(shell);
         let first_sentence = match self.fixes.first() {
             None => self.summary(),
             Some(fix) if fix.parts(shell).0.is_empty() => {
@@ -328,5 +321,16 @@ mod tests {
     #[test]
     fn unknown_problem_kind_parses_as_other() {
         assert_eq!(serde_json::from_str::<ProblemKind>("\"weather\"").unwrap(), ProblemKind::Other);
+    }
+
+    #[test]
+    fn untrusted_name_stays_one_argument_in_local_and_remote_shell() {
+        let name = "a b'; echo $HOME";
+        let laptop = ShellContext { user: Some("dev@".to_owned()), ..ShellContext::default() };
+        let line = Fix::start_unit(name).on("web2").to_text(&laptop);
+        let script =
+            format!(r#"sudo() {{ printf %s "$3"; }}; ssh() {{ shift 2; eval "$*"; }}; {line}"#);
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert_eq!(output.stdout, name.as_bytes());
     }
 }

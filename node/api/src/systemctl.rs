@@ -36,6 +36,17 @@ pub fn systemctl(arguments: &[&str]) -> Result<(), String> {
     systemctl_output(arguments).map(drop)
 }
 
+/// Whether an installed unit would not start at the next boot. Provisioning and the check for drift
+/// both ask this.
+pub fn is_disabled(unit: &str) -> bool {
+    // The usual link saves a process in each self-check.
+    let link = format!("/etc/systemd/system/multi-user.target.wants/{unit}.service");
+    let ask_systemd =
+        || Command::new("systemctl").args(["is-enabled", "--", unit]).stdin(Stdio::null()).output();
+    !Path::new(&link).is_symlink()
+        && ask_systemd().is_ok_and(|it| it.stdout.trim_ascii() == b"disabled")
+}
+
 /// Like [`systemctl`], but returns the standard output.
 pub fn systemctl_output(arguments: &[&str]) -> Result<String, String> {
     let output = Command::new("systemctl").args(arguments).stdin(Stdio::null()).output();

@@ -59,6 +59,19 @@ pub fn summarize(report: &str) -> String {
     }
 }
 
+/// Returns the error that occurs most often, with its count. Digits are ignored, because times and ids
+/// differ from line to line. Of equally frequent errors, the latest wins.
+pub fn most_frequent_error(lines: &[String]) -> Option<(&str, usize)> {
+    let shape = |line: &str| line.replace(|sign: char| sign.is_ascii_digit(), "");
+    let errors = lines.iter().flat_map(|it| it.lines());
+    let errors = Vec::from_iter(errors.filter(|it| {
+        !it.starts_with([' ', '\t']) && !BOILERPLATE.contains(it) && mentions_failure(it)
+    }));
+    let shapes = Vec::from_iter(errors.iter().map(|it| shape(it)));
+    let counts = shapes.iter().map(|shape| shapes.iter().filter(|it| *it == shape).count());
+    errors.into_iter().zip(counts).max_by_key(|(_, count)| *count)
+}
+
 fn mentions_failure(line: &str) -> bool {
     let line = line.to_lowercase();
     FAILURE_KEYWORDS.iter().any(|it| line.contains(it))
@@ -91,6 +104,23 @@ mod tests {
 
     fn excerpt(text: &str) -> String {
         extract(text.lines().map(str::to_owned), 10).join("\n")
+    }
+
+    #[test]
+    fn most_frequent_error_ignores_times_and_frames() {
+        let lines = [
+            "10:01 error: no column price",
+            "  at failed()",
+            "10:02 error: no column price",
+            "  at failed()",
+            "GET / 200",
+            "fatal: once",
+        ];
+        assert_eq!(
+            most_frequent_error(&lines.map(String::from)),
+            Some(("10:02 error: no column price", 2))
+        );
+        assert_eq!(most_frequent_error(&["GET / 200".to_owned()]), None);
     }
 
     #[test]

@@ -314,6 +314,19 @@ impl Services {
         all_lines.split_off(all_lines.len().saturating_sub(lines))
     }
 
+    /// Returns the most frequent error in a service's last lines, without secrets. Does blocking I/O.
+    pub fn frequent_error(&self, group: &GroupName) -> Option<baton_api::health::FrequentError> {
+        const ERROR_BYTES_MAX: usize = 200;
+        let lines = self.tail(group, crate::excerpt::INPUT_LINES_MAX);
+        // A secret can span several lines, so the lines are masked together.
+        let lines = [self.secrets.redact(&lines.join("\n"))];
+        let (text, count) = crate::excerpt::most_frequent_error(&lines)?;
+        Some(baton_api::health::FrequentError {
+            text: baton_base::text::shorten(text, ERROR_BYTES_MAX),
+            count,
+        })
+    }
+
     /// Returns the unit that runs a group's service; `None` if systemd runs no such service here.
     pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
         self.config_under_systemd(group).map(|group| &group.unit)

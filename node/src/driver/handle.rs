@@ -117,7 +117,7 @@ pub struct NodeHandle {
     /// Last log entry that the node has applied, or `None` while its log may be outdated.
     pub(crate) applied: watch::Receiver<Option<LogIndex>>,
     pub(crate) data_dir: PathBuf,
-    pub(super) services: Arc<Services>,
+    pub(crate) services: Arc<Services>,
     pub(super) packing: PackTracker,
     pub(super) connectivity: Connectivity,
     pub(crate) disk_space: crate::state_db::DiskSpace,

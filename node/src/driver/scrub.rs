@@ -47,6 +47,7 @@ struct ScrubReport {
 pub(crate) struct ScrubHandle {
     report: Arc<Mutex<ScrubReport>>,
     wake_tx: SyncSender<()>,
+    crash_request_at: Arc<Mutex<Option<std::time::Instant>>>,
 }
 
 impl ScrubHandle {
@@ -70,13 +71,23 @@ impl ScrubHandle {
             }
         };
         std::thread::Builder::new().name("scrub".to_owned()).spawn(run)?;
-        Ok(Self { report, wake_tx: wake })
+        Ok(Self { report, wake_tx: wake, crash_request_at: Arc::default() })
     }
 
     /// Starts a pass at once, or after the current one.
     pub(crate) fn request_pass(&self) {
         // A full queue means that a pass is already requested.
         let _ = self.wake_tx.try_send(());
+    }
+
+    /// Starts a pass, because a deleted or damaged file may have caused a crash. A crash loop starts
+    /// one pass in ten minutes.
+    pub(crate) fn request_pass_after_crash(&self) {
+        let mut last_request = self.crash_request_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_request.is_none_or(|at| at.elapsed() >= FIRST_PASS_DELAY) {
+            *last_request = Some(std::time::Instant::now());
+            self.request_pass();
+        }
     }
 
     /// Returns one file that still differs for the store, and one for each group's directory.

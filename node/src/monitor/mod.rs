@@ -9,9 +9,6 @@
 
 pub(crate) mod build_inputs;
 pub(crate) mod build_jobs;
-mod consistency;
-mod databases;
-pub(crate) mod definition_preflight;
 pub(crate) mod deployers;
 pub(crate) mod events;
 pub(crate) mod health;
@@ -19,14 +16,11 @@ pub mod metrics;
 mod nginx_errors;
 pub(crate) mod notifications;
 pub(crate) mod overview;
+pub(crate) mod preflight;
 pub(crate) mod query;
 pub(crate) mod query_handler;
-pub(crate) mod release_preflight;
-pub(crate) mod requirements;
 pub mod rules;
-pub(crate) mod server_data;
 pub(crate) mod service_logs;
-mod shared_storage;
 pub(crate) mod site_check;
 mod survey;
 
@@ -60,6 +54,8 @@ pub(crate) struct MonitorState {
     nginx_errors: Sender<BTreeMap<GroupName, String>>,
     disk_space: OnceLock<DiskSpace>,
     scrub: OnceLock<ScrubHandle>,
+    /// Weak, because the services hold the lock of the store, which a reload must get back.
+    services: OnceLock<std::sync::Weak<baton_service::services::Services>>,
 }
 
 impl MonitorState {
@@ -73,6 +69,7 @@ impl MonitorState {
             nginx_errors: nginx_faults,
             disk_space,
             scrub,
+            services: OnceLock::new(),
         })
     }
 }
@@ -91,10 +88,11 @@ impl Monitor {
     pub(crate) fn start(node: NodeHandle, state: Arc<MonitorState>, config: &Config) -> Self {
         let events = EventLog::open(&node.data_dir.join(EVENTS_DIRECTORY));
         state.scrub.get_or_init(|| node.scrub.clone());
+        state.services.get_or_init(|| Arc::downgrade(&node.services));
         state.disk_space.get_or_init(|| node.disk_space.clone());
         tokio::spawn(nginx_errors::forward(Arc::clone(&state), config.balancer.nginx.clone()));
         let monitor = Self { node, events, notifier: state.notifier.clone(), state };
-        tokio::spawn(consistency::report(monitor.node.clone()));
+        tokio::spawn(preflight::consistency::report(monitor.node.clone()));
         tokio::spawn(survey::run(monitor.clone()));
         tokio::spawn(events::watch(monitor.clone(), config.monitoring.lost_after));
         tokio::spawn(monitor.notifier.clone().run(monitor.clone()));

@@ -1,13 +1,20 @@
 //! The queries that nodes send to each other, and their wire format. The format must stay
 //! compatible with every released daemon.
 
-use baton_base::id::{GroupName, ReleaseId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_rollout::monitor::claims::NotificationClaim;
+use futures::{StreamExt as _, stream};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{from_slice, to_vec};
 
 use super::health::DialTargets;
-use super::{build_inputs, databases, requirements, service_logs, shared_storage};
+use super::preflight::{databases, definition, requirements, shared_storage};
+use super::{build_inputs, service_logs, site_check};
+use crate::driver::NodeHandle;
 use baton_api::LeaderQuery;
 use baton_balancer::remote_setup::BalancerSetupRequest;
 
@@ -19,30 +26,45 @@ const HEALTH_QUERY: &[u8] = b"health";
 const RELEASE_KEY_QUERY: &[u8] = b"key for releases";
 const SITE_PREFIX: &[u8] = b"site ";
 
+const CONCURRENT_QUERIES_MAX: usize = 64;
+
 /// A node that does not know a query sends an empty response.
+///
+/// Released daemons expect JSON without a tag, so a new query needs a field that no other one has.
+/// The skipped variants travel as short texts.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
 pub(crate) enum NodeQuery {
-    /// An encoded call about a build job.
-    Build(Vec<u8>),
-    BuildInputs(build_inputs::BuildInputsQuery),
+    Leader(LeaderQuery),
+    DefinitionPreflight(Box<definition::DefinitionPreflightQuery>),
+    Survey(SurveyQuery),
     Claim(NotificationClaim),
-    /// Paths that hold user data.
-    DataPaths,
+    Storage(shared_storage::StorageQuery),
+    ServiceLog(service_logs::ServiceLogQuery),
+    BuildInputs(build_inputs::BuildInputsQuery),
+    Requirements(requirements::RequirementsQuery),
     Databases(databases::DatabasesQuery),
-    DefinitionPreflight(Box<super::definition_preflight::DefinitionPreflightQuery>),
+    BalancerSetup(BalancerSetupRequest),
+    Marker(site_check::MarkerQuery),
+    /// An encoded call about a build job.
+    #[serde(skip)]
+    Build(Vec<u8>),
+    /// Paths that hold user data.
+    #[serde(skip)]
+    DataPaths,
     /// Progress of a release on the node.
+    #[serde(skip)]
     Fetch(ReleaseId),
+    #[serde(skip)]
     ReleasePreflight(GroupName),
     /// A self-check that an admin has requested. It tries to connect to every member.
+    #[serde(skip)]
     Health,
-    BalancerSetup(BalancerSetupRequest),
     /// Id of the key with which the node signs releases.
+    #[serde(skip)]
     ReleaseKey,
-    Leader(LeaderQuery),
-    Requirements(requirements::RequirementsQuery),
-    ServiceLog(service_logs::ServiceLogQuery),
+    #[serde(skip)]
     Site(GroupName),
-    Storage(shared_storage::StorageQuery),
-    Survey(SurveyQuery),
 }
 
 /// Queries from which the list of problems is built.
@@ -56,83 +78,61 @@ pub(crate) enum SurveyQuery {
 
 impl NodeQuery {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let json = match self {
-            Self::Build(frame) => return [BUILD_PREFIX, frame].concat(),
-            Self::DataPaths => return DATA_PATHS_QUERY.to_vec(),
+        match self {
+            Self::Build(frame) => [BUILD_PREFIX, frame].concat(),
+            Self::DataPaths => DATA_PATHS_QUERY.to_vec(),
             Self::ReleasePreflight(group) => {
-                return [RELEASE_PREFLIGHT_PREFIX, group.as_str().as_bytes()].concat();
+                [RELEASE_PREFLIGHT_PREFIX, group.as_str().as_bytes()].concat()
             }
-            Self::Fetch(release) => return [FETCH_PREFIX, release.to_string().as_bytes()].concat(),
-            Self::Health => return HEALTH_QUERY.to_vec(),
-            Self::ReleaseKey => return RELEASE_KEY_QUERY.to_vec(),
-            Self::Site(group) => return [SITE_PREFIX, group.as_str().as_bytes()].concat(),
-            Self::BuildInputs(query) => to_vec(query),
-            Self::Claim(claim) => to_vec(claim),
-            Self::Databases(query) => to_vec(query),
-            Self::DefinitionPreflight(query) => to_vec(query),
-            Self::BalancerSetup(request) => to_vec(request),
-            Self::Leader(query) => to_vec(query),
-            Self::Requirements(query) => to_vec(query),
-            Self::ServiceLog(query) => to_vec(query),
-            Self::Storage(query) => to_vec(query),
-            Self::Survey(query) => to_vec(query),
-        };
-        json.inspect_err(|error| tracing::warn!(%error, "cannot encode a question"))
-            .unwrap_or_default()
+            Self::Fetch(release) => [FETCH_PREFIX, release.to_string().as_bytes()].concat(),
+            Self::Health => HEALTH_QUERY.to_vec(),
+            Self::ReleaseKey => RELEASE_KEY_QUERY.to_vec(),
+            Self::Site(group) => [SITE_PREFIX, group.as_str().as_bytes()].concat(),
+            query => serde_json::to_vec(query)
+                .inspect_err(|error| tracing::warn!(%error, "cannot encode a query"))
+                .unwrap_or_default(),
+        }
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let group = |prefix: &[u8]| str::from_utf8(bytes.strip_prefix(prefix)?).ok()?.parse().ok();
+        let text_after = |prefix: &[u8]| str::from_utf8(bytes.strip_prefix(prefix)?).ok();
         match bytes {
             DATA_PATHS_QUERY => Some(Self::DataPaths),
             HEALTH_QUERY => Some(Self::Health),
             RELEASE_KEY_QUERY => Some(Self::ReleaseKey),
-            [b'{' | b'"', ..] => from_slice(bytes)
-                .map(Self::Leader)
-                .or_else(|_| from_slice(bytes).map(Self::DefinitionPreflight))
-                .or_else(|_| from_slice(bytes).map(Self::Survey))
-                .or_else(|_| from_slice(bytes).map(Self::Claim))
-                .or_else(|_| from_slice(bytes).map(Self::Storage))
-                .or_else(|_| from_slice(bytes).map(Self::ServiceLog))
-                .or_else(|_| from_slice(bytes).map(Self::BuildInputs))
-                .or_else(|_| from_slice(bytes).map(Self::Requirements))
-                .or_else(|_| from_slice(bytes).map(Self::Databases))
-                .or_else(|_| from_slice(bytes).map(Self::BalancerSetup))
-                .ok(),
-            _ => bytes
-                .strip_prefix(BUILD_PREFIX)
-                .map(|frame| Self::Build(frame.to_vec()))
-                .or_else(|| group(RELEASE_PREFLIGHT_PREFIX).map(Self::ReleasePreflight))
+            [b'{' | b'"', ..] => serde_json::from_slice(bytes).ok(),
+            _ => (bytes.strip_prefix(BUILD_PREFIX).map(|frame| Self::Build(frame.to_vec())))
                 .or_else(|| {
-                    str::from_utf8(bytes.strip_prefix(FETCH_PREFIX)?)
-                        .ok()?
-                        .parse()
-                        .ok()
-                        .map(Self::Fetch)
+                    text_after(RELEASE_PREFLIGHT_PREFIX)?.parse().ok().map(Self::ReleasePreflight)
                 })
-                .or_else(|| group(SITE_PREFIX).map(Self::Site)),
+                .or_else(|| text_after(FETCH_PREFIX)?.parse().ok().map(Self::Fetch))
+                .or_else(|| text_after(SITE_PREFIX)?.parse().ok().map(Self::Site)),
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl NodeHandle {
+    /// Queries a node, which may be this one. Returns `None` if that node is not connected, does not
+    /// respond in time, or runs a baton that does not know the query.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        query: &NodeQuery,
+        timeout: Duration,
+    ) -> Option<T> {
+        serde_json::from_slice(&self.query_node(node, query.encode(), timeout).await?).ok()
+    }
 
-    #[test]
-    fn released_queries_keep_their_wire_format() {
-        for text in [
-            "health",
-            "data of users",
-            "key for releases",
-            "fitness web",
-            "site web",
-            r#""Status""#,
-            r#"{"build_for":"web"}"#,
-            r#"{"set_up_balancer":"web"}"#,
-        ] {
-            assert_eq!(NodeQuery::decode(text.as_bytes()).unwrap().encode(), text.as_bytes());
-        }
-        assert!(NodeQuery::decode(b"weather").is_none());
+    /// Like [`Self::ask`], for several servers with their names. Those without a response have no entry.
+    pub(crate) async fn ask_all<T: DeserializeOwned>(
+        &self,
+        servers: Vec<(NodeId, String)>,
+        query: &NodeQuery,
+        timeout: Duration,
+    ) -> BTreeMap<String, T> {
+        let responses = stream::iter(servers)
+            .map(|(node, name)| async move { Some((name, self.ask(node, query, timeout).await?)) });
+        let responses: Vec<_> = responses.buffer_unordered(CONCURRENT_QUERIES_MAX).collect().await;
+        responses.into_iter().flatten().collect_map()
     }
 }

@@ -12,10 +12,9 @@ use futures::future::join_all;
 use tokio::sync::Semaphore;
 
 use super::health::{self, DialTargets, SelfCheck};
+use super::preflight::shared_storage;
 use super::query::{NodeQuery, SurveyQuery};
-use super::{
-    Monitor, MonitorState, build_jobs, deployers, service_logs, shared_storage, site_check,
-};
+use super::{Monitor, MonitorState, build_jobs, deployers, service_logs, site_check};
 use crate::driver::{LEADER_QUERY_TIMEOUT, QueryHandler, QueryReply};
 use baton_api::health::{MeshHealth, NodeHealth};
 use baton_api::settings::BalancerSetup;
@@ -40,6 +39,7 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
         (Arc::new(config), Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX)));
     let log_read_permits = Arc::new(Semaphore::new(service_logs::CONCURRENT_READS_MAX));
     let storage_check_permits = Arc::new(Semaphore::new(shared_storage::CONCURRENT_CHECKS_MAX));
+    let marker_permits = Arc::new(Semaphore::new(site_check::MARKERS_MAX));
     let build_permits = Arc::new(Semaphore::new(build_jobs::CONCURRENT_CALLS_MAX));
     Box::new(move |(from, payload), node, now| {
         let Some(query) = NodeQuery::decode(payload) else { return QueryReply::Now(Vec::new()) };
@@ -96,6 +96,10 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                         |()| request.respond(&config),
                     )
                 })
+            }
+            NodeQuery::Marker(payload) => {
+                let permit = Arc::clone(&marker_permits).try_acquire_owned().ok();
+                QueryReply::Now(json(&permit.and_then(|permit| payload.respond(permit))))
             }
             NodeQuery::ReleaseKey => {
                 reply_blocking(&query_permits, move || deployers::release_key_id(&config.data_dir))
@@ -204,8 +208,6 @@ impl Monitor {
         let leader = self
             .node
             .inspect(|node, _| if node.is_leader() { Some(node.id()) } else { node.leader() });
-        let (leader, claim) = (leader.await??, NodeQuery::Claim(claim).encode());
-        serde_json::from_slice(&self.node.query_node(leader, claim, LEADER_QUERY_TIMEOUT).await?)
-            .ok()
+        self.node.ask(leader.await??, &NodeQuery::Claim(claim), LEADER_QUERY_TIMEOUT).await
     }
 }

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use baton_balancer::domains::{SiteGrant, challenge};
 use baton_base::id::GroupName;
 use baton_rollout::agent::visit::{ResourceKind, VisitResponse};
 use baton_spec::intended::IntendedResponses;
@@ -18,12 +19,16 @@ use baton_balancer::site_frontend::{self, FrontendLookup, SiteFrontend};
 /// Covers the page, its files, and reading the balancer's configuration.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 
+const MARKER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const MARKER_LIFETIME: Duration = Duration::from_secs(60);
+pub(super) const MARKERS_MAX: usize = 64;
+
 const MISSING_FILES_MAX: usize = 5;
 
 /// Queries the nodes beside a group's balancers. Skips a node that is not connected, runs an older
 /// baton, or knows no address for the site.
 pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
-    let query = NodeQuery::Site(group.clone()).encode();
+    let query = &NodeQuery::Site(group.clone());
     let balancer_nodes = node.inspect(move |state, _| {
         let group =
             state.cluster().groups().get(&group).filter(|group| group.maintenance().is_none());
@@ -43,15 +48,54 @@ pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> 
     });
     let responses = balancer_nodes.await.unwrap_or_default().into_iter().map(
         async |(id, balancer, is_inner)| {
-            let response = node.query_node(id, query.clone(), QUERY_TIMEOUT).await?;
-            Some(SiteView {
-                balancer,
-                is_inner,
-                ..serde_json::from_slice::<Option<SiteView>>(&response).ok()??
-            })
+            let view = node.ask::<Option<SiteView>>(id, query, QUERY_TIMEOUT).await??;
+            Some(SiteView { balancer, is_inner, ..view })
         },
     );
     join_all(responses).await.into_iter().flatten().collect()
+}
+
+/// Like [`fetch`], with the address of a marker by which a laptop can tell that the site's public name
+/// leads to one of the balancers.
+pub(crate) async fn fetch_with_marker(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
+    let mut views = fetch(node, group.clone()).await;
+    for view in views.iter_mut().filter(|view| !view.is_inner).take(1) {
+        let name = view.balancer.clone();
+        let balancer = node.inspect(move |state, _| {
+            state
+                .cluster()
+                .members()
+                .iter()
+                .find(|(_, it)| it.name.as_str() == name)
+                .map(|it| *it.0)
+        });
+        if let Some(balancer) = balancer.await.flatten() {
+            let query = NodeQuery::Marker(MarkerQuery { marker_for: group.clone() });
+            view.marker = node.ask(balancer, &query, MARKER_QUERY_TIMEOUT).await.flatten();
+        }
+    }
+    views
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MarkerQuery {
+    marker_for: GroupName,
+}
+
+impl MarkerQuery {
+    /// Publishes a marker if baton's own site serves the group here. `permit` is held until the marker
+    /// is deleted, which limits their number.
+    pub(super) fn respond(self, permit: tokio::sync::OwnedSemaphorePermit) -> Option<String> {
+        let grant = SiteGrant::load(&self.marker_for).ok()??;
+        let domain = grant.domains.names.first()?;
+        let (file, name) = challenge::publish_marker().ok()?;
+        tokio::spawn(async move {
+            tokio::time::sleep(MARKER_LIFETIME).await;
+            drop((file, permit));
+        });
+        Some(format!("http://{domain}/{}/{name}", challenge::CHALLENGE_PATH))
+    }
 }
 
 /// `is_http` says whether the balancer is known to reach the group over HTTP.
@@ -84,6 +128,7 @@ async fn visit(frontend: SiteFrontend, intended: &IntendedResponses) -> SiteView
     SiteView {
         balancer: String::new(),
         is_inner: false,
+        marker: None,
         is_intended,
         broken_file: files
             .iter()

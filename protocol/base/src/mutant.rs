@@ -244,6 +244,8 @@ pub enum Mutant {
     RealSiteIgnored,
     /// A rollout pauses with all users on a suspect release.
     NoServerReturns,
+    /// A rollout turns back to a release that its task has broken.
+    PreviousTrusted,
     /// Only a release that is clearly worse holds up a rollout.
     SuspicionIgnored,
     /// The leader puts operator commands into the log without checking their authors. No other node

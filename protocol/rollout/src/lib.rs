@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod coordinator;
 pub mod domain;
 pub mod external_balancer;
+pub mod fix;
 pub mod follow;
 pub mod format_v1;
 #[cfg(test)]

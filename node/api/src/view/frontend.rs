@@ -19,6 +19,9 @@ use serde::{Deserialize, Serialize};
 pub struct FrontendView {
     /// Balancers that cannot be read, each with the reason and the remedy; known to the leader alone.
     pub unread: BTreeMap<String, String>,
+    /// Those of them whose reading is only a few seconds late, as on a busy machine.
+    #[serde(default)]
+    pub late: Vec<String>,
     /// Balancers that are off by a person's word.
     pub off: Vec<String>,
     /// Balancers that were removed from the mesh, and not replaced.
@@ -117,6 +120,10 @@ impl FrontendView {
                 .filter_map(service_report)
                 .any(|it| it.is_checked_as_whole),
             unread: unreadable_balancers.collect_map(),
+            late: (local_node.coordinator().into_iter())
+                .flat_map(|leader| leader.reports().late_watchers(now, cluster, (name, group)))
+                .map(|node| cluster.node_name(node))
+                .collect(),
             off: balancers.off.iter().map(|it| cluster.node_name(*it)).collect(),
             lost: balancers.lost.iter().map(ToString::to_string).collect(),
             certificates,

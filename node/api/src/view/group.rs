@@ -15,11 +15,12 @@ use baton_release::origin::Origin;
 use baton_rollout::agent::report::ServiceCondition;
 use baton_rollout::cluster::freeze::FreezeWindow;
 use baton_rollout::cluster::group::{Group, MemberState};
-use baton_rollout::cluster::health::AlarmKind;
+use baton_rollout::cluster::health::{AlarmCause, AlarmKind};
 use baton_rollout::cluster::policy::{OnFailure, Policy, RolloutStrategy};
 use baton_rollout::cluster::settings::consistency::Inconsistency;
 use baton_rollout::cluster::suspension::SuspensionKind;
 use baton_rollout::coordinator::user_impact::Trouble;
+use baton_rollout::fix::{self, Fix};
 use serde::{Deserialize, Serialize};
 
 use super::blocker::{MemberBlocker, member_blockers};
@@ -135,6 +136,9 @@ pub struct GroupView {
     /// Trouble that the users have, each with the command that helps.
     #[serde(default)]
     pub alarms: BTreeMap<AlarmKind, String>,
+    /// The same alarms, with their causes and fixes.
+    #[serde(default)]
+    pub alarm_details: BTreeMap<AlarmKind, AlarmView>,
     /// Traffic of each version in the last minute; known to the leader alone.
     #[serde(default)]
     pub traffic: Vec<VersionTraffic>,
@@ -248,6 +252,44 @@ impl From<&Policy> for PolicyView {
     }
 }
 
+/// Alarm of a group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct AlarmView {
+    /// Description.
+    pub text: String,
+    /// Cause; missing below level 7.
+    pub cause: Option<AlarmCauseView>,
+    /// Steps that help, the likeliest first.
+    pub fixes: Vec<Fix>,
+}
+
+/// What the evidence says about the cause of an alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum AlarmCauseView {
+    /// The other servers do well with the same release.
+    OneServer,
+    /// No other release is known to do better.
+    AllReleases,
+    /// The last change of the release or the settings.
+    Deployment,
+    /// A task that the release does not expect.
+    Task,
+}
+
+impl From<AlarmCause> for AlarmCauseView {
+    fn from(cause: AlarmCause) -> Self {
+        match cause {
+            AlarmCause::OneServer(_) => Self::OneServer,
+            AlarmCause::AllReleases => Self::AllReleases,
+            AlarmCause::Deployment => Self::Deployment,
+            AlarmCause::Task(_) => Self::Task,
+        }
+    }
+}
+
 pub(super) fn is_quarantined(group: &Group, node: NodeId) -> bool {
     group.members.get(&node).is_some_and(|it| it.state == MemberState::Quarantined)
 }
@@ -273,6 +315,11 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             Some((cluster.node_name(*node), format!("{} is {reason}", cluster.node_name(*node))))
         });
         let stopped = switched_off.collect_map();
+        let alarms = group.health.alarms.iter().map(|alarm| {
+            let (text, fixes) = cluster.explain_alarm(group_name, group, alarm);
+            (*alarm.0, AlarmView { text, cause: alarm.1.cause.map(AlarmCauseView::from), fixes })
+        });
+        let alarms = alarms.collect_map();
         let failed_workers = group.members.keys().filter_map(|node| {
             let reason =
                 reports?.service(now, cluster, group_name, *node)?.worker_failure.as_ref()?;
@@ -363,12 +410,11 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             settings: SettingsView::from_group(cluster, group),
             overrides: overrides.collect_map(),
             unadmitted: members_without_secrets.map(|node| cluster.node_name(*node)).collect(),
-            alarms: group
-                .health
-                .alarms
+            alarms: alarms
                 .iter()
-                .map(|alarm| (*alarm.0, cluster.describe_alarm(group_name, group, alarm)))
+                .map(|(kind, it)| (*kind, fix::join(&it.text, &it.fixes)))
                 .collect_map(),
+            alarm_details: alarms,
             traffic: traffic::recent_traffic(local_node, now, (group_name, group)),
             is_plain,
             blind_spot: reports
@@ -450,7 +496,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             limit: limit.as_ref().ok().copied(),
             obstacle: limit.err().map(|error| error.to_string()),
             permits: cluster.disrupted(group_name, group).len(),
-            rollout: group.rollouts.last().map(|rollout| phase_and_reason(&rollout.phase).0),
+            rollout: group.rollouts.last().map(|rollout| phase_and_reason(rollout).0),
             watchers: group
                 .watchers
                 .iter()

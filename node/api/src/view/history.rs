@@ -68,7 +68,7 @@ pub fn past_rollouts(node: &Node, name: &GroupName) -> Option<Vec<PastRolloutVie
         let release = cluster.releases().get(&rollout.release);
         let origin = release.and_then(|release| release.header.origin.as_ref());
         let origin = origin.filter(|origin| !origin.is_modified);
-        let (phase, reason) = phase_and_reason(&rollout.phase);
+        let (phase, reason) = phase_and_reason(rollout);
         let audit_entry = cluster.audit().tail().find(|entry| entry.index == rollout.id.0);
         PastRolloutView {
             id: rollout.id.to_string(),

@@ -388,16 +388,18 @@ pub(super) fn served_version(
 }
 
 /// Returns the phase as the API names it, and its reason.
-pub(super) fn phase_and_reason(phase: &RolloutPhase) -> (RolloutState, Option<String>) {
-    match phase {
+pub(super) fn phase_and_reason(rollout: &Rollout) -> (RolloutState, Option<String>) {
+    match &rollout.phase {
         RolloutPhase::Forward => (RolloutState::Forward, None),
         RolloutPhase::Blocked { reason, .. } => (RolloutState::Blocked, Some(reason.clone())),
         RolloutPhase::Paused { reason, .. } => {
             (RolloutState::Paused, Some(crate::with_current_names(reason)))
         }
-        RolloutPhase::RollingBack { reason } => (RolloutState::RollingBack, Some(reason.clone())),
+        RolloutPhase::RollingBack { .. } => {
+            (RolloutState::RollingBack, rollout.describe_rollback())
+        }
         RolloutPhase::Done => (RolloutState::Done, None),
-        RolloutPhase::RolledBack { reason } => (RolloutState::RolledBack, Some(reason.clone())),
+        RolloutPhase::RolledBack { .. } => (RolloutState::RolledBack, rollout.describe_rollback()),
         RolloutPhase::Aborted => (RolloutState::Aborted, None),
     }
 }
@@ -552,7 +554,7 @@ pub fn rollout_summary(
     let (total, is_over) = (group.counted_members().count(), rollout.phase.is_over());
     let pending_count =
         rollout.target().map_or(0, |target| cluster.pending_members(group, target).count());
-    let (phase, reason) = phase_and_reason(&rollout.phase);
+    let (phase, reason) = phase_and_reason(rollout);
     let permits = cluster.permits().values().filter(|permit| permit.belongs_to(rollout.id));
     let permit_holders: Vec<_> = permits.map(|permit| cluster.node_name(permit.node)).collect();
     let evaluation = local_node

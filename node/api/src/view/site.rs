@@ -32,6 +32,9 @@ pub struct SiteView {
     /// Whether `baton.toml` names the status as intended.
     #[serde(default)]
     pub is_intended: bool,
+    /// Address of a file that only the group's balancers serve, for the next minute. Its content is its name.
+    #[serde(default)]
+    pub marker: Option<String>,
 }
 
 /// Last regular visit of a group's site.
@@ -44,6 +47,9 @@ pub struct SiteRecord {
     pub version: Option<String>,
     /// Status with which that version usually answers.
     pub usual_status: Option<u16>,
+    /// Version with which a visit has last found nothing wrong.
+    #[serde(default)]
+    pub last_good_version: Option<String>,
     /// Whether the release has turned the visit off.
     pub is_off: bool,
 }

@@ -264,11 +264,13 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
     let mut text = match if has_routes { record_with_unanswered } else { record } {
         Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
             match release.failed {
-                0 if release.total() == 1 => not_judged("1 request"),
-                0 => not_judged(&format!("{} requests", release.total())),
-                failed => {
-                    not_judged(&format!("{} requests, of which {failed} failed", release.total()))
-                }
+                0 if release.total() == 0 => not_judged("no requests"),
+                0 if release.total() == 1 => not_judged("only 1 request"),
+                0 => not_judged(&format!("only {} requests", release.total())),
+                failed => not_judged(&format!(
+                    "only {} requests, of which {failed} failed",
+                    release.total()
+                )),
             }
         }
         Some(ErrorRecord {
@@ -318,6 +320,7 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
         is_clean,
         ..ErrorGuardView::default()
     };
+    view.remarks.extend(release_warnings(cluster, rollout, record));
     view.add_coverage(rollout.observations.route_coverage.as_ref());
     if rollout.observations.route_coverage == Some(RouteCoverage::NoRoutes)
         && !cluster.intended_responses(rollout.release).0.is_empty()
@@ -325,6 +328,35 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
         view.remarks.push("warning: HAProxy counts only classes of statuses. So `intended = [503]` hides every 5xx, and an entry with a path holds only for visits".to_owned());
     }
     Some(view)
+}
+
+/// Describes what the requests show, and what does not stop a rollout.
+fn release_warnings(
+    cluster: &ClusterState,
+    rollout: &Rollout,
+    record: Option<ErrorRecord>,
+) -> Vec<String> {
+    let (version, observed) = (cluster.version_of(rollout.release), &rollout.observations);
+    let broken_previous = || {
+        Some(format!(
+            "warning: {} has failed {} requests since {}, so a rollback would not work",
+            cluster.version_of(rollout.previous?),
+            observed.broken_previous?,
+            rollout.describe_begun_tasks()?
+        ))
+    };
+    let missing_routes = (!observed.missing_routes.is_empty()).then(|| {
+        format!(
+            "warning: {version} answers only 404 or 405 for {}, which had always worked",
+            observed.missing_routes.join(", ")
+        )
+    });
+    let slowdown = record.and_then(ErrorRecord::slowdown).map(|(before, after)| {
+        format!(
+            "warning: a typical answer takes {after} ms with {version}, and took {before} ms before"
+        )
+    });
+    [broken_previous(), missing_routes, slowdown].into_iter().flatten().collect()
 }
 
 impl ErrorGuardView {

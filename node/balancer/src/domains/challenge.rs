@@ -29,23 +29,28 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses of a domain that are tried.
 const ADDRESSES_MAX: usize = 16;
 
-/// Requests a test file through each address of a domain. Returns where the domain points, with the
-/// address that determined this result.
-pub async fn probe_domain(domain: &Domain) -> io::Result<(DomainTarget, Option<IpAddr>)> {
+/// Makes a file with a random name that only this machine serves. Its content is that name, which is
+/// returned with the handle that deletes the file.
+pub fn publish_marker() -> io::Result<(impl Send + 'static, String)> {
     let directory = Path::new(WEBROOT).join(CHALLENGE_PATH);
     FileAccess::Public.ensure_directory(&directory)?;
     let mut file = temporary_file(&directory, "baton-")?;
     let file_name = file.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let expected = format!("{file_name} is here");
-    file.write_all(expected.as_bytes())?;
+    file.write_all(file_name.as_bytes())?;
     file.as_file()
         .set_permissions(std::fs::Permissions::from_mode(FileAccess::Public.file_mode()))?;
+    Ok((file, file_name))
+}
 
+/// Requests a test file through each address of a domain. Returns where the domain points, with the
+/// address that determined this result.
+pub async fn probe_domain(domain: &Domain) -> io::Result<(DomainTarget, Option<IpAddr>)> {
+    let (_file, file_name) = publish_marker()?;
     let lookup = timeout(PROBE_TIMEOUT, tokio::net::lookup_host((domain.as_str(), 80))).await;
     let addresses = lookup.ok().and_then(Result::ok).into_iter().flatten().take(ADDRESSES_MAX);
     let probes = addresses.map(async |address| {
         let target = match timeout(PROBE_TIMEOUT, fetch(domain, address, &file_name)).await {
-            Ok(Some(text)) if text == expected => DomainTarget::Here,
+            Ok(Some(text)) if text == file_name => DomainTarget::Here,
             Ok(Some(_)) => DomainTarget::Elsewhere,
             Ok(None) | Err(_) => DomainTarget::Unreachable,
         };

@@ -267,7 +267,10 @@ pub(super) fn add_running_nginx(
         }
     }
     add_nginx(plan, package)?;
-    if binary::find("nginx").is_none() || !is_active("nginx") {
+    if binary::find("nginx").is_none()
+        || !is_active("nginx")
+        || baton_api::systemctl::is_disabled("nginx")
+    {
         plan.changes.push(PlanStep::Start("nginx"));
     }
     Ok(())

@@ -49,7 +49,7 @@ pub async fn probe(
         }
     };
     let limit = ready.timeout;
-    timeout(limit, attempt).await.unwrap_or_else(|_| Err(format!("no answer in {limit:?}").into()))
+    timeout(limit, attempt).await.unwrap_or_else(|_| Err(format!("{TIMEOUT_TEXT}{limit:?}").into()))
 }
 
 async fn connect(address: &str) -> Result<TcpStream, ProbeFailure> {
@@ -81,6 +81,13 @@ fn connect_failure(prefix: &str, error: &std::io::Error) -> ProbeFailure {
         }
         _ => ProbeFailure::Other(format!("{prefix}{error}")),
     }
+}
+
+const TIMEOUT_TEXT: &str = "no answer in ";
+
+/// Whether a probe has failed by its timeout. Reports of all versions carry only the text.
+pub fn is_timeout(reason: &str) -> bool {
+    reason.lines().next().is_some_and(|line| line.contains(TIMEOUT_TEXT))
 }
 
 #[cfg(test)]

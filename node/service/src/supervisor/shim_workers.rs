@@ -15,7 +15,7 @@ use super::shim::describe_exit;
 use crate::launch::Launch;
 use crate::secrets::SecretRedactor;
 use crate::shim::client::{ServiceHandle, ShimCommand, ShimError};
-use crate::shim::message::{ShimServiceState, StartParams};
+use crate::shim::message::{ProcessExit, ShimServiceState, StartParams};
 
 /// Holds the state of all groups' workers, next to the services' state directories.
 const WORKERS_DIR: &str = ".workers";
@@ -133,10 +133,13 @@ impl ShimWorkers {
                 ShimServiceState::Exited(exit_report)
                     if has_run && !exit_report.was_stop_requested =>
                 {
-                    state = WorkerState::Failed(format!(
-                        "the worker {name} has {}",
-                        describe_exit(&exit_report, secrets)
-                    ));
+                    state = WorkerState::Ended {
+                        reason: format!(
+                            "the worker {name} has {}",
+                            describe_exit(&exit_report, secrets)
+                        ),
+                        is_success: exit_report.exit == ProcessExit::Code(0),
+                    };
                 }
                 ShimServiceState::Exited(_) | ShimServiceState::Idle
                     if state == WorkerState::Running =>

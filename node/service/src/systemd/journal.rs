@@ -35,6 +35,16 @@ pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     read_task.await.unwrap_or_default()
 }
 
+/// Whether systemd has logged that an invocation has ended without a failure. The unit's own `Result`
+/// is gone once it has been restarted.
+pub async fn has_succeeded(invocation: &str) -> bool {
+    const UNIT_SUCCESS: &str = "MESSAGE_ID=7ad2d189f7e94e70a38c781354912448";
+    let filter = format!("INVOCATION_ID={invocation}");
+    let read_task =
+        tokio::task::spawn_blocking(move || journalctl(&[&filter, "_PID=1", UNIT_SUCCESS], 1));
+    read_task.await.is_ok_and(|lines| !lines.is_empty())
+}
+
 /// Waits until the journal has stored what was sent to it. If that fails, the report uses the lines
 /// that are already there.
 async fn sync() {

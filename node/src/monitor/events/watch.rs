@@ -7,7 +7,7 @@ use std::time::Duration;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::monitor::event::MonitorEvent;
+use baton_rollout::monitor::event::{EventKind, MonitorEvent};
 use baton_rollout::monitor::observer::{MemberOutage, MemberReachability, Observer};
 use serde::de::IgnoredAny;
 
@@ -27,14 +27,27 @@ pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
     let mut poller =
         ReachabilityPoller { last_query_at: Instant::ZERO, last_response_at: clock::now() };
     loop {
+        let slept_at = clock::now();
         tokio::time::sleep(POLL_INTERVAL).await;
+        // A daemon that was frozen has not asked, so it cannot say that no leader has answered.
+        if clock::now().since(slept_at) > 5 * POLL_INTERVAL {
+            poller.last_response_at = clock::now();
+        }
         let (is_new_observer, reachability) =
             (observer.is_none(), poller.poll(&monitor, lost_after).await);
         let observation = monitor.node.inspect(move |state, _| {
             let events = observe(&mut observer, state, reachability.as_ref(), lost_after);
-            (observer, events)
+            let local_name = state.cluster().node_name(state.id());
+            let has_crashed = events.iter().any(|event| {
+                event.kind == EventKind::ServiceCrashed
+                    && event.server.as_ref() == Some(&local_name)
+            });
+            (observer, events, has_crashed)
         });
-        let Some((updated_observer, events)) = observation.await else { return };
+        let Some((updated_observer, events, has_crashed)) = observation.await else { return };
+        if has_crashed {
+            monitor.node.scrub.request_pass_after_crash();
+        }
         observer = updated_observer;
         if let Some(observer) = observer.as_ref().filter(|_| is_new_observer || !events.is_empty())
         {

@@ -8,7 +8,7 @@ mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
@@ -31,6 +31,7 @@ use baton_host::clock::wall_ms;
 use baton_host::config::Config;
 use baton_host::{external_address, follower_state};
 use baton_service::preflight::PreflightFacts;
+use baton_service::services::Services;
 use baton_service::systemd;
 use reachability::DialTarget;
 
@@ -76,6 +77,8 @@ pub(crate) struct SelfCheck {
     config: Arc<Config>,
     setup: setup::ExpectedSetup,
     scrub: Option<ScrubHandle>,
+    /// Groups with an alarm, and the services from whose output their errors are read.
+    alarmed_groups: (Vec<GroupName>, Option<Weak<Services>>),
     targets: Vec<DialTarget>,
     /// All groups of the mesh, because a node may follow a source for any of them.
     all_groups: Vec<GroupName>,
@@ -128,6 +131,8 @@ impl SelfCheck {
                 })
                 .collect_set()
         };
+        let alarmed_groups = (cluster.groups().iter())
+            .filter(|(_, it)| !it.health.alarms.is_empty() && it.members.contains_key(&local_id));
         let adopted = config.groups.iter().filter(|(_, group)| group.unit.is_adopted());
         let backends = &config.balancer.backends;
         let groups = cluster
@@ -161,6 +166,10 @@ impl SelfCheck {
             config: Arc::clone(config),
             setup: setup::ExpectedSetup::new(node, config),
             scrub: state.scrub.get().cloned(),
+            alarmed_groups: (
+                alarmed_groups.map(|(name, _)| name.clone()).collect(),
+                state.services.get().cloned(),
+            ),
             targets: targets
                 .map(|(id, member)| DialTarget::new(*id, member, connected.contains(id)))
                 .collect(),
@@ -204,21 +213,25 @@ impl SelfCheck {
         });
         let (config, groups, setup, scrub) =
             (Arc::clone(&self.config), self.all_groups.clone(), self.setup, self.scrub);
-        let comparison = tokio::task::spawn_blocking(move || {
-            (
-                setup.drift(),
-                setup.stopped_sites(),
-                setup.local_setup(&config, &groups),
-                scrub.as_ref().map(differing_files).unwrap_or_default(),
-            )
+        let (partial_health, (alarmed_groups, services)) =
+            (self.partial_health, self.alarmed_groups);
+        let disk_results = tokio::task::spawn_blocking(move || {
+            let services = services.and_then(|it| it.upgrade());
+            let errors = alarmed_groups.into_iter().filter_map(|group| {
+                services.as_ref()?.frequent_error(&group).map(|error| (group, error))
+            });
+            NodeHealth {
+                drift: setup.drift(),
+                disabled_units: setup.disabled_units(),
+                stopped_sites: setup.stopped_sites(),
+                local_setup: setup.local_setup(&config, &groups),
+                differing_files: scrub.as_ref().map(differing_files).unwrap_or_default(),
+                frequent_errors: errors.collect_map(),
+                ..partial_health
+            }
         });
-        let (drift, stopped_sites, local_setup, differing_files) =
-            comparison.await.unwrap_or_default();
+        let Ok(partial_health) = disk_results.await else { return Vec::new() };
         let health = NodeHealth {
-            drift,
-            stopped_sites,
-            local_setup,
-            differing_files,
             variables: variables.await.unwrap_or_default(),
             has_open_page: self.config.monitoring.web_listen.is_some()
                 && self.config.monitoring.web_sign_in == Some(false),
@@ -241,7 +254,7 @@ impl SelfCheck {
             disks: disks::usage(&self.config.data_dir),
             reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink(),
             stopped_followers: self.all_groups.into_iter().filter(has_stopped_follower).collect(),
-            ..self.partial_health
+            ..partial_health
         };
         serde_json::to_vec(&SelfCheckResponse { at_ms: wall_ms(), health }).unwrap_or_default()
     }
@@ -289,6 +302,7 @@ fn unready_services(node: &Node, now: Instant, config: &Config) -> Vec<ServicePr
         let failed_unit = settings.map(|settings| settings.slot_unit(service.slot).name);
         Some(ServiceProblem {
             was_ready: was_ready(&group),
+            hangs: baton_service::probe::is_timeout(&reason),
             group: group.to_string(),
             reason,
             failed_unit,

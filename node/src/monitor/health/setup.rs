@@ -66,7 +66,7 @@ impl ExpectedSetup {
                 site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
                 hops: definition
                     .map(|definition| {
-                        crate::monitor::definition_preflight::hops(
+                        crate::monitor::preflight::definition::hops(
                             definition,
                             (group.members.contains_key(&local_id), group.lists_balancer(local_id)),
                         )
@@ -94,6 +94,18 @@ impl ExpectedSetup {
         let drift_by_group =
             self.groups.iter().map(|(group, expected)| (group.clone(), expected.drift(group)));
         drift_by_group.filter(|(_, names)| !names.is_empty()).collect_map()
+    }
+
+    /// Returns the units that baton has enabled, and that are disabled. Does blocking I/O.
+    pub(super) fn disabled_units(&self) -> Vec<String> {
+        let has_nginx = self.groups.values().any(|group| !group.hops.is_empty());
+        let units = [("baton", baton_service::systemd::runs_this_process()), ("nginx", has_nginx)];
+        let needed_units =
+            units.into_iter().filter(|(_, is_needed)| *is_needed).map(|(unit, _)| unit);
+        needed_units
+            .filter(|unit| baton_api::systemctl::is_disabled(unit))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns the groups whose files nginx should serve while nginx is not running. They have no

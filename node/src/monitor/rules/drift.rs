@@ -25,7 +25,18 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
             .on_server(server)
             .with_fix(Fix::prepare(group).on(server).hint("to see the difference and mend it"))
     });
-    problems.collect()
+    let disabled_units = observations.health.nodes.iter().flat_map(|server| {
+        server.disabled_units.iter().map(|unit| {
+            ProblemKind::Drift
+                .for_server(
+                    &server.node,
+                    format!("{unit} is disabled, so it will not run after the next boot"),
+                )
+                .with_topic(unit)
+                .with_fix(Fix::enable_unit(unit).on(&server.node))
+        })
+    });
+    problems.chain(disabled_units).collect()
 }
 
 /// Returns the problem of a new server that is held back from traffic, once it is known what the

@@ -8,21 +8,16 @@ use super::{Observations, balancer, servers};
 use baton_api::fix::Fix;
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::{
-    GroupView, LISTED_NAMES_MAX, OnceWorkersView, RolloutState, RolloutView, ServiceState,
-    first_line, list_names,
+    AlarmCauseView, GroupView, LISTED_NAMES_MAX, OnceWorkersView, RolloutState, RolloutView,
+    ServiceState, first_line, list_names,
 };
-
-/// Failed requests of the last minute are a problem, even without an alarm, if they reach both this
-/// share and this count.
-const FAILED_SHARE_MIN: f64 = 0.1;
-const FAILED_COUNT_MIN: u64 = 10;
 
 pub fn check(observations: &Observations) -> Vec<Problem> {
     let mut problems = Vec::new();
     for group in &observations.status.groups {
         problems.extend(
             [
-                traffic_problems(group),
+                traffic_problems(observations, group),
                 server_problems(observations, group),
                 balancer_problems(observations, group),
                 state_problems(group),
@@ -75,29 +70,26 @@ _ => None,
 }
 }
 
-fn traffic_problems(group: &GroupView) -> Vec<Problem> {
+fn traffic_problems(observations: &Observations, group: &GroupView) -> Vec<Problem> {
     let name = &group.name;
     let mut problems = Vec::from_iter(group.alarms.iter().map(|(kind, text)| {
-        ProblemKind::Alarm.for_group(name, first_line(text)).with_topic(format!("{kind:?}"))
+        // An older leader sends only the text, which includes the fixes.
+        let (text, fixes) = match group.alarm_details.get(kind) {
+            Some(alarm) if alarm.cause == Some(AlarmCauseView::Deployment) => {
+                (alarm.text.clone(), alarm.fixes.clone())
+            }
+            Some(alarm) => (
+                alarm.text.clone() + &quote_frequent_error(observations, name),
+                alarm.fixes.clone(),
+            ),
+            None => (text.clone(), Vec::new()),
+        };
+        ProblemKind::Alarm
+            .for_group(name, first_line(&text))
+            .with_topic(format!("{kind:?}"))
+            .with_fixes(fixes)
     }));
     let Some(version) = &group.version else { return problems };
-    let requests = group
-        .traffic
-        .iter()
-        .find(|traffic| traffic.version == *version)
-        .and_then(|traffic| traffic.requests);
-    if let Some(count) = requests.filter(|count| {
-        problems.is_empty()
-            && count.failed >= FAILED_COUNT_MIN
-            && count.failure_rate() >= FAILED_SHARE_MIN
-    }) {
-        let problem = format!("{count} requests to {version} failed in the last minute");
-        problems.push(
-            ProblemKind::Requests
-                .for_group(name, problem)
-                .with_fix(Fix::logs(name).hint("for the cause")),
-        );
-    }
     if !group.stale.is_empty() {
         let quarantined_server =
             group.stale.iter().find(|server| group.quarantined.contains(server));
@@ -112,6 +104,15 @@ fn traffic_problems(group: &GroupView) -> Vec<Problem> {
         );
     }
     problems
+}
+
+fn quote_frequent_error(observations: &Observations, group: &str) -> String {
+    let errors = observations.health.nodes.iter().flat_map(|node| &node.frequent_errors);
+    let error = errors
+        .filter(|(name, _)| name.as_str() == group)
+        .map(|(_, it)| it)
+        .max_by_key(|it| it.count);
+    error.map(|it| format!(". Its most frequent error: \"{}\"", it.text)).unwrap_or_default()
 }
 
 /// Explains why not all servers of a group are in service.
@@ -198,8 +199,9 @@ fn server_problems(observations: &Observations, group: &GroupView) -> Vec<Proble
 
 fn balancer_problems(observations: &Observations, group: &GroupView) -> Vec<Problem> {
     let (name, frontend) = (&group.name, &group.front);
-    let unreadable_balancers =
-        frontend.unread.iter().filter(|(server, _)| !observations.is_expected_absent(server));
+    let unreadable_balancers = frontend.unread.iter().filter(|(server, _)| {
+        !observations.is_expected_absent(server) && !frontend.late.contains(*server)
+    });
     let mut problems = Vec::from_iter(unreadable_balancers.map(|(server, reason)| {
         ProblemKind::Balancer
             .for_group(name, reason)
@@ -332,14 +334,14 @@ fn rollout_problem(group: &GroupView, rollout: &RolloutView) -> Option<Problem> 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use serde_json::{Value, json};
 
     use super::super::WithNotices as _;
     use baton_api::view::{MeshStatus, MessageLevel};
 
     /// Returns the status of three servers, with these changes to their group.
-    fn status(changes: Value) -> MeshStatus {
+    pub fn status(changes: Value) -> MeshStatus {
         let mut group = json!({
             "name": "web", "version": "v1", "counted": 3, "serving": 3, "members": 3, "max_unavailable": "1",
             "limit": 1, "permits": 0, "watchers": ["lb1"],
@@ -364,11 +366,11 @@ mod tests {
     }
 
     #[test]
-    fn healthy_status_needs_a_site_response_and_few_failed_requests() {
+    fn healthy_status_needs_a_site_response_and_no_alarm() {
         let unvisited = MeshStatus { sites: Default::default(), ..status(json!({})) };
         assert_eq!(unvisited.headline(), "All is well, as far as baton can see");
-        let traffic = json!([{"version": "v1", "requests": {"served": 66, "failed": 11}, "restarts": 0, "steps": []}]);
-        assert_eq!(status(json!({"traffic": traffic})).headline(), "1 problem needs you");
+        let alarms = json!({"many-errors": "22 of 77 requests have failed"});
+        assert_eq!(status(json!({"alarms": alarms})).headline(), "1 problem needs you");
     }
 
     #[test]

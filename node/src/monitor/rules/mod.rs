@@ -18,6 +18,8 @@ mod mesh;
 mod notices;
 mod servers;
 pub(super) mod sites;
+#[cfg(test)]
+mod situations;
 
 use std::net::IpAddr;
 

@@ -253,7 +253,22 @@ pub fn service_fixes(observations: &Observations, server: &str, group: &str) -> 
             .failed_unit
             .iter()
             .map(|unit| Fix::restart_unit(unit).on(server).hint("when the cause is mended"));
-        [Fix::logs(group).hint("for the cause")].into_iter().chain(restart)
+        // The output of a process that hangs says nothing about it.
+        let unfreeze = observations
+            .status
+            .groups
+            .iter()
+            .find(|it| it.name == group)
+            .filter(|_| service.hangs && service.was_ready)
+            .map(|view| match view.members {
+                1 => super::groups::restart_fixes(view),
+                _ => vec![Fix::restart_server(group, server)],
+            });
+        unfreeze
+            .into_iter()
+            .flatten()
+            .chain([Fix::logs(group).hint("for the cause")])
+            .chain(restart)
     });
     steps.collect()
 }
@@ -282,6 +297,7 @@ mod tests {
         observations.health.nodes[2].services = vec![ServiceProblem {
             group,
             reason,
+            hangs: false,
             was_ready: false,
             failed_unit: Some("shop.service".to_owned()),
         }];

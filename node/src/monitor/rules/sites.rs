@@ -46,7 +46,20 @@ pub fn check_group(group: &GroupView, record: &SiteRecord) -> Vec<Problem> {
             true => Problem { severity: Severity::Warning, ..site_problem.with_topic("files") },
             false => site_problem,
         };
-        Some(site_problem.on_server(&view.balancer).with_fix(Fix::logs(&group.name).hint(hint)))
+        let good_version = record
+            .last_good_version
+            .as_ref()
+            .filter(|good| group.version.as_ref() != Some(good) && record.version == group.version);
+        let roll_back = good_version.map(|version| {
+            Fix::roll_back_to(&group.name, version)
+                .hint(format!("it has not worked since {version} was replaced. To go back"))
+        });
+        Some(
+            site_problem
+                .on_server(&view.balancer)
+                .with_fixes(roll_back)
+                .with_fix(Fix::logs(&group.name).hint(hint)),
+        )
     };
     record.views.iter().filter_map(visit_problem).collect()
 }

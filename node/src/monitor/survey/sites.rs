@@ -134,6 +134,10 @@ impl SiteVisitScheduler {
                 true => SiteVisitOutcome::Good,
                 false => SiteVisitOutcome::Failed,
             };
+            // During a rollout, the visit may have reached either release.
+            if outcome == SiteVisitOutcome::Good && group.other_versions.is_empty() {
+                record.last_good_version.clone_from(&group.version);
+            }
             self.0.entry(group.name.clone()).or_default().streak.observe(outcome);
         }
     }

@@ -16,7 +16,7 @@ use baton_rollout::cluster::policy::RolloutStrategy;
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
-use crate::monitor::definition_preflight::DefinitionPreflightQuery;
+use crate::monitor::preflight::definition::DefinitionPreflightQuery;
 
 /// How long a daemon that has just started may take to catch up with the log.
 const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);

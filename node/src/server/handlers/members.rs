@@ -7,7 +7,8 @@ use baton_protocol::node::Operation;
 use baton_rollout::cluster::maintenance::MaintenanceKind;
 
 use super::{Body, MonitorExtractor, NodeExtractor, Reply, inspect, parse_param, submit};
-use crate::monitor::{overview, server_data};
+use crate::monitor::overview;
+use crate::monitor::preflight::server_data;
 use baton_api::error::ApiError;
 use baton_api::request::{
     Accepted, AdminRequest, CredentialRequest, MaintenanceRequest, QuarantineRequest,

@@ -12,7 +12,7 @@ use baton_spec::task::TaskSummary;
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param};
 use crate::driver::{NodeHandle, SeedError};
-use crate::monitor::{release_preflight, requirements};
+use crate::monitor::preflight::{self, requirements};
 use baton_api::error::ApiError;
 use baton_api::request::PlanRequest;
 use baton_api::requirements::{MissingRequirements, RequirementsRequest};
@@ -112,7 +112,7 @@ pub(crate) async fn build_plan(
                 read_release_properties(node, group, planned_release, source_directory).await?;
             let mut plan = plan?.for_release(traits);
             plan.warnings.extend(variables_warning);
-            release_preflight::add_to_plan(&mut plan, node, &requirements).await;
+            preflight::release::add_to_plan(&mut plan, node, &requirements).await;
             plan.blocked = plan.blocked.take().or_else(|| plan.preflight_failure());
             return Ok(plan);
         }

@@ -264,5 +264,5 @@ pub(crate) async fn sites(
     State(node): NodeExtractor,
     Path(group): Path<String>,
 ) -> Reply<Vec<view::SiteView>> {
-    Ok(Json(site_check::fetch(&node, parse_param(&group)?).await))
+    Ok(Json(site_check::fetch_with_marker(&node, parse_param(&group)?).await))
 }

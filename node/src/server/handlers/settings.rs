@@ -16,8 +16,9 @@ use baton_rollout::cluster::settings::revision::SettingsActivation;
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
+use crate::monitor::build_inputs;
+use crate::monitor::preflight::{self};
 use crate::monitor::query::NodeQuery;
-use crate::monitor::{build_inputs, release_preflight};
 use crate::reload::Reloader;
 use baton_api::error::{ApiError, ApiErrorKind};
 use baton_api::request::Accepted;
@@ -86,7 +87,7 @@ pub(crate) async fn effects(
     Path(group): Path<String>,
 ) -> Reply<SettingsEffects> {
     let group = parse_param(&group)?;
-    release_preflight::fetch_effects(&node, &group)
+    preflight::release::fetch_effects(&node, &group)
         .await
         .map(Json)
         .ok_or_else(|| unknown_group_error(&group))

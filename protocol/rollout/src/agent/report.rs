@@ -192,6 +192,9 @@ pub struct ServiceReport {
     /// apart.
     #[serde(with = "Field::<5>")]
     pub is_checked_as_whole: bool,
+    /// Whether `worker_failure` is a recent crash.
+    #[serde(with = "Field::<7>")]
+    pub has_worker_crashed: bool,
 }
 
 /// Facts about the settings of a group on one server.
@@ -258,6 +261,7 @@ impl ServiceReport {
             spare: None,
             memory_shortage: None,
             worker_failure: None,
+            has_worker_crashed: false,
             assets: None,
             failure_extent: None,
             crashes: None,

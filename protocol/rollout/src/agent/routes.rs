@@ -82,6 +82,10 @@ impl<V: Default> RouteTable<V> {
         self.0.get(route).map_or(0, |(uses, _)| *uses)
     }
 
+    pub fn get(&self, route: &str) -> Option<&V> {
+        self.0.get(route).map(|(_, value)| value)
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
         self.0.iter().map(|(route, (_, value))| (route.as_str(), value))
     }

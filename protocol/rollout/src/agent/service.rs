@@ -155,8 +155,10 @@ pub enum WorkerState {
     Replacing,
     /// All of them run, or there are none.
     Running,
-    /// A worker has ended or could not start, for this reason.
+    /// A worker is stopped or could not start, for this reason.
     Failed(String),
+    /// The process of a worker has ended by itself, and will be started again.
+    Ended { reason: String, is_success: bool },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

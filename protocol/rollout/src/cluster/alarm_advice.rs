@@ -1,18 +1,32 @@
-//! The advice that is printed with an alarm: the group's last change, and the command that undoes
-//! it.
+//! The advice that comes with an alarm. It follows from the alarm's cause.
 
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
-use crate::cluster::health::{Alarm, AlarmKind, BLAME_WINDOW_SECS, log_hint};
+use crate::cluster::health::{Alarm, AlarmCause, AlarmKind, log_hint};
 use crate::cluster::rollout::{Rollout, RolloutPhase};
-use baton_base::id::{GroupName, ReleaseId};
-use baton_base::level::Level;
+use crate::fix::Fix;
+use baton_base::id::{GroupName, LogIndex, ReleaseId};
 use baton_base::text;
 
 /// Maximum length of the list of task names in a message.
 const NAMES_BYTES_MAX: usize = 300;
 
 impl Group {
+    /// Below level 7, the log has no cause, and only these two kinds tell anything about it.
+    fn likely_cause(&self, kind: AlarmKind) -> AlarmCause {
+        let is_suspect = |change: &Rollout| {
+            let has_crashed = |it| self.health.crashes_of(it, LogIndex::default()).next().is_some();
+            matches!(kind, AlarmKind::ErrorRise | AlarmKind::CrashLoop)
+                && self.active_rollout().is_none()
+                && (change.is_restart || !change.previous.is_some_and(has_crashed))
+        };
+        if self.last_change().is_some_and(is_suspect) {
+            AlarmCause::Deployment
+        } else {
+            AlarmCause::AllReleases
+        }
+    }
+
     /// Returns the last completed rollout that has replaced the release or the settings.
     pub fn last_change(&self) -> Option<&Rollout> {
         self.rollouts.iter().rfind(|rollout| {
@@ -62,87 +76,90 @@ impl ClusterState {
         })
     }
 
-    /// Describes an alarm in one line, with the command to run next.
-    pub fn describe_alarm(
+    /// Describes an alarm in one line, and returns the steps that can end it.
+    pub fn explain_alarm(
         &self,
         name: &GroupName,
         group: &Group,
         (kind, alarm): (&AlarmKind, &Alarm),
-    ) -> String {
-        let log_command = log_hint(name, group.can_switch_files);
-        let advice = match kind {
-            AlarmKind::SharedFailure => {
-                format!("Check what they all depend on, such as the database: {log_command}")
+    ) -> (String, Vec<Fix>) {
+        let logs = |hint: &str| match group.can_switch_files {
+            true => Fix::manual(format!("{hint}: {}", log_hint(name, true))),
+            false => Fix::logs(name).hint(hint),
+        };
+        let (cause, fixes) = match alarm.cause.unwrap_or_else(|| group.likely_cause(*kind)) {
+            _ if *kind == AlarmKind::SharedFailure => {
+                (None, vec![logs("check what they all depend on, such as the database")])
             }
-            _ if group.is_rolling_back() => "The group is going back".to_owned(),
-            _ => self
+            _ if group.is_rolling_back() => {
+                (Some("The group is going back".to_owned()), Vec::new())
+            }
+            AlarmCause::OneServer(node) => {
+                let server = self.node_name(node);
+                let restart = Fix::restart_server(name, &server)
+                    .hint("to restore its files and start it anew");
+                (Some(format!("Only {server} fails")), vec![logs("for the cause"), restart])
+            }
+            AlarmCause::AllReleases => (None, vec![logs("for the cause")]),
+            AlarmCause::Deployment => self
                 .undo_advice(name, group, alarm)
-                .unwrap_or_else(|| format!("For the cause: {log_command}")),
+                .unwrap_or_else(|| (None, vec![logs("for the cause")])),
+            AlarmCause::Task(better_release) => {
+                let tasks =
+                    group.stable.and_then(|stable| self.describe_tasks_since(group, stable));
+                let go_forward = better_release.map(|release| {
+                    let version = self.version_of(release);
+                    Fix::roll_back_to(name, &version)
+                        .hint(format!("to return to {version}, which has served well"))
+                });
+                let correct =
+                    Fix::manual("deploy a release that fits the task's work, or undo that work");
+                let fixes = go_forward.into_iter().chain([correct, logs("for the errors")]);
+                (tasks.map(|it| format!("Likely cause: {it}")), fixes.collect())
+            }
         };
         let counts_requests = matches!(kind, AlarmKind::ErrorRise | AlarmKind::ManyErrors);
-        format!(
-            "{}{}. {advice}",
-            if counts_requests { "when the alarm began, " } else { "" },
-            alarm.description
-        )
+        let lead = if counts_requests { "when the alarm began, " } else { "" };
+        let cause = cause.map(|it| format!(". {it}")).unwrap_or_default();
+        (format!("{lead}{}{cause}", alarm.description), fixes)
     }
 
-    /// Suggests the command that undoes the group's last change.
-    fn undo_advice(&self, name: &GroupName, group: &Group, alarm: &Alarm) -> Option<String> {
-        let rollback_advice = || {
-            let target_release = group.rollback_target()?;
-            let tasks =
-                self.describe_tasks_since(group, target_release).map(|it| format!(" (but {it})"));
-            Some(format!(
-                "To go back to {}{}: baton rollback -g {name}",
-                self.version_of(target_release),
-                tasks.unwrap_or_default()
-            ))
+    /// Names the group's last change, and the steps that undo it.
+    fn undo_advice(
+        &self,
+        name: &GroupName,
+        group: &Group,
+        alarm: &Alarm,
+    ) -> Option<(Option<String>, Vec<Fix>)> {
+        let change = group.active_rollout().filter(|it| !it.is_catch_up).or(group.last_change())?;
+        let roll_back = change.previous.map(|previous| {
+            let version = self.version_of(previous);
+            let tasks = self.describe_tasks_since(group, previous).map(|it| format!(" (but {it})"));
+            let fix = match group.rollback_target() == Some(previous) {
+                true => Fix::roll_back(name),
+                false => Fix::roll_back_to(name, &version),
+            };
+            fix.hint(format!("to go back to {version}{}", tasks.unwrap_or_default()))
+        });
+        let (Some(settings), Some(ended_at)) = (&change.settings, change.ended_at) else {
+            return Some((None, vec![roll_back?]));
         };
-        if let Some(active) = group.active_rollout().filter(|it| !it.is_catch_up) {
-            let has_traffic = group.members.values().any(|it| it.running == Some(active.release))
-                || !matches!(active.phase, RolloutPhase::Blocked { .. });
-            return rollback_advice().filter(|_| has_traffic);
-        }
-        let Some(last_change) = group.last_change() else { return rollback_advice() };
-        let age = alarm.at.0.saturating_sub(last_change.ended_at?.0);
-        let undo_command = match group.settings.undo_revision {
-            Some(_) => format!("baton env undo -g {name}"),
-            None => format!("baton env set NAME -g {name}"),
+        // Without earlier settings to restore, the last change was itself an undo.
+        let undo = match group.settings.undo_revision {
+            Some(_) => Fix::undo_settings(name),
+            None => Fix::set_variable(name),
         };
-        // Without earlier settings to restore, the last change was itself an undo, and it has not
-        // helped.
-        let settings_step = last_change
-            .settings
-            .as_ref()
-            .filter(|_| group.settings.undo_revision.is_some() || self.level < Level::FIFTH);
-        match (settings_step, self.releases.get(&last_change.previous?)) {
-            (Some(step), _) if last_change.is_restart => Some(format!(
-                "The last change was that of {}, {} before. To bring the previous values back: {undo_command}",
-                step.names,
-                format_age(age)
-            )),
-            (_, Some(_))
-                if !last_change.is_restart
-                    && group.is_rollback(last_change)
-                    && age < BLAME_WINDOW_SECS =>
-            {
-                let version_before_rollback = self.version_of(last_change.previous?);
-                let tasks = self
-                    .describe_tasks_since(group, last_change.release)
-                    .map(|it| format!(": {it}"));
-                Some(format!(
-                    "The last change was the rollback from {version_before_rollback}{}. If that has made things worse: baton rollback -g {name} --to {version_before_rollback}",
-                    tasks.unwrap_or_default()
-                ))
-            }
-            (Some(step), _) => Some(format!(
-                "{}. For the previous {}: {undo_command}",
-                rollback_advice()?,
-                step.names
-            )),
-            (None, _) => rollback_advice(),
+        if !change.is_restart {
+            return Some((
+                None,
+                vec![roll_back?, undo.hint(format!("for the previous {}", settings.names))],
+            ));
         }
+        let age = format_age(alarm.at.0.saturating_sub(ended_at.0));
+        Some((
+            Some(format!("The last change was that of {}, {age} before", settings.names)),
+            vec![undo.hint("to bring the previous values back")],
+        ))
     }
 }
 

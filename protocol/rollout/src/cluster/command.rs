@@ -493,6 +493,11 @@ pub enum RolloutVerdict {
 }
 
 impl HoldReason {
+    /// Returns the verdict that pauses a rollout, with the steps that an admin can take.
+    pub fn pause_with(self, reason: String, fixes: Vec<crate::fix::Fix>) -> RolloutVerdict {
+        self.pause(crate::fix::join(&reason, &fixes))
+    }
+
     /// Returns the verdict that blocks a rollout for a reason of this kind.
     pub fn block(self, reason: String) -> RolloutVerdict {
         RolloutVerdict::Block { reason, hold: Some(self) }

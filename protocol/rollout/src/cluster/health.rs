@@ -11,6 +11,7 @@ use crate::agent::report::CrashReport;
 use crate::cluster::ClusterState;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
+use baton_base::codec::Field;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, ReleaseId};
 use baton_base::limits::REASON_BYTES_MAX;
@@ -63,6 +64,22 @@ pub struct Alarm {
     /// What was observed at that time, in one line.
     #[serde(rename = "finding")]
     pub description: String,
+    /// `None` below level 7.
+    #[serde(with = "Field::<7>")]
+    pub cause: Option<AlarmCause>,
+}
+
+/// What the evidence says about the cause of an alarm. The advice follows from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AlarmCause {
+    /// The other servers do well with the same release.
+    OneServer(NodeId),
+    /// No other release is known to do better.
+    AllReleases,
+    /// The last change of the release or the settings. What it has replaced did well.
+    Deployment,
+    /// A task has run that the release does not expect. Holds the release that has done well since.
+    Task(Option<ReleaseId>),
 }
 
 /// Crashes of one server's service since the previous record.
@@ -85,6 +102,8 @@ pub struct HealthRecord {
     pub alarms: BTreeMap<AlarmKind, String>,
     /// Reports of the daemons that have counted further crashes.
     pub crashes: BTreeMap<NodeId, (Incarnation, CrashReport)>,
+    #[serde(with = "Field::<7>")]
+    pub causes: BTreeMap<AlarmKind, AlarmCause>,
 }
 
 /// Crashes of one release that form a loop.
@@ -159,7 +178,9 @@ impl ClusterState {
         health.alarms.retain(|kind, _| record.alarms.contains_key(kind));
         for (kind, description) in &record.alarms {
             let description = text::shorten(description, REASON_BYTES_MAX);
-            health.alarms.entry(*kind).or_insert(Alarm { index, at, description });
+            let alarm =
+                health.alarms.entry(*kind).or_insert(Alarm { index, at, description, cause: None });
+            alarm.cause = record.causes.get(kind).copied();
         }
         for (node, (incarnation, report)) in &record.crashes {
             let count = health.unrecorded_crash_count(*node, *incarnation, report);

@@ -57,6 +57,12 @@ pub struct RolloutObservations {
     /// leader knows it.
     #[serde(rename = "front_page", with = "Field::<6>")]
     pub front_page_status: Option<u16>,
+    /// Requests of the previous release since a task of this rollout has broken it.
+    #[serde(with = "Field::<7>")]
+    pub broken_previous: Option<RequestCount>,
+    /// Routes that had always worked, and that the release only answers with 404 or 405.
+    #[serde(with = "Field::<7>")]
+    pub missing_routes: Vec<String>,
 }
 
 /// Maximum number of unserved routes that a rollout lists.
@@ -94,6 +100,26 @@ pub struct ErrorRecord {
     pub result: GuardResult,
 }
 
+/// A release is clearly slower if its typical response takes this many times as long, and at least
+/// `SLOWDOWN_MS_MIN` longer. Each release needs `TIMED_REQUESTS_MIN` responses.
+const SLOWDOWN_FACTOR: u64 = 3;
+const SLOWDOWN_MS_MIN: u64 = 100;
+const TIMED_REQUESTS_MIN: u64 = 20;
+
+impl ErrorRecord {
+    /// Returns the typical milliseconds before and with the release, if it is clearly slower.
+    pub fn slowdown(self) -> Option<(u64, u64)> {
+        let typical = |count: RequestCount| {
+            (count.served >= TIMED_REQUESTS_MIN).then(|| count.typical_milliseconds().unwrap_or(0))
+        };
+        let (before, after) =
+            (typical(self.before_rollout + self.previous_release)?, typical(self.release)?);
+        (after
+            >= before.saturating_mul(SLOWDOWN_FACTOR).max(before.saturating_add(SLOWDOWN_MS_MIN)))
+        .then_some((before, after))
+    }
+}
+
 /// Judgment of the error guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -115,8 +141,26 @@ impl Rollout {
     pub(super) fn record_observations(&mut self, observations: &RolloutObservations) {
         self.observations = RolloutObservations {
             error_record: observations.error_record.or(self.observations.error_record),
+            broken_previous: observations.broken_previous.or_else(|| {
+                self.observations.broken_previous.filter(|_| observations.error_record.is_none())
+            }),
             ..observations.clone()
         };
+    }
+
+    /// Names the tasks that have begun, such as "the task migrate". No rollback undoes their work.
+    pub fn describe_begun_tasks(&self) -> Option<String> {
+        let begun = self.tasks.iter().filter(|task| task.permit.is_some());
+        let names = Vec::from_iter(begun.map(|task| task.summary.name.as_str()));
+        let noun = if names.len() == 1 { "task" } else { "tasks" };
+        (!names.is_empty()).then(|| format!("the {noun} {}", names.join(", ")))
+    }
+
+    /// Returns the reason of the rollback, with the tasks past which it goes.
+    pub fn describe_rollback(&self) -> Option<String> {
+        let tasks =
+            self.describe_begun_tasks().map(|it| format!("\nThe rollback does not undo {it}"));
+        Some(self.rollback_reason()?.clone() + &tasks.unwrap_or_default())
     }
 
     /// Returns the log index at which the rollout was started or last resumed. Only later crashes

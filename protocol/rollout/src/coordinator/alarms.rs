@@ -1,16 +1,18 @@
 //! Raises and clears alarms: problems that affect the users of a service, during a rollout or long
 //! after it.
 //!
-//! An alarm reports a shared failure, a crash loop, a rise of errors after a change, or a high
-//! error rate.
+//! An alarm reports a shared failure, a crash loop, a rise of errors after a change, a high error
+//! rate, or a route that is broken or gone. `alarm_cause` finds out why.
 
 use std::collections::BTreeMap;
 
+use super::alarm_cause::AlarmEvidence;
 use super::health_reports::HealthReports;
 use super::request_errors::comparison::to_periods;
 use super::request_errors::history::{REPLACED_SETTINGS, RequestHistory, second};
 use super::request_errors::sequential_test::{Assessment, Certainty, ComparisonBaseline, assess};
 use super::request_errors::symptom::Symptom;
+use super::routes::history::MissingRoute;
 use super::routes::judgment::{BrokenRoute, RouteComparison};
 use crate::agent::request_counts::RequestCount;
 use crate::cluster::ClusterState;
@@ -21,6 +23,7 @@ use crate::cluster::health::{
 use crate::cluster::rollout::Rollout;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId};
+use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::{Instant, UnixTime};
@@ -34,6 +37,7 @@ const TOLERABLE_BASELINE: RequestCount = RequestCount::new(900_000, 100_000);
 /// How many of the latest seconds with requests are judged. An alarm ends at most this long after
 /// its cause.
 const JUDGED_PERIODS: usize = 60;
+const CAUSE_INTERVAL_SECONDS: u64 = 5;
 /// Maximum bytes of a service's output that an alarm quotes.
 const QUOTE_BYTES_MAX: usize = 200;
 
@@ -71,19 +75,55 @@ impl AlarmCheck<'_> {
         }
         // A shared failure explains the errors, so they raise no alarm of their own.
         let request_alarm = self.shared_failure().or_else(|| {
-            let (kind, message) =
-                self.error_alarm(&running_releases).or_else(|| self.symptom_alarm())?;
-            let routes = &self.reports.requests(self.name)?.routes;
-            Some((kind, message + &routes.describe_most_failing(second(self.now), None)))
+            let alarm = self.error_alarm(&running_releases).or_else(|| self.symptom_alarm())?;
+            let (routes, now) = (&self.reports.requests(self.name)?.routes, second(self.now));
+            Some(AlarmEvidence {
+                message: alarm.message + &routes.describe_most_failing(now, None),
+                route: routes.most_failing(now, None).first().map(ToString::to_string),
+                ..alarm
+            })
         });
-        let request_alarm = request_alarm.or_else(|| self.broken_route());
-        let alarms =
-            request_alarm.into_iter().chain(self.crash_loop(&running_releases)).collect_map();
-        let has_changed = !crashes.is_empty() || !alarms.keys().eq(health.alarms.keys());
-        has_changed.then(|| HealthRecord { group: self.name.clone(), alarms, crashes })
+        let request_alarm =
+            request_alarm.or_else(|| self.broken_route()).or_else(|| self.missing_route());
+        let found =
+            Vec::from_iter(request_alarm.into_iter().chain(self.crash_loop(&running_releases)));
+        let with_cause = found.iter().filter(|_| self.cluster.level() >= Level::SEVENTH);
+        let causes = with_cause.map(|it| (it.kind, self.cause(it))).collect_map();
+        let alarms = found.into_iter().map(|it| (it.kind, it.message)).collect_map();
+        // A cause is corrected only now and then, so that one which wavers cannot fill the log.
+        let has_new_cause = second(self.now).is_multiple_of(CAUSE_INTERVAL_SECONDS)
+            && health.alarms.iter().any(|(kind, it)| it.cause != causes.get(kind).copied());
+        let has_changed =
+            !crashes.is_empty() || has_new_cause || !alarms.keys().eq(health.alarms.keys());
+        has_changed.then(|| HealthRecord { group: self.name.clone(), alarms, crashes, causes })
     }
 
-    fn shared_failure(self) -> Option<(AlarmKind, String)> {
+    /// Returns an alarm for a route that the release only answers with 404 or 405.
+    fn missing_route(self) -> Option<AlarmEvidence> {
+        let history = self.reports.requests(self.name).filter(|_| {
+            !self.group.policy.error_guard_off && self.group.active_rollout().is_none()
+        })?;
+        // A rollback is meant to take the routes of the newer release away.
+        let release = self
+            .group
+            .last_change()
+            .filter(|it| !self.group.is_rollback(it))
+            .and(self.group.stable)?;
+        let routes = history.routes.missing(release);
+        let MissingRoute { route, count, status, .. } = routes
+            .filter(|it| second(self.now) < it.last_at + BLAME_WINDOW_SECS)
+            .max_by_key(|it| it.count)?;
+        let message = format!(
+            "{} has answered all {count} requests for {route} with {status}, and that route had always worked. If that is meant, name it in `intended` under [ready]",
+            self.cluster.version_of(release)
+        );
+        Some(AlarmEvidence {
+            route: Some(route.to_owned()),
+            ..AlarmEvidence::new(AlarmKind::ErrorRise, message)
+        })
+    }
+
+    fn shared_failure(self) -> Option<AlarmEvidence> {
         let outage = self.reports.outage(self.name).filter(|it| it.is_shared)?;
         let node = *outage.partly_failing.first()?;
         let reason = quote(&self.reports.describe_service(self.now, self.cluster, self.name, node));
@@ -91,10 +131,10 @@ impl AlarmCheck<'_> {
             "most servers fail their probe, so baton keeps them in the balancer ({} is {reason})",
             self.cluster.node_name(node)
         );
-        Some((AlarmKind::SharedFailure, message))
+        Some(AlarmEvidence::new(AlarmKind::SharedFailure, message))
     }
 
-    fn crash_loop(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
+    fn crash_loop(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<AlarmEvidence> {
         let releases = running.values().copied().collect_set();
         let crash_loop = releases.into_iter().find_map(|release| {
             // An admin who restarts the service has usually removed the cause.
@@ -113,10 +153,17 @@ impl AlarmCheck<'_> {
             self.cluster.node_name(crash_loop.last.node),
             quote(&crash_loop.last.report.reason)
         );
-        Some((AlarmKind::CrashLoop, message))
+        let release = crash_loop.last.report.release;
+        let is_one_server = crash_loop.servers.len() == 1
+            && running.values().filter(|it| **it == release).count() > 1;
+        Some(AlarmEvidence {
+            server: is_one_server.then_some(crash_loop.last.node),
+            release: Some(release),
+            ..AlarmEvidence::new(AlarmKind::CrashLoop, message)
+        })
     }
 
-    fn error_alarm(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
+    fn error_alarm(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<AlarmEvidence> {
         let is_guard_on =
             !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut);
         let history = self.reports.requests(self.name).filter(|_| is_guard_on)?;
@@ -143,31 +190,34 @@ impl AlarmCheck<'_> {
                 "{} requests have failed with {change}, and {baseline} before",
                 assessment.judged
             );
-            return Some((AlarmKind::ErrorRise, message));
+            return Some(AlarmEvidence::new(AlarmKind::ErrorRise, message));
         }
         let kind = AlarmKind::ManyErrors;
-        if let Some(assessment) = self.judge(kind, request_series.into_values(), TOLERABLE_BASELINE)
-        {
-            return Some((kind, format!("{} requests have failed", assessment.judged)));
-        }
-        let assessment = self.judge(
-            kind,
-            history.seconds(worst_instance, from_second).map(|(_, it)| it),
-            TOLERABLE_BASELINE,
-        )?;
-        Some((
-            kind,
-            format!(
-                "{} requests have failed on {}",
-                assessment.judged,
-                self.cluster.node_name(worst_instance.0)
-            ),
-        ))
+        let message = match self.judge(kind, request_series.into_values(), TOLERABLE_BASELINE) {
+            Some(assessment) => format!("{} requests have failed", assessment.judged),
+            None => {
+                let seconds = history.seconds(worst_instance, from_second).map(|(_, it)| it);
+                let failed = self.judge(kind, seconds, TOLERABLE_BASELINE)?.judged;
+                format!(
+                    "{failed} requests have failed on {}",
+                    self.cluster.node_name(worst_instance.0)
+                )
+            }
+        };
+        let (node, release) = worst_instance;
+        let server_count = running.values().filter(|it| **it == release).count();
+        let same_release = history.filtered(|_, it| it == release);
+        Some(AlarmEvidence {
+            server: is_caused_by_one_server(&same_release, from_second, worst_count, server_count)
+                .then_some(node),
+            release: Some(release),
+            ..AlarmEvidence::new(kind, message)
+        })
     }
 
     /// Returns an alarm if most requests show a symptom that was rare before the last change, or if
     /// most requests hang.
-    fn symptom_alarm(self) -> Option<(AlarmKind, String)> {
+    fn symptom_alarm(self) -> Option<AlarmEvidence> {
         let history =
             self.reports.requests(self.name).filter(|_| !self.group.policy.error_guard_off)?;
         let (release, from_second) =
@@ -201,13 +251,13 @@ impl AlarmCheck<'_> {
                 "{} requests have failed with {change}, and {failures_before} before, counting {description}",
                 assessment.judged
             );
-            Some((AlarmKind::ErrorRise, message))
+            Some(AlarmEvidence::new(AlarmKind::ErrorRise, message))
         };
         Symptom::ALL.into_iter().find_map(rise_alarm).or_else(|| {
             let (kind, hang) = (AlarmKind::ManyErrors, Symptom::Unanswered);
             let assessment = (hang.share(recent_requests(hang)) > HANGING_SHARE)
                 .then(|| judge(kind, hang, TOLERABLE_BASELINE))??;
-            Some((
+            Some(AlarmEvidence::new(
                 kind,
                 format!(
                     "{} requests have failed, counting {}",
@@ -220,7 +270,7 @@ impl AlarmCheck<'_> {
 
     /// Returns an alarm for a route that used to work and fails every request. It counts as a rise
     /// of errors if the failures began with the last change or soon after it.
-    fn broken_route(self) -> Option<(AlarmKind, String)> {
+    fn broken_route(self) -> Option<AlarmEvidence> {
         let history = self.reports.requests(self.name).filter(|_| {
             !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut)
         })?;
@@ -253,7 +303,8 @@ impl AlarmCheck<'_> {
             comparison
                 .worst(|route| route.has_never_worked() || is_ongoing(route, Certainty::Worse))
         })?;
-        Some((kind, route.describe(&self.cluster.version_of(comparison.release), None)))
+        let message = route.describe(&self.cluster.version_of(comparison.release), None);
+        Some(AlarmEvidence { route: Some(route.route), ..AlarmEvidence::new(kind, message) })
     }
 
     /// Names the version or the settings that a rollout has deployed.
@@ -270,13 +321,17 @@ impl AlarmCheck<'_> {
     /// change would be blamed for a rise of errors.
     fn suspect_rollout(&self) -> Option<(&Rollout, RequestCount)> {
         let rollout = self.group.last_change()?;
+        // What a task has broken is no measure.
+        let is_broken = rollout.observations.broken_previous.is_some();
         let is_recent = self.wall_time.0.abs_diff(rollout.ended_at?.0) < BLAME_WINDOW_SECS
             && self.group.active_rollout().is_none();
         let errors = rollout
             .observations
             .error_record
             .filter(|_| is_recent || self.is_raised(AlarmKind::ErrorRise))?;
-        Some((rollout, errors.before_rollout + errors.previous_release))
+        let during_rollout =
+            if is_broken { RequestCount::default() } else { errors.previous_release };
+        Some((rollout, errors.before_rollout + during_rollout))
     }
 
     /// Judges the latest of `seconds`. Keeping an alarm on takes less certainty than raising it, so

@@ -29,6 +29,9 @@ use baton_base::time::Instant;
 /// report stays fresh.
 const ROUNDS_MAX: usize = 64;
 
+/// A gap between two rounds of this length shows that the leader has not run.
+const FREEZE_MIN: Duration = Duration::from_secs(10);
+
 /// How long a node counts as duplicated after its older incarnation was last heard.
 const DUPLICATE_TTL: Duration = Duration::from_secs(60);
 
@@ -40,6 +43,7 @@ const DUPLICATE_TTL: Duration = Duration::from_secs(60);
 pub struct HealthReports {
     round: Round,
     round_starts: VecDeque<(Round, Instant)>,
+    awake_since: Instant,
     /// Last report of each member, with the time at which it was requested.
     latest_reports: BTreeMap<NodeId, (Instant, HealthReport)>,
     /// Incarnation of each member in the log, with the time at which this leader learned of it.
@@ -63,6 +67,7 @@ impl HealthReports {
         Self {
             round: Round { term, number: 0 },
             round_starts: VecDeque::new(),
+            awake_since: Instant::ZERO,
             latest_reports: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             duplicates: BTreeMap::new(),
@@ -89,12 +94,21 @@ impl HealthReports {
     }
 
     pub fn start_round(&mut self, now: Instant) -> Round {
+        self.awake_since = self.awake_since(now);
         self.round = self.round.next();
         self.round_starts.push_back((self.round, now));
         if self.round_starts.len() > ROUNDS_MAX {
             self.round_starts.pop_front();
         }
         self.round
+    }
+
+    /// Returns since when this leader has asked for reports without a break. While its own process was
+    /// frozen, the members had nothing to answer.
+    fn awake_since(&self, now: Instant) -> Instant {
+        let was_frozen =
+            self.round_starts.back().is_some_and(|(_, at)| now.since(*at) > FREEZE_MIN);
+        if was_frozen { now } else { self.awake_since }
     }
 
     /// Returns the start of a recent round of this leader.
@@ -185,7 +199,11 @@ impl HealthReports {
             let reported_at = self.latest_reports.get(&node).map(|(at, _)| *at);
             let known_since = self.incarnations.get(&node).map(|(_, since)| *since);
             let since = reported_at.or(known_since).unwrap_or(now);
-            MemberOutage { node, outage_id: since.as_micros(), duration: now.since(since) }
+            MemberOutage {
+                node,
+                outage_id: since.as_micros(),
+                duration: now.since(since.max(self.awake_since(now))),
+            }
         };
         reports.filter(|(_, report)| report.is_none()).map(to_outage).collect()
     }

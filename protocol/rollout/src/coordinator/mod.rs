@@ -15,6 +15,7 @@
 //! [`Coordinator::handle`] takes the current cluster state as an argument. Otherwise the interface
 //! is that of a [`Machine`](baton_base::machine::Machine).
 
+mod alarm_cause;
 mod alarms;
 pub mod connectivity;
 pub mod gates;

@@ -35,6 +35,24 @@ impl HealthReports {
             .collect_set()
     }
 
+    /// Returns the unreadable watchers that report no fault, and had a reading a moment ago.
+    pub fn late_watchers(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        (name, group): (&GroupName, &Group),
+    ) -> Vec<NodeId> {
+        let is_late = |node: &NodeId| {
+            let status =
+                self.last_report(*node).and_then(|it| it.balancers.get(name)).map(|it| &it.status);
+            !matches!(status, Some(BalancerStatus::Unreadable { .. }))
+                && self
+                    .last_read_at(*node, name)
+                    .is_some_and(|at| now.since(at) < UNREADABLE_TIMEOUT)
+        };
+        self.unreadable_watchers(now, cluster, (name, group)).into_iter().filter(is_late).collect()
+    }
+
     /// Whether a balancer may still list a former port, and its server list will probably arrive
     /// soon, as after an election.
     pub(super) fn awaits_ports(

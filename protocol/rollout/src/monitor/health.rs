@@ -15,7 +15,8 @@ pub(super) fn observe(cluster: &ClusterState, last_seen_index: LogIndex) -> Vec<
         events.extend(certificate_events(cluster, (name, group), last_seen_index));
         for (kind, alarm) in group.health.alarms.iter().filter(|(_, it)| it.index > last_seen_index)
         {
-            let detail = Some(cluster.describe_alarm(name, group, (kind, alarm)));
+            let (text, fixes) = cluster.explain_alarm(name, group, (kind, alarm));
+            let detail = Some(crate::fix::join(&text, &fixes));
             let (kind, description) = match kind {
                 AlarmKind::SharedFailure => {
                     (EventKind::SharedFailure, "most servers fail their probe")

@@ -106,7 +106,7 @@ impl ObservedRollout {
         if starts_rollback {
             let message = format!("turns back to {}", context.previous_version());
             let event = context.event(EventKind::RollingBack, "", &message);
-            events.push(MonitorEvent { detail: rollout.rollback_reason().cloned(), ..event });
+            events.push(MonitorEvent { detail: rollout.describe_rollback(), ..event });
         }
         (self.stage, self.is_rolling_back) = (rollout.stage, rollout.is_rolling_back());
         let is_new =
@@ -151,12 +151,22 @@ impl RolloutContext<'_> {
             format!("commit {} by {}", origin_of_release.short_commit(), origin_of_release.author)
         });
         let person = (!person.is_empty()).then(|| format!("ordered by {person}"));
-        let detail = person.into_iter().chain(commit).reduce(|a, b| format!("{a}; {b}"));
+        let detail = person
+            .into_iter()
+            .chain(commit)
+            .chain(self.tasks_left_behind())
+            .reduce(|a, b| format!("{a}; {b}"));
         MonitorEvent {
             at: *created_at,
             detail,
             ..self.event(EventKind::RolloutStarted, "", &message)
         }
+    }
+
+    /// Names the tasks of later releases, if the rollout goes back to an earlier one.
+    fn tasks_left_behind(self) -> Option<String> {
+        let goes_back = self.group.is_rollback(self.rollout) && !self.rollout.is_restart;
+        self.cluster.describe_tasks_since(self.group, self.rollout.release).filter(|_| goes_back)
     }
 
     fn end_event(self) -> Option<MonitorEvent> {
@@ -174,8 +184,10 @@ impl RolloutContext<'_> {
             }
             _ => return None,
         };
-        let (at, detail) =
-            (self.rollout.ended_at.unwrap_or(self.now), self.rollout.rollback_reason().cloned());
+        let (at, detail) = (
+            self.rollout.ended_at.unwrap_or(self.now),
+            self.rollout.describe_rollback().or_else(|| self.tasks_left_behind()),
+        );
         Some(MonitorEvent { at, detail, ..self.event(kind, "", &message) })
     }
 

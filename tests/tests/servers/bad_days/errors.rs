@@ -69,7 +69,7 @@ fn error_guard_ignores_baseline_errors_and_needs_traffic() {
         return;
     };
     let output = shop.deploy("v2", "FAILS = 0.02", "", 0);
-    assert!(output.contains("errors not judged: 0 requests"), "{output}");
+    assert!(output.contains("errors not judged: no requests"), "{output}");
 
     let users = shop.start_load();
     let output = shop.deploy("v3", "FAILS = 0.02", "", 0);

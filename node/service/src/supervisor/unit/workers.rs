@@ -307,10 +307,11 @@ impl UnitSupervisor {
                     }
                 };
             if let Some(invocation) = ended_invocation {
-                return Ok(WorkerState::Failed(
-                    self.failure_report(name, &format!("the {role} {name} has ended"), &invocation)
-                        .await,
-                ));
+                let reason = self
+                    .failure_report(name, &format!("the {role} {name} has ended"), &invocation)
+                    .await;
+                let is_success = crate::systemd::journal::has_succeeded(&invocation).await;
+                return Ok(WorkerState::Ended { reason, is_success });
             }
         }
         Ok(state)

@@ -31,6 +31,8 @@ impl ServiceController {
                 .workers
                 .failure()
                 .or_else(|| self.active.recurring_worker_failures.failure()),
+            has_worker_crashed: self.active.recurring_worker_failures.has_crashed
+                && self.active.workers.failure().is_some(),
             failure_extent: self.failure_extent(),
             crashes: self.crashes.clone(),
             foreign_port: self.active.foreign_port.clone(),

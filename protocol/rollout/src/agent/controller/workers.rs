@@ -32,7 +32,9 @@ pub(super) enum WorkerHealth {
 impl WorkerHealth {
     pub(super) fn observe(&mut self, now: Instant, state: &WorkerState, min_healthy: Duration) {
         match (state, &mut *self) {
-            (WorkerState::Failed(reason), _) => {
+            // Some workers exit after a number of jobs, to free their memory.
+            (WorkerState::Ended { is_success: true, .. }, Self::Proven) => {}
+            (WorkerState::Failed(reason) | WorkerState::Ended { reason, .. }, _) => {
                 *self = Self::Unproven {
                     running_since: None,
                     failure: Some(text::shorten(reason, REASON_BYTES_MAX)),
@@ -72,13 +74,17 @@ impl WorkerHealth {
 /// Time within which a second failure shows that the workers keep failing.
 const REPEATED_FAILURE_WINDOW: Duration = Duration::from_secs(300);
 
-/// Detects workers that keep failing, but run for a while in between. This is only reported, and
-/// affects no decision.
+/// Like `REPEATED_FAILURE_WINDOW`, for workers that exit with code 0.
+const REPEATED_EXIT_WINDOW: Duration = Duration::from_secs(10);
+
+/// Detects workers that keep failing, but run for a while in between.
 #[derive(Debug, Default)]
 pub(super) struct RecurringWorkerFailures {
     /// Last time at which they were seen to have failed.
     failed_at: Option<Instant>,
     has_run_since: bool,
+    /// Whether the last failure was a crash, and no stop by an admin or regular exit.
+    pub(super) has_crashed: bool,
     /// Reason of the recurring failure, and the time at which it expires unless another failure
     /// follows.
     recurring_failure: Option<(String, Instant)>,
@@ -88,12 +94,17 @@ impl RecurringWorkerFailures {
     pub(super) fn observe(&mut self, now: Instant, state: &WorkerState) {
         self.recurring_failure.take_if(|(_, until)| now >= *until);
         match state {
-            WorkerState::Failed(reason) => {
+            WorkerState::Failed(reason) | WorkerState::Ended { reason, .. } => {
+                let window = match state {
+                    WorkerState::Ended { is_success: true, .. } => REPEATED_EXIT_WINDOW,
+                    _ => REPEATED_FAILURE_WINDOW,
+                };
+                self.has_crashed = matches!(state, WorkerState::Ended { is_success: false, .. });
                 let failure_interval =
                     self.failed_at.replace(now).map(|last_failure_at| now.since(last_failure_at));
                 if core::mem::take(&mut self.has_run_since)
-                    && let Some(failure_interval) = failure_interval
-                        .filter(|failure_interval| *failure_interval <= REPEATED_FAILURE_WINDOW)
+                    && let Some(failure_interval) =
+                        failure_interval.filter(|failure_interval| *failure_interval <= window)
                 {
                     let reason = format!("again and again, {reason}");
                     self.recurring_failure = Some((

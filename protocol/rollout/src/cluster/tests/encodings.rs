@@ -21,6 +21,7 @@ fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
     let (group, rollout) = (mesh.group.clone(), mesh.rollout);
     let crash = CrashReport { count: 3, release: mesh.new_release, reason: "no".into() };
     let health = HealthRecord {
+        causes: Default::default(),
         group: group.clone(),
         alarms: [(AlarmKind::CrashLoop, "no".to_owned())].into(),
         crashes: [(node(2), (Incarnation(1), crash))].into(),

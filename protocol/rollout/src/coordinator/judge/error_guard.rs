@@ -8,6 +8,7 @@
 
 use core::time::Duration;
 
+use super::broken_previous::PreviousRelease;
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::agent::request_counts::RequestCount;
 use crate::cluster::command::RolloutVerdict;
@@ -46,6 +47,7 @@ pub(super) struct ErrorGuard {
     /// Whether a control server was rolling back at the last check.
     awaits_control: bool,
     pub(super) record: Option<ErrorRecord>,
+    pub(super) previous: PreviousRelease,
     hold_timers: HoldTimers,
     hold_status: HoldStatus,
     /// When the release was first seen to have traffic.
@@ -62,6 +64,7 @@ impl ErrorGuard {
     /// Whether no further server may get the release yet, because its requests look worse.
     pub(super) fn holds_rollout(&self) -> bool {
         (self.hold_status != HoldStatus::Proceed || self.catches_up_until.is_some())
+            && !self.previous.is_no_way_back()
             && !mutant::active(Mutant::SuspicionIgnored)
     }
 }
@@ -159,6 +162,8 @@ impl RolloutEvaluation<'_> {
             let (assessment, message) = route.max(site_failure).unzip();
             (guard.result.worst_route, guard.worst_route_message) =
                 (assessment.unwrap_or_default(), message);
+            guard.result.has_enough_requests |=
+                self.judge_previous(comparison, &mut guard.previous);
         }
         let (timeline, certainty) = (&history.timeline, guard.result.certainty());
         // A new leader counts from zero. The recorded numbers say more until it has seen more
@@ -173,6 +178,10 @@ impl RolloutEvaluation<'_> {
         }
         guard.hold_status = guard.hold_timers.update(second(now), guard.result);
         record.result = match certainty {
+            _ if guard.previous.is_no_way_back() && guard.result.has_enough_requests => {
+                GuardResult::Passed
+            }
+            _ if guard.previous.is_no_way_back() => GuardResult::TooFewRequests,
             Certainty::Worse => GuardResult::Failed,
             _ if guard.hold_status == HoldStatus::Expired => GuardResult::Failed,
             _ if !history.is_counted() && record.result == GuardResult::Uncounted => {
@@ -222,8 +231,14 @@ impl RolloutEvaluation<'_> {
 
     /// Returns the verdict on a release that fails clearly more requests, or has been suspect for
     /// too long.
-    pub(super) fn too_many_errors(self, progress: &RolloutProgress) -> Option<RolloutVerdict> {
+    pub(super) fn too_many_errors(self, progress: &mut RolloutProgress) -> Option<RolloutVerdict> {
         let (result, name) = (progress.guard.result, self.name);
+        if progress.guard.previous.is_no_way_back() {
+            if result.certainty() >= Certainty::Suspect {
+                progress.guard.previous.tolerated_fault = self.describe_failures(progress);
+            }
+            return None;
+        }
         // As long as the rollout waits anyway, further requests may settle a suspicion.
         let is_expired = progress.guard.hold_status == HoldStatus::Expired
             && self.rollout.may_start()

@@ -22,6 +22,9 @@ const RELAPSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// may have a problem of its own.
 const SOLE_SERVER_RELAPSE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Time in which a broken queue or database would end the workers of the old servers, too.
+const WORKER_CRASH_DELAY: Duration = Duration::from_secs(3);
+
 impl RolloutEvaluation<'_> {
     /// Returns the verdict on a release that has failed on a server: the rollout rolls back or
     /// pauses.
@@ -32,6 +35,7 @@ impl RolloutEvaluation<'_> {
             .or_else(|| self.find_dead_member(progress))
             .or_else(|| self.find_relapse(progress))
             .or_else(|| self.find_crash_loop())
+            .or_else(|| self.find_crashed_worker(progress))
             .or_else(|| self.find_dead_spare(progress, self.rollout.release))?;
         Some(self.failed_on(node, &reason))
     }
@@ -153,6 +157,26 @@ impl RolloutEvaluation<'_> {
                 ),
             )
         })
+    }
+
+    /// Finds an updated member on which a worker has crashed, while the workers of the old servers run.
+    fn find_crashed_worker(self, progress: &mut RolloutProgress) -> Option<(NodeId, String)> {
+        let release = self.rollout.release;
+        let services =
+            || self.group.counted_members().filter_map(|it| Some((it, self.service(it)?)));
+        let is_shared =
+            services().any(|(_, it)| it.release != Some(release) && it.worker_failure.is_some());
+        if is_shared || !self.is_new_release() || progress.awaits_first_reports(self.now) {
+            progress.worker_crash = None;
+            return None;
+        }
+        if progress.worker_crash.is_none() {
+            let (node, service) = services()
+                .find(|(node, it)| it.has_worker_crashed && self.has_arrived(*node, release))?;
+            progress.worker_crash = Some((self.now, node, service.worker_failure.clone()?));
+        }
+        let (seen_at, node, reason) = progress.worker_crash.clone()?;
+        (self.now.since(seen_at) >= WORKER_CRASH_DELAY).then_some((node, reason))
     }
 
     /// Finds a member whose instance of `release` has died while it waited for a switch.

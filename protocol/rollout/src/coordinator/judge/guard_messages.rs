@@ -80,6 +80,14 @@ impl RolloutEvaluation<'_> {
         Some(format!("{new_version} has failed {counts}{symptom}{paths}"))
     }
 
+    pub(super) fn missing_routes(self) -> Vec<String> {
+        let history =
+            self.reports.requests(self.name).filter(|_| self.baseline_release().is_some());
+        let routes =
+            history.into_iter().flat_map(|it| it.routes.missing(self.rollout.error_guard_id()));
+        routes.take(UNSERVED_ROUTES_MAX).map(|it| it.route.to_owned()).collect()
+    }
+
     /// Returns the routes that the release has not served yet, and about which the guard therefore
     /// knows nothing.
     pub(super) fn coverage(self, progress: &RolloutProgress) -> Option<RouteCoverage> {

@@ -16,6 +16,7 @@
 //! - `preparation`: whether all servers have the release's static files, and room for it
 //! - `error_guard`, `guard_messages`: whether the release fails requests, and the messages about
 //!   that
+//! - `broken_previous`: no rollback to a release that a task has broken
 //! - `control`: rolls one server back for comparison
 //! - `shared_failure`, `visit`: failures that the release has not caused
 //! - `failure`: whether the release has failed, so that the rollout rolls back or pauses
@@ -23,6 +24,7 @@
 
 mod blocker;
 mod blue_green;
+mod broken_previous;
 mod budget;
 mod canary;
 mod control;
@@ -89,6 +91,10 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the decision that is due now, if any.
     pub fn judge(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let mut decision = self.decide(progress)?;
+        if let Some(verdict @ RolloutVerdict::Rollback { .. }) = &mut decision.verdict {
+            *verdict = self.keep_better_release(progress, verdict.clone());
+            decision.observations = self.observations(progress, decision.verdict.as_ref());
+        }
         if let Some(RolloutVerdict::Block { hold, .. } | RolloutVerdict::Pause { hold, .. }) =
             &mut decision.verdict
         {
@@ -188,6 +194,13 @@ impl<'a> RolloutEvaluation<'a> {
                 .reports
                 .uncounted_reason(self.now, self.cluster, (self.name, self.group))
                 .filter(|_| self.cluster.level() >= Level::FIFTH),
+            broken_previous: progress.guard.previous.broken,
+            missing_routes: match verdict {
+                Some(RolloutVerdict::Done) if self.cluster.level() >= Level::SEVENTH => {
+                    self.missing_routes()
+                }
+                _ => Vec::new(),
+            },
             are_redirects_intended: self.redirects_are_intended(),
             site: self.reports.site(self.name, self.group),
         }
@@ -410,7 +423,11 @@ impl<'a> RolloutEvaluation<'a> {
         if self.rollout.promoted || self.rollout.approved {
             return Some(self.decision_with(next_verdict));
         }
-        let is_over = progress.has_soaked(self.now, self.rollout.stage, self.group.policy.soak);
+        // The users of a broken previous release should not wait. But a gate needs the soak.
+        let is_urgent =
+            progress.guard.previous.is_no_way_back() && self.group.policy.gates.is_empty();
+        let is_over =
+            progress.has_soaked(self.now, self.rollout.stage, self.group.policy.soak) || is_urgent;
         let verdict = if is_over { self.judge_gates(progress, next_verdict) } else { None };
         verdict.map(|verdict| self.decision_with(verdict))
     }
@@ -423,9 +440,13 @@ impl<'a> RolloutEvaluation<'a> {
             return self.decide_or_block(progress, &BTreeSet::new(), self.empty_decision());
         }
         progress.all_updated_at.get_or_insert(self.now);
+        if let Some(verdict) = self.settle_tolerated_fault(progress) {
+            return Some(self.decision_with(verdict));
+        }
         if self.watch_left(progress).is_some()
             || self.awaits_real_site()
             || self.is_relapsing()
+            || progress.worker_crash.is_some()
             || self.is_missing_final_reports() && progress.awaits_final_reports(self.now)
         {
             progress.reset_progress_timer(self.now);

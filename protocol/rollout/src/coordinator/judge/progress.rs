@@ -65,6 +65,8 @@ pub struct RolloutProgress {
     pub(super) start_times: StartTimes,
     pub(super) pace: Pace,
     pub(super) guard: ErrorGuard,
+    /// First crash of a worker on an updated server: when it was seen, where, and its reason.
+    pub(super) worker_crash: Option<(Instant, baton_base::id::NodeId, String)>,
     /// Time at which all servers ran the release.
     pub(super) all_updated_at: Option<Instant>,
     /// Time since which a verdict against the release waits, because the failure may be shared.

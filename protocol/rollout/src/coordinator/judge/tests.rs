@@ -8,6 +8,7 @@ mod groups;
 mod jobs;
 mod last_server;
 mod maintenance;
+mod verdicts;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,6 +152,7 @@ impl TestLeader {
                     command @ (ClusterCommand::Decide(_)
                     | ClusterCommand::GrantMaintenance(_)
                     | ClusterCommand::Job(_)
+                    | ClusterCommand::RecordHealth(_)
                     | ClusterCommand::Settings(SettingsCommand::Parity(_))),
                 ) => {
                     self.mesh.submit(1, command);

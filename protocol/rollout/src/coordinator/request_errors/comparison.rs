@@ -39,6 +39,10 @@ const FEW_REQUESTS: u64 = 100;
 /// with.
 const RECOVERY_SCORE_MIN: f64 = 5.0;
 
+/// Failures that decide against a release if the previous one has had none. Two equal servers split
+/// that many so unevenly once in a thousand times.
+pub const CLEAN_CONTROL_FAILURES_MIN: u64 = 10;
+
 /// Number of open connections that is normal for any release.
 const LINGERING_MAX: u64 = 4;
 
@@ -73,6 +77,8 @@ pub struct ComparisonResult {
     pub worst_route: StreakAssessment,
     /// Whether unusually many requests wait for the release.
     pub has_stalled_requests: bool,
+    /// Whether no server has failed a request with the previous release, so that none is a bad one.
+    pub is_previous_flawless: bool,
 }
 
 impl ComparisonResult {
@@ -85,10 +91,11 @@ impl ComparisonResult {
     /// serving at the same time.
     ///
     /// If a suspicion has `is_expired`, it is enough that the previous release has served every
-    /// request and the new one none.
+    /// request, and that the new one has failed all, or [`CLEAN_CONTROL_FAILURES_MIN`] of them.
     pub fn is_proven(self, is_expired: bool) -> bool {
         let Assessment { certainty, judged: tried, baseline: baseline_count, .. } = self.concurrent;
-        let is_clear_cut = tried.served == 0
+        let is_clear_cut = (tried.served == 0
+            || (self.is_previous_flawless && tried.failed >= CLEAN_CONTROL_FAILURES_MIN))
             && tried.failed > 2
             && baseline_count.failed == 0
             && baseline_count.served > 2;
@@ -121,6 +128,7 @@ impl ReleaseComparison<'_> {
             new_total.total().max(old_total.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
         let stalled = self.history.stalls.unusual_count(self.release, self.from_second);
         ComparisonResult {
+            is_previous_flawless: old_total.failed == 0,
             has_stalled_requests: stalled
                 .map_or(new_total.details.lingering > lingering_max, |count| count > 0),
             ..result
@@ -404,7 +412,7 @@ pub fn to_periods(seconds: impl Iterator<Item = RequestCount>) -> Vec<RequestPer
 
 /// Merges seconds into the shortest periods that have requests on both sides. The last period may
 /// have no `others` yet.
-fn paired_periods(
+pub(super) fn paired_periods(
     tried: impl Iterator<Item = (Second, RequestCount)>,
     others: impl Fn(Second, RequestCount) -> RequestCount,
 ) -> Vec<RequestPeriod> {

@@ -3,7 +3,8 @@
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::streak::{RequestTally, RouteRecord, RouteSample};
+use super::judgment::{CERTAIN_ALONE_STREAK_MIN, SUSPECT_STREAK_MIN};
+use super::streak::{Refusals, RequestTally, RouteRecord, RouteSample};
 use crate::agent::routes::{ROUTE_BYTES_MAX, RequestOutcome, RouteCount, RouteTable};
 use crate::coordinator::request_errors::history::{HISTORY_SECONDS, Second};
 use baton_base::id::{NodeId, ReleaseId};
@@ -24,6 +25,27 @@ const COMMON_SUCCESSES_MIN: u32 = 5;
 /// `FAILING_SECONDS`.
 const FAILING_MAX: usize = 3;
 const FAILING_SECONDS: u64 = 60;
+
+/// Route that a release no longer has.
+#[derive(Clone, Copy, Debug)]
+pub struct MissingRoute<'a> {
+    pub route: &'a str,
+    pub count: u32,
+    pub status: u16,
+    pub last_at: Second,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoutePast {
+    /// This leader has seen no request of the release.
+    Unknown,
+    /// The release has had no success on the route, or more than a tenth of failures.
+    NotServed,
+    Served {
+        count: u32,
+        has_failed_since: bool,
+    },
+}
 
 #[derive(Debug, Default)]
 pub(super) struct RouteEntry(Vec<(ReleaseId, RouteRecord)>);
@@ -65,7 +87,7 @@ impl RouteEntry {
 }
 
 impl RouteHistory {
-    /// Adds requests of an instance. A 4xx status counts neither for nor against a route.
+    /// Adds requests of an instance. A 4xx status is no failure of a route.
     pub fn add(
         &mut self,
         now: Second,
@@ -84,6 +106,9 @@ impl RouteHistory {
             RequestOutcome::Error(500..) | RequestOutcome::Hung => {
                 RequestTally { served: 0, failed: route_count.count }
             }
+            RequestOutcome::Error(404 | 405) if self.has_worked(&route_count.route) => {
+                RequestTally::default()
+            }
             RequestOutcome::Error(_) => return,
         };
         let RouteEntry(records) = self.routes.touch(&route_count.route, tally.served > 0);
@@ -93,12 +118,19 @@ impl RouteHistory {
         }
         let position = records.iter().position(|(record_release, _)| *record_release == release);
         let mut record = position.map(|at| records.remove(at).1).unwrap_or_default();
-        record.add(RouteSample {
-            at: now,
-            tally,
-            node,
-            has_hung: route_count.outcome == RequestOutcome::Hung,
-        });
+        match route_count.outcome {
+            RequestOutcome::Error(status @ ..500) => {
+                record.refusals.add(now, status, route_count.count)
+            }
+            outcome => {
+                record.add(RouteSample {
+                    at: now,
+                    tally,
+                    node,
+                    has_hung: outcome == RequestOutcome::Hung,
+                });
+            }
+        }
         records.drain(..records.len().saturating_sub(RELEASES_MAX - 1));
         records.push((release, record));
     }
@@ -144,9 +176,65 @@ impl RouteHistory {
         names
     }
 
+    /// Returns the routes that other releases have always served, and that `release` only answers with
+    /// 404 or 405.
+    pub fn missing(&self, release: ReleaseId) -> impl Iterator<Item = MissingRoute<'_>> {
+        self.routes.iter().filter_map(move |(route, entry)| {
+            let refusals = entry.record_for(release).filter(|it| it.total.served == 0)?.refusals;
+            let served = entry.total_of_other_releases(release).served;
+            let serving_records = entry.0.iter().filter(|(_, record)| record.total.served > 0);
+            let was_refused =
+                serving_records.into_iter().any(|(_, it)| it.refusals.count > it.total.served / 20);
+            // One deleted record can explain a few refusals of a route with ids.
+            let seconds_min =
+                if route.contains(":id") { CERTAIN_ALONE_STREAK_MIN } else { SUSPECT_STREAK_MIN };
+            let is_missing = refusals.seconds as usize >= seconds_min
+                && served >= COMMON_SUCCESSES_MIN
+                && !was_refused
+                && !is_static_file(route);
+            let Refusals { count, last_at, last_status: status, .. } = refusals;
+            is_missing.then_some(MissingRoute { route, count, status, last_at })
+        })
+    }
+
+    /// Whether `release` serves a route, and has done so from the second `from` on.
+    pub fn is_served_since(&self, route: &str, release: ReleaseId, from: Second) -> bool {
+        let tally = self.record(route, release).map(|it| it.tally_since(from));
+        tally.is_some_and(|it| it.served > 0 && it.failed == 0)
+    }
+
+    /// Returns how `release` has done on a route, up to its last success there.
+    pub fn past_of(&self, route: &str, release: ReleaseId) -> RoutePast {
+        match self.record(route, release) {
+            Some(record)
+                if record.while_working.served > 0
+                    && record.while_working.failure_rate() <= 0.1 =>
+            {
+                RoutePast::Served {
+                    count: record.while_working.served,
+                    has_failed_since: record.streak(0).nth(1).is_some(),
+                }
+            }
+            _ if self.routes.iter().any(|(_, it)| it.record_for(release).is_some()) => {
+                RoutePast::NotServed
+            }
+            _ => RoutePast::Unknown,
+        }
+    }
+
+    fn record(&self, route: &str, release: ReleaseId) -> Option<&RouteRecord> {
+        self.routes.get(route)?.record_for(release)
+    }
+
     /// Returns a message suffix such as ". Most often: POST /cart, GET /" for `release`, or for all
     /// releases. It is empty if no route has failed recently.
     pub fn describe_most_failing(&self, now: Second, release: Option<ReleaseId>) -> String {
+        let names = self.most_failing(now, release);
+        if names.is_empty() { String::new() } else { format!(". Most often: {}", names.join(", ")) }
+    }
+
+    /// Returns the few routes with the most failures in the last minute, the worst first.
+    pub fn most_failing(&self, now: Second, release: Option<ReleaseId>) -> Vec<&str> {
         let failures = |RouteEntry(records): &RouteEntry| {
             let matching_records = records.iter().filter(|(record_release, _)| {
                 release.is_none_or(|wanted| wanted == *record_release)
@@ -163,8 +251,12 @@ impl RouteHistory {
                 .filter(|(failed, _)| failed.0 > 0),
         );
         failing_routes.sort_unstable();
-        let names =
-            Vec::from_iter(failing_routes.into_iter().take(FAILING_MAX).map(|(_, name)| name));
-        if names.is_empty() { String::new() } else { format!(". Most often: {}", names.join(", ")) }
+        failing_routes.into_iter().take(FAILING_MAX).map(|(_, name)| name).collect()
     }
+}
+
+/// Each build renames scripts and styles, and browsers ask for the old names for a while.
+fn is_static_file(route: &str) -> bool {
+    let extension = route.rsplit('/').next().and_then(|name| name.rsplit_once('.')).map(|it| it.1);
+    route.starts_with("GET ") && extension.is_some_and(|it| !["php", "html"].contains(&it))
 }

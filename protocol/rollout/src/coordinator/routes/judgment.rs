@@ -49,7 +49,7 @@ pub struct BrokenRoute {
     /// Second and server of the last failure.
     pub last_failure: (Second, NodeId),
     is_unserved: bool,
-    route: String,
+    pub route: String,
     failed_count: u32,
     has_hung: bool,
     past_tally: RequestTally,

@@ -39,6 +39,29 @@ pub(in crate::coordinator) struct RouteRecord {
     /// Total at the last success.
     pub(super) while_working: RequestTally,
     samples: VecDeque<RouteSample>,
+    pub(super) refusals: Refusals,
+}
+
+/// Responses with 404 or 405. They are normal on many routes, so they are no failures.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Refusals {
+    pub(super) count: u32,
+    /// Number of seconds that had any, because one client can send many at once.
+    pub(super) seconds: u32,
+    pub(super) last_at: Second,
+    pub(super) last_status: u16,
+}
+
+impl Refusals {
+    pub(super) fn add(&mut self, now: Second, status: u16, count: u32) {
+        let seconds = self.seconds.saturating_add((self.count == 0 || now != self.last_at).into());
+        *self = Self {
+            count: self.count.saturating_add(count),
+            seconds,
+            last_at: now,
+            last_status: status,
+        };
+    }
 }
 
 impl RequestTally {
@@ -89,7 +112,7 @@ impl RouteRecord {
     }
 
     pub(super) fn last_used_at(&self) -> Second {
-        self.samples.back().map_or(0, |last| last.at)
+        self.samples.back().map_or(0, |last| last.at).max(self.refusals.last_at)
     }
 
     /// Whether nothing was served in the last second with requests.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
@@ -26,7 +25,7 @@ pub(crate) struct RequirementsQuery {
 }
 
 impl RequirementsQuery {
-    pub(super) async fn respond(self) -> Vec<u8> {
+    pub(in crate::monitor) async fn respond(self) -> Vec<u8> {
         serde_json::to_vec(&RequirementsReport::check("the release", &self.needs).await)
             .unwrap_or_default()
     }
@@ -67,15 +66,8 @@ pub(crate) async fn check_servers(
         .await
         .filter(|_| requirements != ReleaseRequirements::default())
         .unwrap_or_default();
-    let query = NodeQuery::Requirements(RequirementsQuery { needs: requirements }).encode();
-    let mut pending = Vec::new();
-    for (id, name) in servers {
-        let response = node.query_node(id, query.clone(), QUERY_TIMEOUT);
-        pending.push(async move {
-            Some((name, serde_json::from_slice::<RequirementsReport>(&response.await?).ok()?))
-        });
-    }
-    let responses = join_all(pending).await.into_iter().flatten().collect_map();
+    let query = NodeQuery::Requirements(RequirementsQuery { needs: requirements });
+    let responses = node.ask_all::<RequirementsReport>(servers, &query, QUERY_TIMEOUT).await;
     let requested_responses = || responses.iter().filter(|(name, _)| names.contains(*name));
     let mut doubts = RolloutPlan::group_by_text(
         requested_responses()

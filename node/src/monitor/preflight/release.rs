@@ -7,7 +7,6 @@ use std::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
 use baton_base::level::Level;
-use futures::future::join_all;
 
 use super::{databases, shared_storage};
 use crate::driver::NodeHandle;
@@ -67,16 +66,8 @@ impl GroupSnapshot {
         node: &NodeHandle,
         include: impl Fn(&String) -> bool,
     ) -> Responses {
-        let query = NodeQuery::ReleasePreflight(self.name.clone()).encode();
-        let mut responses = Vec::new();
-        for (id, name) in
-            self.servers.iter().filter(|(_, name)| include(name)).cloned().collect::<Vec<_>>()
-        {
-            let response = node.query_node(id, query.clone(), QUERY_TIMEOUT);
-            responses
-                .push(async move { Some((name, serde_json::from_slice(&response.await?).ok()?)) });
-        }
-        join_all(responses).await.into_iter().flatten().collect_map()
+        let servers = self.servers.iter().filter(|(_, name)| include(name)).cloned().collect();
+        node.ask_all(servers, &NodeQuery::ReleasePreflight(self.name.clone()), QUERY_TIMEOUT).await
     }
 
     fn lost_data(

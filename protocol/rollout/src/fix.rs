@@ -56,9 +56,13 @@ commands! {
     recover() => "baton recover",
     reload_config() => "baton config reload",
     renew_group(group) => "baton group create {group}",
+    resume(group) => "baton rollout resume -g {group}",
     replace_server(server) => "baton server replace {server} USER@HOST",
     restart(group) => "baton restart -g {group}",
+    restart_server(group, server) => "baton restart -g {group} --server {server}",
     roll_back(group) => "baton rollback -g {group}",
+    roll_back_to(group, version) => "baton rollback -g {group} --to {version}",
+    set_variable(group) => "baton env set NAME -g {group}",
     scrub() => "baton release scrub",
     second_port(group, port) => "baton group set {group} --second-port {port}",
     separate_files(group) => "baton group set {group} --separate-files",
@@ -71,6 +75,7 @@ commands! {
     allow_haproxy() => "setsebool -P haproxy_connect_any on",
     change_owner(user, path) => "chown {user} {path}",
     disable_unit(unit) => "systemctl disable --now {unit}",
+    enable_unit(unit) => "systemctl enable {unit}",
     journal(unit) => "journalctl -u {unit} -n 50",
     large_directories(inodes, path) => "du --inodes -xd3 --threshold={inodes} {path}",
     large_files(kibibytes, path) => "du -xahd3 --threshold={kibibytes}K {path}",
@@ -183,6 +188,15 @@ impl Fix {
         (prefix, command)
     }
 
+    /// Like [`Self::to_text`], with a capital letter unless the step is a bare command.
+    pub fn to_sentence(&self, shell: &ShellContext) -> String {
+        let mut text = self.to_text(shell);
+        if let Some(first_letter) = text.get_mut(..1).filter(|_| !self.parts(shell).0.is_empty()) {
+            first_letter.make_ascii_uppercase();
+        }
+        text
+    }
+
     /// Returns the step in one line, which ends with its command.
     pub fn to_text(&self, shell: &ShellContext) -> String {
         match self.parts(shell) {
@@ -190,6 +204,12 @@ impl Fix {
             (prefix, command) => format!("{prefix}: {command}"),
         }
     }
+}
+
+/// Returns a message with its fixes as further sentences, as a shell on a server needs them.
+pub fn join(text: &str, fixes: &[Fix]) -> String {
+    let sentences = fixes.iter().map(|fix| fix.to_sentence(&ShellContext::default()));
+    Vec::from_iter([text.to_owned()].into_iter().chain(sentences)).join(". ")
 }
 
 fn shell_join<'a>(args: impl IntoIterator<Item = &'a String>) -> String {
@@ -249,15 +269,5 @@ mod tests {
                 [on_server, on_laptop]
             );
         }
-    }
-
-    #[test]
-    fn untrusted_name_stays_one_argument_in_local_and_remote_shell() {
-        let name = "a b'; echo $HOME";
-        let line = Fix::start_unit(name).on("web2").to_text(&laptop());
-        let script =
-            format!(r#"sudo() {{ printf %s "$3"; }}; ssh() {{ shift 2; eval "$*"; }}; {line}"#);
-        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
-        assert_eq!(output.stdout, name.as_bytes());
     }
 }

@@ -45,7 +45,7 @@ struct ConsistencyCheck {
 }
 
 /// Reports the results to the log until the node stops.
-pub(super) async fn report(node: NodeHandle) {
+pub(in crate::monitor) async fn report(node: NodeHandle) {
     let mut pending_since = Instant::now();
     while let Some(pending_checks) = node.inspect(|state, _| ConsistencyCheck::pending(state)).await
     {

@@ -22,7 +22,7 @@ use baton_service::shared_storage::{CheckedPaths, PersistPathStatus, StorageMark
 use baton_service::user_data::volumes_have_data;
 
 /// These queries have their own limit, so that storage that hangs blocks no other queries.
-pub(super) const CONCURRENT_CHECKS_MAX: usize = 64;
+pub(in crate::monitor) const CONCURRENT_CHECKS_MAX: usize = 64;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -58,7 +58,11 @@ impl StorageQuery {
         }
     }
 
-    pub(super) fn respond(self, config: &Config, permits: &Arc<Semaphore>) -> QueryReply {
+    pub(in crate::monitor) fn respond(
+        self,
+        config: &Config,
+        permits: &Arc<Semaphore>,
+    ) -> QueryReply {
         let Self { group: storage_of, marker, step, paths } = self;
         let (Ok(permit), Some(settings)) =
             (Arc::clone(permits).try_acquire_owned(), config.groups.get(&storage_of).cloned())
@@ -97,8 +101,7 @@ impl StorageQuery {
         server: NodeId,
         step: MarkerStep,
     ) -> Option<Vec<PersistPathStatus>> {
-        let query = NodeQuery::Storage(Self { step, ..self.clone() }).encode();
-        serde_json::from_slice(&node.query_node(server, query, QUERY_TIMEOUT).await?).ok()
+        node.ask(server, &NodeQuery::Storage(Self { step, ..self.clone() }), QUERY_TIMEOUT).await
     }
 
     /// Returns, for each directory, the servers that have it and what they see there.

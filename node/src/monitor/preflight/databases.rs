@@ -8,7 +8,6 @@ use std::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_rollout::cluster::settings::definition::GroupKind;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
@@ -38,24 +37,13 @@ pub(crate) struct DatabasesQuery {
 }
 
 impl DatabasesQuery {
-    pub(super) async fn respond(self, config: &Config) -> Vec<u8> {
+    pub(in crate::monitor) async fn respond(self, config: &Config) -> Vec<u8> {
         let response: DatabasesResponse = match config.groups.get(&self.group) {
             Some(settings) => stray::databases(settings, &self.disposable).await,
             None => Ok(Vec::new()),
         };
         serde_json::to_vec(&response).unwrap_or_default()
     }
-}
-
-async fn query_server(
-    node: &NodeHandle,
-    query: &DatabasesQuery,
-    server: NodeId,
-) -> DatabasesResponse {
-    let query = NodeQuery::Databases(query.clone()).encode();
-    let response = node.query_node(server, query, QUERY_TIMEOUT).await;
-    let response = response.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    response.ok_or_else(|| "the server does not answer, or has an older baton".to_owned())?
 }
 
 /// Adds to a plan the databases that these servers would discard. They block the rollout if the
@@ -79,14 +67,15 @@ pub(super) async fn add_to_plan(
         !(database.is_in_persist || is_in_volume)
     };
     let disposable = definition.disposable_paths.iter().flatten().map(PathBuf::from).collect();
-    let query = DatabasesQuery { group: group.clone(), disposable };
-    let responses =
-        join_all(Vec::from_iter(servers.iter().map(|(id, _)| query_server(node, &query, *id))))
-            .await;
+    let query = NodeQuery::Databases(DatabasesQuery { group: group.clone(), disposable });
+    let mut responses =
+        node.ask_all::<DatabasesResponse>(servers.clone(), &query, QUERY_TIMEOUT).await;
     let (mut lost_databases, mut affected_servers, mut texts) =
         (Vec::new(), BTreeSet::new(), Vec::new());
-    for ((_, server), response) in servers.into_iter().zip(responses) {
-        match response {
+    for (_, server) in servers {
+        let no_response =
+            || Err("the server does not answer, or has an older baton".to_owned().into());
+        match responses.remove(&server).unwrap_or_else(no_response) {
             Ok(databases) if databases.iter().any(is_lost) => {
                 lost_databases.extend(databases.into_iter().filter(is_lost));
                 affected_servers.insert(server);

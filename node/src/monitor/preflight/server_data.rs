@@ -23,8 +23,7 @@ pub(crate) async fn fetch(node: &NodeHandle, name: NodeName) -> Option<ServerDat
         state.cluster().members().iter().find(|(_, it)| it.name == name).map(|(id, _)| *id)
     });
     let id = id_lookup.await??;
-    let response = node.query_node(id, NodeQuery::DataPaths.encode(), QUERY_TIMEOUT).await;
-    Some(match response.and_then(|bytes| serde_json::from_slice::<Vec<String>>(&bytes).ok()) {
+    Some(match node.ask::<Vec<String>>(id, &NodeQuery::DataPaths, QUERY_TIMEOUT).await {
         Some(paths) => {
             ServerData { has_answered: true, places: paths.into_iter().take(PATHS_MAX).collect() }
         }

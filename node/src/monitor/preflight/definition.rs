@@ -22,8 +22,8 @@ use baton_service::settings_support::is_activation_outdated;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
-use super::query::NodeQuery;
 use crate::driver::NodeHandle;
+use crate::monitor::query::NodeQuery;
 
 /// The server may have to wait for a container engine.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,13 +49,11 @@ impl DefinitionPreflightQuery {
         servers: BTreeSet<NodeId>,
         retry_timeout: Duration,
     ) -> BTreeMap<NodeId, ServerPreflight> {
-        let query = &NodeQuery::DefinitionPreflight(Box::new(self)).encode();
+        let query = &NodeQuery::DefinitionPreflight(Box::new(self));
         let started = std::time::Instant::now();
         let responses = stream::iter(servers).map(|server| async move {
             loop {
-                let response = node.query_node(server, query.clone(), QUERY_TIMEOUT).await;
-                let preflight =
-                    response.and_then(|response| serde_json::from_slice(&response).ok());
+                let preflight = node.ask(server, query, QUERY_TIMEOUT).await;
                 if preflight.is_some() || started.elapsed() >= retry_timeout {
                     return Some((server, preflight?));
                 }
@@ -69,7 +67,7 @@ impl DefinitionPreflightQuery {
             .await
     }
 
-    pub(super) fn respond(
+    pub(in crate::monitor) fn respond(
         self,
         node: &Node,
         now: Instant,
@@ -178,7 +176,7 @@ impl DefinitionPreflightQuery {
 
 /// Returns the hops that a group's requests take through a server's nginx. `role` says whether the
 /// server serves the group, and whether it balances it.
-pub(super) fn hops(definition: &GroupDefinition, role: (bool, bool)) -> Vec<NginxHop> {
+pub(in crate::monitor) fn hops(definition: &GroupDefinition, role: (bool, bool)) -> Vec<NginxHop> {
     NginxHop::for_server(
         definition.layout.kind,
         (definition.has_balancer_site(), definition.external_balancer.is_some()),
