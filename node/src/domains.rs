@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
 use baton_mesh::membership::NodeAddress;
@@ -169,10 +171,14 @@ impl SiteUpdater {
                 Ok(_) if mismatched_grant.is_some() => (
                     Urgency::Awaited,
                     format!(
-                        "nginx is prepared for other domains or another certificate than {0} has. Run there: baton server prepare -g {0} --domain {1} --certificate {2}",
+                        "nginx is prepared for other domains or another certificate than {} has. Run there: {}",
                         self.group,
-                        desired.domains.describe().replace(' ', ""),
-                        if desired.domains.has_own_certificate { "FILE" } else { "none" }
+                        Fix::prepare(&self.group)
+                            .option("--domain", desired.domains.describe().replace(' ', ""))
+                            .option(
+                                "--certificate",
+                                if desired.domains.has_own_certificate { "FILE" } else { "none" }
+                            )
                     ),
                 ),
                 Ok(states) if states.contains_key(domain) => {
@@ -181,9 +187,11 @@ impl SiteUpdater {
                 Ok(_) => (
                     Urgency::Awaited,
                     format!(
-                        "nginx has no site for {domain}: baton group set {} --domain {}",
-                        self.group,
-                        desired.domains.describe().replace(' ', "")
+                        "nginx has no site for {domain}: {}",
+                        suggest(
+                            Fix::set_group(&self.group)
+                                .option("--domain", desired.domains.describe().replace(' ', ""))
+                        )
                     ),
                 ),
                 Err(reason) => {

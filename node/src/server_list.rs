@@ -22,6 +22,8 @@ use futures::StreamExt as _;
 
 use crate::driver::NodeHandle;
 use baton_api::client::ApiClient;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_balancer::LocalBalancer as _;
 use baton_balancer::address_probe::ProbeTarget;
 use baton_balancer::haproxy::HaProxyReader;
@@ -277,7 +279,7 @@ impl ServerListUpdater {
                 format!(
                     "{server} has joined {group} by its own configuration, and so does not get into {balancer}"
                 ),
-                format!("if it belongs there: baton server allow {server} --group {group}"),
+                format!("if it belongs there: {}", suggest(Fix::admit(server, group))),
             ),
             ServerListBlocker::OtherPort => (
                 format!(
@@ -297,7 +299,7 @@ impl ServerListUpdater {
                     )
                     .join(", ")
                 ),
-                "for the cause: baton doctor".to_owned(),
+                format!("for the cause: {}", suggest(Fix::doctor())),
             ),
         };
         let failure = self.last_failure.clone().map(|reason| {

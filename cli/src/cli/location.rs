@@ -221,6 +221,9 @@ impl Command {
 
 #[cfg(test)]
 mod tests {
+    use baton_api::fix::{Fix, is_per_server};
+
+    use super::CommandLocation;
     use clap::Parser as _;
 
     use crate::cli::Cli;
@@ -247,5 +250,41 @@ mod tests {
             assert_eq!(location(old), location(new), "{old}");
         }
         assert_ne!(location("releases"), location("scrub"));
+    }
+
+    #[test]
+    fn every_suggested_fix_parses_as_a_baton_command() {
+        let examples = [
+            ("{group}", "web"),
+            ("{server}", "web1"),
+            ("{version}", "v1"),
+            ("{port}", "8001"),
+            ("{permit}", "p26.0"),
+            ("{source}", "github:acme/shop#main"),
+            ("{option}", "--group=web"),
+            ("{kind}", "freeze"),
+            ("{host}", "dev@web1"),
+            ("{directory}", "build"),
+            ("{key}", "advertise"),
+            ("{value}", "web1:7400"),
+            ("{name}", "NAME"),
+            ("{task}", "migrate"),
+            ("{job}", "report"),
+            ("{unit}", "shop.service"),
+            ("{command}", "true"),
+        ];
+        for template in Fix::TEMPLATES.iter().filter_map(|template| template.strip_prefix("baton "))
+        {
+            let line = examples
+                .iter()
+                .fold(template.to_owned(), |line, (name, value)| line.replace(name, value));
+            assert!(!line.contains('{'), "{template} has no example");
+            for program in ["baton", "baton --mesh staging --ssh web1"] {
+                let cli = Cli::try_parse_from(format!("{program} {line}").split(' '))
+                    .unwrap_or_else(|error| panic!("{line}: {error}"));
+                let needs_ssh = matches!(cli.command.location(), CommandLocation::NamedServer(_));
+                assert_eq!(is_per_server(&line), needs_ssh, "{line}");
+            }
+        }
     }
 }

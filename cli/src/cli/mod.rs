@@ -1,6 +1,5 @@
 //! Defines the commands, and dispatches each one: locally, or from a laptop to a server over ssh.
 
-pub mod advice;
 mod help;
 mod location;
 
@@ -199,9 +198,7 @@ pub fn run() -> ExitCode {
 }
 
 fn report_failure(failed: CommandError) -> ExitCode {
-    let message =
-        if relay::is_relayed() { advice::adapt_to_user(&failed.message) } else { failed.message };
-    eprint_line(&format!("baton: {message}"));
+    eprint_line(&format!("baton: {}", failed.message));
     failed.exit.into()
 }
 
@@ -224,7 +221,7 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
         command.check_without_daemon(&shared)?;
     }
     if let Some(laptop) = &shared.laptop {
-        relay::set_shell_context(laptop.shell_context(&shared));
+        baton_api::shell::set_context(laptop.shell_context(&shared));
     }
     let relay_target = match (&shared.laptop, location) {
         (Some(laptop), CommandLocation::AnyServer(stdin)) => {

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_files::access::FileAccess;
 use baton_files::file::{self, AtomicWriter};
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
@@ -112,7 +114,8 @@ fn read_secret_value(key: &str) -> Result<String, CommandError> {
     };
     match text.trim() {
         "" => Err(CommandError::refused(format!(
-            "the value of {key} is missing: baton config set KEY VALUE"
+            "the value of {key} is missing: {}",
+            suggest(Fix::config_set("KEY", "VALUE"))
         ))),
         text => Ok(text.to_owned()),
     }
@@ -126,9 +129,10 @@ async fn set(
     writer: AtomicWriter,
 ) -> Result<(), CommandError> {
     if globals.socket_path().parent() != Some(Path::new(DATA_DIR)) {
-        return Err(CommandError::refused(
-            "this daemon may have another config file. Edit it, and run: baton config reload",
-        ));
+        return Err(CommandError::refused(format!(
+            "this daemon may have another config file. Edit it, and run: {}",
+            suggest(Fix::reload_config())
+        )));
     }
     let server = globals.client().status().await?.node.unwrap_or_else(|| "this server".to_owned());
     let file_error = |error| CommandError::error(format!("{DEFAULT_CONFIG}: {error}"));
@@ -186,10 +190,16 @@ fn apply_edit(old_text: &str, key: &str, value: Option<&str>) -> Result<String, 
     if let Ok(old_config) = Config::from_text(old_text) {
         // A typo in a group name would create a new group.
         if !old_config.groups.keys().eq(new_config.groups.keys()) {
-            return Err("this would change the groups of the server. Check the name of the group: baton group list".to_owned());
+            return Err(format!(
+                "this would change the groups of the server. Check the name of the group: {}",
+                suggest(Fix::list_groups())
+            ));
         }
         if !old_config.balancer.groups().eq(new_config.balancer.groups()) {
-            return Err("this would change the groups of the balancer. To connect one: baton group create GROUP --balancer SERVER".to_owned());
+            return Err(format!(
+                "this would change the groups of the balancer. To connect one: {}",
+                suggest(Fix::create_group("GROUP").option("--balancer", "SERVER"))
+            ));
         }
     }
     Ok(text)

@@ -5,18 +5,18 @@ use baton_api::problems::ProblemKind;
 use baton_api::view::SiteView;
 use baton_node::monitor::rules::{self, DoctorReport, RenderedProblem};
 
-use crate::cli::advice::adapt_to_user;
-use crate::laptop::relay::{self, RelayedCommand};
+use crate::laptop::relay::RelayedCommand;
 use crate::laptop::{Laptop, site_check};
 use crate::options::global::GlobalOptions;
 use crate::ssh::Input;
 use crate::terminal::output::show;
+use baton_api::shell;
 
 /// Checks this server, and with the help of the others the whole mesh.
 pub async fn run(globals: &GlobalOptions) -> CommandResult {
     let report = match &globals.laptop {
         Some(laptop) => examine_from_laptop(laptop).await?,
-        None => rules::diagnose(&globals.client_context(), relay::shell_context()).await?,
+        None => rules::diagnose(&globals.client_context(), shell::context()).await?,
     };
     show(globals.output, &report, format_report);
     Ok(if report.is_healthy { Exit::Done } else { Exit::Paused })
@@ -51,7 +51,7 @@ async fn examine_from_laptop(laptop: &Laptop) -> Result<DoctorReport, CommandErr
         match outcome {
             site_check::SiteCheckResult::Reachable => {}
             site_check::SiteCheckResult::Broken(problem) => {
-                report.add(vec![problem], relay::shell_context())
+                report.add(vec![problem], shell::context())
             }
             site_check::SiteCheckResult::Unknown(warning) => report.advice.push(warning),
         }
@@ -77,39 +77,7 @@ fn format_report(report: &DoctorReport) -> String {
         .chain(report.rendered_problems.iter().map(RenderedProblem::to_text))
         .chain(verdict)
         .chain(advice)
-        .map(|text| adapt_to_user(&text))
+        .map(|text| shell::adapt(&text, &[]))
         .collect::<Vec<_>>()
         .join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use baton_api::fix::Fix;
-    use clap::Parser as _;
-
-    use crate::cli::Cli;
-
-    #[test]
-    fn every_suggested_fix_parses_as_a_baton_command() {
-        let examples = [
-            ("{group}", "web"),
-            ("{server}", "web1"),
-            ("{version}", "v1"),
-            ("{port}", "8001"),
-            ("{permit}", "p26.0"),
-            ("{source}", "github:acme/shop#main"),
-        ];
-        for template in Fix::TEMPLATES.iter().filter_map(|template| template.strip_prefix("baton "))
-        {
-            let line = examples
-                .iter()
-                .fold(template.to_owned(), |line, (name, value)| line.replace(name, value));
-            assert!(!line.contains('{'), "{template} has no example");
-            for program in ["baton", "baton --mesh staging --ssh web1"] {
-                if let Err(error) = Cli::try_parse_from(format!("{program} {line}").split(' ')) {
-                    panic!("{line}: {error}");
-                }
-            }
-        }
-    }
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::MaintenanceState;
 use baton_base::id::NodeName;
 use baton_rollout::cluster::maintenance::WorkState;
@@ -80,8 +82,10 @@ pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandR
         .await?
     {
         WaitOutcome::Reached => {
-            let summary =
-                format!("{node} is out of service; when the work is over: baton return {node}");
+            let summary = format!(
+                "{node} is out of service; when the work is over: {}",
+                suggest(Fix::return_server(&node))
+            );
             print_done(globals.output, json!({"node": node, "in_service": false}), &summary);
             Ok(Exit::Done)
         }
@@ -90,7 +94,8 @@ pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandR
         }
         WaitOutcome::Interrupted(_) if is_repeated => {
             let message = format!(
-                "{node} is not drained yet, and the earlier request stands. To withdraw it: baton return {node}"
+                "{node} is not drained yet, and the earlier request stands. To withdraw it: {}",
+                suggest(Fix::return_server(&node))
             );
             Err(CommandError { message, exit: Exit::TimedOut })
         }
@@ -123,7 +128,8 @@ pub async fn run_return(globals: &GlobalOptions, arguments: ReturnArguments) -> 
         }
         WaitOutcome::Interrupted(blocker) => {
             let blocker = blocker.map(|it| format!(" ({it})")).unwrap_or_default();
-            let message = format!("{node} is still returning{blocker}; see baton status");
+            let message =
+                format!("{node} is still returning{blocker}; see {}", suggest(Fix::status()));
             Err(CommandError { message, exit: Exit::TimedOut })
         }
     }

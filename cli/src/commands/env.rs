@@ -6,7 +6,9 @@ use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::settings::{SettingsRequest, VariableView};
+use baton_api::shell::suggest;
 use baton_api::view::format_local_time;
 use baton_backup::archive::MeshArchive;
 use baton_base::collect::CollectTree as _;
@@ -129,9 +131,10 @@ impl EnvSubcommand {
         match self {
             Self::Set { names, .. } if names.len() > 1 && !std::io::stdin().is_terminal() => {
                 check_names(names)?;
-                Err(CommandError::refused(
-                    "standard input is the value of one name, and no argument is a value. For several variables: baton env import",
-                ))
+                Err(CommandError::refused(format!(
+                    "standard input is the value of one name, and no argument is a value. For several variables: {}",
+                    suggest(Fix::import_variables())
+                )))
             }
             Self::Set { names, .. } | Self::Unset { names, .. } => check_names(names),
             Self::Import { .. } | Self::Undo { .. } | Self::List { .. } => Ok(()),
@@ -158,7 +161,10 @@ impl SetOptions {
             && !self.dry_run
             && fetch_group(globals, group).await.is_ok_and(|it| it.version.is_some())
         {
-            globals.print_progress(|| format!("the release in service keeps what its build has made of {build_variable_names}. To build it anew: baton deploy -g {group}"));
+            globals.print_progress(|| format!(
+                "the release in service keeps what its build has made of {build_variable_names}. To build it anew: {}",
+                suggest(Fix::deploy_project(group))
+            ));
         }
         Ok(exit)
     }
@@ -463,7 +469,8 @@ fn read_archive(
                 "warning: a change of {name} was waiting for a deployment, and is taken now"
             ),
             false => format!(
-                "warning: a change of the var {name} was waiting for a deployment, and is not taken: baton group set {group} --var {name}=…"
+                "warning: a change of the var {name} was waiting for a deployment, and is not taken: {}",
+                suggest(Fix::set_group(group).option("--var", format!("{name}=…")))
             ),
         });
     }
@@ -472,7 +479,10 @@ fn read_archive(
 
 fn variables_table(group: &GroupName, variables: &[VariableView]) -> String {
     if variables.is_empty() {
-        return format!("{group} has no variables. To set one: baton env set NAME -g {group}");
+        return format!(
+            "{group} has no variables. To set one: {}",
+            suggest(Fix::set_variable("NAME").option("-g", group))
+        );
     }
     let row = |variable: &VariableView| {
         let builds =

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::export::Export;
+use baton_api::fix::Fix;
 use baton_api::request::FetchRequest;
+use baton_api::shell::suggest;
 use baton_api::view::ReleaseView;
 use baton_backup::archive::ArchiveWriter;
 use baton_backup::destination::ArchiveDestination;
@@ -126,7 +128,8 @@ async fn write_archive(
                 keep_alive_task.abort();
                 add_result.map_err(|error| {
                     CommandError::error(format!(
-                        "{name}: {error}. To repair a release: baton release scrub"
+                        "{name}: {error}. To repair a release: {}",
+                        suggest(Fix::scrub())
                     ))
                 })?;
                 included.push(name);

@@ -8,6 +8,8 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_backup::archive::MeshArchive;
 use baton_backup::import::{self, ArchivedRelease};
 use baton_base::collect::CollectTree as _;
@@ -100,8 +102,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         eprint_line(&format!("Start the daemon: {}", daemon::MANUAL_START_HINT));
     }
     eprint_line(&format!(
-        "The archive has no uploads, databases or files of /etc. First restore the paths of `persist`, node.toml, secrets and adopted units on each server\nNext, let the other servers follow: baton init {} --with HOST --witness HOST\nCI systems need new keys: baton key new",
-        archive.name
+        "The archive has no uploads, databases or files of /etc. First restore the paths of `persist`, node.toml, secrets and adopted units on each server\nNext, let the other servers follow: baton init {} --with HOST --witness HOST\nCI systems need new keys: {}",
+        archive.name,
+        suggest(Fix::new_key("NAME"))
     ));
     Ok(Exit::Done)
 }
@@ -190,11 +193,15 @@ fn describe_changes(old_cluster: &ClusterState, confirmed: &BTreeSet<ReleaseId>)
         if !group.settings.newest_with_build_only().variables.is_empty() {
             changes.push(format!(
                 "{name}: the new mesh cannot read its variables. Before any server joins, set them anew, or run with the old recovery key: \
-                 baton env import -g {name} --archive FILE"
+                 {}",
+                suggest(Fix::import_variables().option("-g", name).option("--archive", "FILE"))
             ));
         }
         if group.settings.definition.is_some() {
-            changes.push(format!("{name}: once its servers have joined, name them again: baton group create {name} --servers SERVER,…"));
+            changes.push(format!(
+                "{name}: once its servers have joined, name them again: {}",
+                suggest(Fix::create_group(name).option("--servers", "SERVER,…"))
+            ));
         }
         let Some(stable_release) = group.stable.filter(|it| !confirmed.contains(it)) else {
             continue;

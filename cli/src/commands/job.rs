@@ -1,6 +1,8 @@
 //! `baton job`: shows the scheduled jobs of the releases in service.
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{JobView, RunView};
 use baton_base::id::{GroupName, JobName};
 
@@ -41,7 +43,8 @@ pub async fn run(globals: &GlobalOptions, command: JobSubcommand) -> CommandResu
                 group.as_ref().filter(|_| !groups.iter().any(|it| is_selected(&it.name)))
             {
                 return Err(CommandError::refused(format!(
-                    "there is no group {group}; to list them: baton group list"
+                    "there is no group {group}; to list them: {}",
+                    suggest(Fix::list_groups())
                 )));
             }
             jobs.retain(|job| is_selected(&job.group));
@@ -50,8 +53,9 @@ pub async fn run(globals: &GlobalOptions, command: JobSubcommand) -> CommandResu
             let jobs_off_hints =
                 groups_without_jobs.filter(|it| is_selected(&it.name)).map(|view| {
                     format!(
-                        "\n{0}: jobs are off. To turn them on: baton group set {0} --jobs on",
-                        view.name
+                        "\n{0}: jobs are off. To turn them on: {fix}",
+                        view.name,
+                        fix = suggest(Fix::set_group(&view.name).option("--jobs", "on"))
                     )
                 });
             show(globals.output, &jobs, |jobs| {
@@ -64,7 +68,8 @@ pub async fn run(globals: &GlobalOptions, command: JobSubcommand) -> CommandResu
                 |view: &&JobView| view.group == group.as_str() && view.name == job.as_str();
             let unknown_job_error = || {
                 CommandError::refused(format!(
-                    "{group} has no job {job}; to list them: baton job list"
+                    "{group} has no job {job}; to list them: {}",
+                    suggest(Fix::list_jobs())
                 ))
             };
             show(

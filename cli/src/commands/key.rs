@@ -5,6 +5,8 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{CredentialView, format_local_time};
 use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
@@ -163,7 +165,8 @@ async fn warn_of_unknown_groups(
     for name in group_names {
         if existing_groups.iter().all(|group| group.name != name.as_str()) {
             eprint_line(&format!(
-                "warning: the mesh has no group {name} yet, and the rights of a key cannot be changed. Check the name: baton status"
+                "warning: the mesh has no group {name} yet, and the rights of a key cannot be changed. Check the name: {}",
+                suggest(Fix::status())
             ));
         }
     }
@@ -180,14 +183,16 @@ async fn deploy_permissions(
     if level.is_some_and(|level| Level(level.mesh) >= Level::SIXTH) {
         permissions.extend([Permission::Build, Permission::Rollback]);
         if permissions.contains(&Permission::Dockerfile) {
-            eprint_line(
+            eprint_line(&format!(
                 "warning: an engine builds this key's Dockerfiles as root. A build can read all images on its server, also those of other \
-                 groups, and a fault of the engine can give it that server. To keep builds away from the service: baton group create GROUP --builder SERVER",
-            );
+                 groups, and a fault of the engine can give it that server. To keep builds away from the service: {}",
+                suggest(Fix::create_group("GROUP").option("--builder", "SERVER"))
+            ));
         }
     } else if let Some(permission) = permissions.first() {
         return Err(CommandError::refused(format!(
-            "--{permission} needs the features of baton 0.6. Upgrade all servers, and then: baton level raise"
+            "--{permission} needs the features of baton 0.6. Upgrade all servers, and then: {}",
+            suggest(Fix::raise_level())
         )));
     } else {
         eprint_line(
@@ -258,7 +263,10 @@ async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
     let view = match matches.as_slice() {
         [one] => *one,
         [] => {
-            let text = format!("there is no key {name_or_id} with rights; see baton key list");
+            let text = format!(
+                "there is no key {name_or_id} with rights; see {}",
+                suggest(Fix::list_keys())
+            );
             return Err(CommandError::refused(text));
         }
         several => {
@@ -284,8 +292,9 @@ async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
     .await?;
     let message = format!(
         "the key {} is revoked. Its commands are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
-         present release. To make a release valid again: baton release seed DIRECTORY --version VERSION",
-        view.name
+         present release. To make a release valid again: {}",
+        view.name,
+        suggest(Fix::seed("DIRECTORY", "VERSION"))
     );
     print_done(globals.output, json!({"key": view.key, "is_revoked": true}), &message);
     Ok(Exit::Done)

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
+use baton_api::shell::suggest;
 use baton_base::level::Level;
 use baton_host::keys;
 use baton_provision::admission::token;
@@ -53,7 +55,10 @@ pub async fn run(globals: &GlobalOptions, Arguments { timeout }: Arguments) -> C
     }
     if status.level.is_some_and(|level| level.mesh < Level::FOURTH.0) {
         return Err(CommandError::refused(format!(
-            "this needs the features of baton 0.4 (level 4), which are not turned on yet: baton level. Until then: baton drain {server}, and baton server remove {server}"
+            "this needs the features of baton 0.4 (level 4), which are not turned on yet: {}. Until then: {}, and {}",
+            suggest(Fix::level()),
+            suggest(Fix::drain(&server)),
+            suggest(Fix::remove_server(&server))
         )));
     }
     let mut signals = Signals::catch()?;

@@ -3,7 +3,9 @@
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
+use baton_api::shell::suggest;
 use baton_api::view::LevelView;
 use baton_base::level::Level;
 
@@ -52,9 +54,10 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
 async fn current_level(globals: &GlobalOptions) -> Result<LevelView, CommandError> {
     let level = globals.client().status().await?.level;
     level.ok_or_else(|| {
-        CommandError::refused(
-            "the daemon of this server is older than this command: baton upgrade FILE",
-        )
+        CommandError::refused(format!(
+            "the daemon of this server is older than this command: {}",
+            suggest(Fix::upgrade())
+        ))
     })
 }
 

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_backup::format_v1::{MigrationSummary, migrate};
 use baton_host::daemon;
 use baton_node::restore::MeshRestoreError;
@@ -53,8 +55,10 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     };
     let mut not_carried_over = vec!["join tokens: make new ones with baton token".to_owned()];
     not_carried_over.extend((!is_founder).then(|| {
-        "the right of this server to manage groups: baton key new NAME --all-groups on the founder, and baton key use here"
-            .to_owned()
+        format!(
+            "the right of this server to manage groups: baton key new NAME --all-groups on the founder, and {} here",
+            suggest(Fix::use_key())
+        )
     }));
     not_carried_over.extend(
         (!stopped.is_empty()).then(|| {

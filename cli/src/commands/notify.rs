@@ -2,8 +2,10 @@
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::monitoring::NotificationTestResult;
 use baton_api::request::AdminRequest;
+use baton_api::shell::suggest;
 
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::show;
@@ -22,10 +24,11 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     let request = AdminRequest { person: user_name() };
     let results = globals.client().try_notifications(&request).await?;
     if results.is_empty() {
-        return Err(CommandError::refused(
+        return Err(CommandError::refused(format!(
             "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton config \
-             example node.toml), then: baton config reload",
-        ));
+             example node.toml), then: {}",
+            suggest(Fix::reload_config())
+        )));
     }
     let line = |NotificationTestResult { destination, error }: &NotificationTestResult| match error
     {

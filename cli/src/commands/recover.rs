@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::TakeoverRequest;
+use baton_api::shell::suggest;
 use baton_base::id::{LogIndex, MeshId, NodeId, NodeName};
 use baton_host::daemon;
 use baton_host::keys::{self, KeyFile, MeshFile};
@@ -56,9 +58,10 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
     let node_key = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
     let mesh = MeshFile::load(dir, NodeId(node_key.public())).map_err(CommandError::error)?;
     let mesh = mesh.ok_or_else(|| {
-        CommandError::refused(
-            "this server is in no mesh; run baton recover on one of the mesh's servers",
-        )
+        CommandError::refused(format!(
+            "this server is in no mesh; run {} on one of the mesh's servers",
+            suggest(Fix::recover())
+        ))
     })?;
     let stored_root_key = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
     let had_key = stored_root_key.is_some();
@@ -86,9 +89,9 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         }
         if !arguments.lost.is_empty() {
             return Err(CommandError::refused(format!(
-                "{} still has a majority of its voters, so that no server must take over. To remove a lost server: baton \
-                 server remove {}",
-                mesh.name, arguments.lost[0]
+                "{} still has a majority of its voters, so that no server must take over. To remove a lost server: {}",
+                mesh.name,
+                suggest(Fix::remove_server(&arguments.lost[0]))
             )));
         }
         let mut unreachable = globals.client().nodes().await?;
@@ -97,7 +100,8 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
             [node] => &node.name,
             _ => "LOST_SERVER",
         };
-        messages.push(format!("next: baton server replace {lost_name} USER@NEW_HOST"));
+        messages
+            .push(format!("next: {}", suggest(Fix::replace_server(lost_name, "USER@NEW_HOST"))));
     } else {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         // The server may first have to fetch the last changes from another one.
@@ -109,10 +113,10 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         }
         messages.push(format!(
             "{} goes on without {}. With one or two voters, the next loss stops the mesh again, so add new servers: \
-             baton init {0} --with HOST\nIf baton has configured HAProxy, take the lost servers out on its machine: baton lb haproxy -g \
-             GROUP --apply /etc/haproxy/haproxy.cfg",
+             baton init {0} --with HOST\nIf baton has configured HAProxy, take the lost servers out on its machine: {fix}",
             mesh.name,
-            join_names(&arguments.lost)
+            join_names(&arguments.lost),
+            fix = suggest(Fix::apply_haproxy("GROUP"))
         ));
     }
     print_done(globals.output, json!({"mesh": mesh.name.to_string()}), &messages.join("\n"));
@@ -185,11 +189,12 @@ async fn take_over(
         let names: Vec<_> = unreachable.iter().map(|it| it.name.clone()).collect();
         let options: String = names.iter().map(|name| format!(" --off {name}")).collect();
         return Err(CommandError::refused(match names.as_slice() {
-            [] => "all voters answer, but none leads: see baton doctor".to_owned(),
+            [] => format!("all voters answer, but none leads: see {}", suggest(Fix::doctor())),
             _ => format!(
                 "the mesh has no leader. Voters without an answer: {}. Start them again. Only if they are switched off for good: \
-                 baton recover{options}",
-                names.join(", ")
+                 {}{options}",
+                names.join(", "),
+                suggest(Fix::recover())
             ),
         }));
     }

@@ -7,7 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::problems::Problem;
+use baton_api::shell::suggest;
 use baton_api::view::{
     GroupView, MeshStatus, MessageLevel, Overview, ServiceState, StatusMessage, format_duration,
     format_local_time,
@@ -15,13 +17,12 @@ use baton_api::view::{
 use baton_api::wall_clock::unix_time;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
-use baton_rollout::monitor::problems::CONFIRM_DELAY_SECS;
+use baton_rollout::monitor::problem_tracker::CONFIRM_DELAY_SECS;
 
-use crate::cli::advice::adapt_to_user;
-use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::{OutputFormat, or_dash, print_line, show, single_line};
 use crate::views::groups::groups_table;
+use baton_api::shell;
 
 /// If more servers than this are in one state, their number is shown instead of their names.
 const LISTED_SERVERS_MAX: usize = 6;
@@ -42,7 +43,7 @@ pub async fn run(globals: &GlobalOptions, check: bool) -> CommandResult {
         OutputFormat::Json => {
             let mut status = globals.client().status().await.map_err(explain)?;
             add_hints(&mut status).await;
-            status.render_problems(relay::shell_context());
+            status.render_problems(shell::context());
             show(OutputFormat::Json, &status, |_| String::new());
             status
         }
@@ -125,7 +126,9 @@ fn format_overview(overview: &Overview) -> String {
     let versions: String =
         status.groups.iter().map(|group| format_versions(overview, group)).collect();
     let verdict = match status.messages_at(MessageLevel::Problem).next() {
-        None => format!("{} (to check everything anew: baton doctor)", status.headline()),
+        None => {
+            format!("{} (to check everything anew: {})", status.headline(), suggest(Fix::doctor()))
+        }
         Some(_) => status.headline(),
     };
     let mut parts = vec![verdict, mesh, groups_table(&status.groups) + &versions];
@@ -137,7 +140,7 @@ fn format_overview(overview: &Overview) -> String {
             }
             _ => status
                 .messages_at(level)
-                .map(|text| format!("\n  {}", single_line(&adapt_to_user(text))))
+                .map(|text| format!("\n  {}", single_line(&shell::adapt(text, &[]))))
                 .collect(),
         };
         parts.extend((!lines.is_empty()).then(|| format!("{heading}{lines}")));
@@ -153,12 +156,12 @@ fn format_problem(problem: &Problem) -> String {
         .map(|since| unix_time().as_secs().saturating_sub(since))
         .filter(|seconds| *seconds >= 60);
     let lines = problem
-        .lines(relay::shell_context())
+        .lines(shell::context())
         .into_iter()
         .chain(age.map(|seconds| format!("First seen {} ago", format_duration(seconds))));
     format!(
         "\n  {}",
-        Vec::from_iter(lines.map(|line| single_line(&adapt_to_user(&line)).into_owned()))
+        Vec::from_iter(lines.map(|line| single_line(&shell::adapt(&line, &[])).into_owned()))
             .join("\n    ")
     )
 }

@@ -2,7 +2,9 @@
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::TaskRequest;
+use baton_api::shell::suggest;
 use baton_base::id::TaskName;
 use serde_json::json;
 
@@ -42,7 +44,8 @@ pub async fn run(globals: &GlobalOptions, command: TaskSubcommand) -> CommandRes
     globals.client().settle_task(&group, &task, &request).await?;
     let outcome = if is_done { "counts as done" } else { "runs again" };
     let message = format!(
-        "the task {task} {outcome}, and the rollout continues. To wait for its end: baton rollout show -g {group} --wait"
+        "the task {task} {outcome}, and the rollout continues. To wait for its end: {}",
+        suggest(Fix::wait_for_rollout(&group))
     );
     print_done(globals.output, json!({"task": task, "group": group, "is_done": is_done}), &message);
     Ok(Exit::Done)

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
+use baton_api::shell::suggest;
 use baton_api::view::{TokenView, format_local_time};
 use baton_api::wall_clock::unix_time;
 use baton_base::id::GroupName;
@@ -131,7 +133,8 @@ async fn withdraw(globals: &GlobalOptions, id_prefix: &str) -> Result<(), Comman
         (Some(token), None) => token,
         (None, _) => {
             return Err(CommandError::refused(format!(
-                "there is no token {id_prefix}; see baton token list"
+                "there is no token {id_prefix}; see {}",
+                suggest(Fix::list_tokens())
             )));
         }
         (Some(_), Some(_)) => {

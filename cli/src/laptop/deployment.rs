@@ -12,7 +12,7 @@ use baton_source::monorepo::may_build;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::relay::{self, RelayedCommand};
+use super::relay::RelayedCommand;
 use super::transfer::upload;
 use super::{Laptop, site_check};
 use crate::options::global::GlobalOptions;
@@ -102,9 +102,10 @@ async fn check_public_site(
     let Some(url) = site_check::group_public_url(&status, &group) else { return };
     match site_check::check(group.as_str(), &url).await {
         site_check::SiteCheckResult::Reachable => {}
-        site_check::SiteCheckResult::Broken(problem) => {
-            eprint_line(&format!("warning: {}", problem.lines(relay::shell_context()).join("\n")))
-        }
+        site_check::SiteCheckResult::Broken(problem) => eprint_line(&format!(
+            "warning: {}",
+            problem.lines(baton_api::shell::context()).join("\n")
+        )),
         site_check::SiteCheckResult::Unknown(hint) => eprint_line(&hint),
     }
 }

@@ -16,7 +16,9 @@ pub mod transfer;
 use std::path::PathBuf;
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
 use baton_api::fix::{ShellContext, SshRoute};
+use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use projects::Project;
@@ -235,8 +237,9 @@ fn warn_if_lost(name: &str, other: &SshSession) {
     });
     if is_silent {
         eprint_line(&format!(
-            "If {name} is lost for good: baton --ssh {} recover (if {name} has founded the mesh), and then: baton server replace {name} USER@NEW_HOST",
-            other.host
+            "If {name} is lost for good: baton --ssh {} recover (if {name} has founded the mesh), and then: {}",
+            other.host,
+            suggest(Fix::replace_server(name, "USER@NEW_HOST"))
         ));
     } else {
         eprint_line(&format!("The mesh still hears {name}, so only ssh to it fails"));

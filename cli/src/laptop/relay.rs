@@ -8,10 +8,9 @@ use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
-use std::sync::OnceLock;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
-use baton_api::fix::ShellContext;
+use baton_api::shell::{self, CONTEXT_VARIABLE};
 use baton_base::id::{ChunkHash, ServiceName};
 use baton_source::definition::service_of;
 use baton_source::git::Repository;
@@ -27,28 +26,6 @@ const RELAYED_VARIABLE: &str = "BATON_RELAYED";
 
 /// Holds the service of the laptop's project, by which the server finds the group.
 const SERVICE_VARIABLE: &str = "BATON_RELAYED_SERVICE";
-
-/// Holds the [`ShellContext`] of a relayed command, as JSON.
-const SHELL_CONTEXT_VARIABLE: &str = "BATON_RELAYED_READER";
-
-static SHELL_CONTEXT: OnceLock<ShellContext> = OnceLock::new();
-
-/// Returns how the user who typed this command reaches the mesh. Suggested commands are adapted to
-/// it.
-pub fn shell_context() -> &'static ShellContext {
-    SHELL_CONTEXT.get_or_init(|| {
-        std::env::var(SHELL_CONTEXT_VARIABLE)
-            .ok()
-            .and_then(|text| serde_json::from_str(&text).ok())
-            .unwrap_or_default()
-    })
-}
-
-/// Sets the value that [`shell_context`] returns, on a laptop. Has no effect after the first call
-/// of either function.
-pub fn set_shell_context(context: ShellContext) {
-    SHELL_CONTEXT.get_or_init(|| context);
-}
 
 /// Command to run on a server.
 pub struct RelayedCommand {
@@ -144,8 +121,8 @@ impl RelayedCommand {
     pub fn shell_command(&self) -> String {
         let args = String::from_iter(self.args.iter().map(|it| format!(" {}", quote_os_str(it))));
         format!(
-            "env {SHELL_CONTEXT_VARIABLE}={} {SERVICE_VARIABLE}={} {RELAYED_VARIABLE}={} baton{args}",
-            shell_quote(&serde_json::to_string(shell_context()).unwrap_or_default()),
+            "env {CONTEXT_VARIABLE}={} {SERVICE_VARIABLE}={} {RELAYED_VARIABLE}={} baton{args}",
+            shell_quote(&serde_json::to_string(shell::context()).unwrap_or_default()),
             shell_quote(self.service.as_ref().map_or("", ServiceName::as_str)),
             self.upload.map(|it| it.to_string()).unwrap_or_default()
         )

@@ -9,6 +9,8 @@ use std::process::{Child, ChildStdout, Output};
 use std::sync::Arc;
 
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::upload::{UploadError, UploadResponse};
 use baton_source::ReleaseSource;
 use baton_upload::{
@@ -102,7 +104,8 @@ impl ReceiveProcess {
             Ok(()) if script_output.stderr.contains("unrecognized subcommand") => {
                 let host = &server.host;
                 CommandError::refused(format!(
-                    "{host} has an older baton, which takes no files over ssh: baton upgrade"
+                    "{host} has an older baton, which takes no files over ssh: {}",
+                    suggest(Fix::upgrade())
                 ))
                 .into()
             }

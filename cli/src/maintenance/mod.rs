@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 use baton_api::client::ApiClient;
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::{MaintenanceRequest, WorkReport};
+use baton_api::shell::suggest;
 use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_rollout::cluster::cap::CapError;
@@ -82,7 +84,8 @@ pub async fn request(
     {
         // The daemon's message suggests a second port, which helps only a rollout.
         return Err(CommandError::refused(format!(
-            "{server} is the only server of {group}, so no other one can take its users. To accept that, do the work without baton, or allow it for good: baton group set {group} --allow-downtime"
+            "{server} is the only server of {group}, so no other one can take its users. To accept that, do the work without baton, or allow it for good: {}",
+            suggest(Fix::allow_downtime(&group))
         )));
     }
     let accepted = response.map_err(|failed| match failed.exit {

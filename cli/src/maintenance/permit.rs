@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_base::id::MaintenanceId;
 use baton_rollout::cluster::maintenance::WorkState;
@@ -88,8 +90,9 @@ pub async fn await_permit(
         }
         Err(failed) => {
             let message = format!(
-                "{}; {consequence}, and the request stands; to withdraw it: baton return {server}",
-                failed.message
+                "{}; {consequence}, and the request stands; to withdraw it: {}",
+                failed.message,
+                suggest(Fix::return_server(server))
             );
             Err(CommandError { message, ..failed })
         }
@@ -114,7 +117,8 @@ pub async fn finish(
             let blocker = blocker.map(|it| format!(": {it}")).unwrap_or_default();
             let message = format!(
                 "{COMMAND_SUCCEEDED_MESSAGE} {server} is not back{blocker}. Its permit closes once all \
-                 services are ready. To leave them to the next rollout: baton return {server}"
+                 services are ready. To leave them to the next rollout: {}",
+                suggest(Fix::return_server(server))
             );
             Err(CommandError { message, exit: Exit::Paused })
         }
@@ -141,8 +145,9 @@ pub async fn report_with_retry(
         }
         if started_at.elapsed() > REPORT_TIMEOUT {
             let message = format!(
-                "{}; {server} stays out of service; when the work is over: baton return {server}",
-                failed.message
+                "{}; {server} stays out of service; when the work is over: {}",
+                failed.message,
+                suggest(Fix::return_server(server))
             );
             return Err(CommandError { message, ..failed });
         }

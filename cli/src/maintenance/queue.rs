@@ -5,6 +5,8 @@
 use std::time::Instant;
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{compare_names, format_duration, list_names};
 use baton_base::id::GroupName;
 use tokio::task::JoinSet;
@@ -31,7 +33,8 @@ impl MaintenanceQueue {
     ) -> Result<Self, CommandError> {
         let view = status.group(group).ok_or_else(|| {
             CommandError::refused(format!(
-                "there is no group {group}; to list them: baton group list"
+                "there is no group {group}; to list them: {}",
+                suggest(Fix::list_groups())
             ))
         })?;
         let nodes = mesh.nodes().await?.into_iter().filter(|node| node.groups.contains(&view.name));

@@ -2,6 +2,8 @@
 
 use baton_api::client::ApiClient;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::GroupView;
 use baton_base::id::{GroupName, ServiceName};
 
@@ -101,9 +103,12 @@ fn choose(
     );
     match names.as_slice() {
         [name] => name.parse().map_err(CommandError::error),
-        [] => Err(CommandError::refused(
-            "the mesh has no group yet: baton group create NAME --servers SERVER,… --port PORT, or baton adopt",
-        )),
+        [] => Err(CommandError::refused(format!(
+            "the mesh has no group yet: {}, or baton adopt",
+            suggest(
+                Fix::create_group("NAME").option("--servers", "SERVER,…").option("--port", "PORT")
+            )
+        ))),
         several => Err(CommandError::refused(format!(
             "name one of the groups with -g: {}",
             several.join(", ")

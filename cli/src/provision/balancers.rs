@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::context::user_name;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
 use baton_api::settings::{BalancerSetup, DefinitionRequest};
+use baton_api::shell::suggest;
 use baton_api::view::{CertificateView, GroupView, NodeView};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
@@ -101,7 +103,8 @@ pub async fn finish_setup(
         view.front.unread.keys().filter(|name| !awaited_balancers.contains(name));
     lines.extend(unreadable_balancers.map(|name| {
         format!(
-            "{name}: cannot be read, so its certificates are not known. For the cause: baton status"
+            "{name}: cannot be read, so its certificates are not known. For the cause: {}",
+            suggest(Fix::status())
         )
     }));
     Ok(lines)
@@ -143,7 +146,8 @@ fn describe_certificates(certificates: &[CertificateView]) -> Vec<String> {
             match is_current {
                 true => Some(format!("{balancer}: {}", problem.as_ref()?)),
                 false => Some(format!(
-                    "{balancer}: still waits for the certificate of {domain}. For the result: baton status"
+                    "{balancer}: still waits for the certificate of {domain}. For the result: {}",
+                    suggest(Fix::status())
                 )),
             }
         };

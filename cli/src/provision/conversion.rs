@@ -5,6 +5,8 @@
 use std::time::Duration;
 
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::MaintenanceState;
 use baton_base::id::GroupName;
 use baton_host::daemon;
@@ -138,7 +140,8 @@ async fn check_workers(
         Some(cause) => Err(CommandError {
             exit: Exit::Paused,
             message: format!(
-                "the service is converted, but {cause}. For the cause: baton logs -g {group}"
+                "the service is converted, but {cause}. For the cause: {}",
+                suggest(Fix::logs(group))
             ),
         }),
         None => Ok(()),

@@ -2,6 +2,8 @@
 //! new server is offered a key.
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{Deployers, MessageLevel, StatusMessage};
 use baton_mesh::trust::credential::Rights;
 
@@ -13,8 +15,9 @@ use crate::terminal::output::{OutputFormat, confirm_offer};
 
 fn hint_text(sole_deployer: &str, candidate_name: &str, login: &str) -> String {
     format!(
-        "only {sole_deployer} has a key to deploy. So that {candidate_name} can deploy while {sole_deployer} is down: baton key new {candidate_name} --all-services --all-groups | \
-         baton --ssh {login} key use"
+        "only {sole_deployer} has a key to deploy. So that {candidate_name} can deploy while {sole_deployer} is down: {} | \
+         baton --ssh {login} key use",
+        suggest(Fix::new_key(candidate_name).flag("--all-services").flag("--all-groups"))
     )
 }
 

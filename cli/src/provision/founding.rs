@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::{MeshId, MeshName, NodeId};
 use baton_host::daemon;
 use baton_host::keys::{self, KeyFile, MeshFile};
@@ -82,8 +84,10 @@ impl NewMesh {
     pub fn show(&self, format: OutputFormat, founder: &str) {
         show(format, self, |new_mesh| {
             format!(
-                "mesh {}. Recovery key, shown once; keep it off {founder}. If {founder} is lost, `baton recover` needs it:\n\n    {}\n",
-                new_mesh.mesh, new_mesh.recovery_key
+                "mesh {}. Recovery key, shown once; keep it off {founder}. If {founder} is lost, `{}` needs it:\n\n    {}\n",
+                new_mesh.mesh,
+                suggest(Fix::recover()),
+                new_mesh.recovery_key
             )
         });
     }

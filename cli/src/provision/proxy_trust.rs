@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::RestartRequest;
+use baton_api::shell::suggest;
 use baton_api::view::GroupView;
 use baton_base::id::GroupName;
 use baton_deploy::plan::fetch;
@@ -51,7 +53,8 @@ pub async fn restart_if_needed(
     );
     if let Some(blocker) = blocker {
         return Ok(Some(format!(
-            "warning: {group} is not restarted now: {blocker}\n{interim_warning}: baton restart -g {group}"
+            "warning: {group} is not restarted now: {blocker}\n{interim_warning}: {}",
+            suggest(Fix::restart(group))
         )));
     }
     eprint_line(&format!(
@@ -67,7 +70,8 @@ pub async fn restart_if_needed(
         return Ok(Some(format!("{group} has restarted, and trusts each balancer")));
     }
     let message = format!(
-        "the balancer is set up, and the restart is not done: baton rollout show -g {group}\n{interim_warning}"
+        "the balancer is set up, and the restart is not done: {}\n{interim_warning}",
+        suggest(Fix::show_rollout(group))
     );
     Err(CommandError { exit: Exit::Paused, message })
 }

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::id::GroupName;
 use baton_files::paths::DATA_DIR;
 use baton_provision::provisioning::undo::{GroupLeftovers, RemainingRoles, undo};
 
-use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::{self, RELOAD_PAUSE};
 use crate::provision::settings::POLL_INTERVAL;
@@ -52,7 +52,8 @@ pub async fn undo_local(
     }
     if remaining_roles.is_some_and(|remaining| remaining.service && remaining.frontend) {
         return Err(CommandError::refused(format!(
-            "the mesh has {group}. Remove it first: baton group remove {group}"
+            "the mesh has {group}. Remove it first: {}",
+            suggest(Fix::remove_group(group))
         )));
     }
     tokio::task::block_in_place(|| undo(group, remaining_roles)).map_err(CommandError::error)
@@ -74,7 +75,8 @@ pub async fn local_roles(
     let local_name = status.node.as_ref().filter(has_no_pending_stop);
     let local_name = local_name.ok_or_else(|| {
         CommandError::refused(format!(
-            "the service of {group} is not known to have stopped here: baton status"
+            "the service of {group} is not known to have stopped here: {}",
+            suggest(Fix::status())
         ))
     })?;
     let is_member = nodes.iter().any(|node| {
@@ -141,7 +143,7 @@ pub async fn undo_on_servers(
                 eprint_line(&printable(&format!(
                     "warning: {server} may still have files of {group}: {}\n{}",
                     failed.message,
-                    fix.to_text(relay::shell_context())
+                    fix.to_text(baton_api::shell::context())
                 )));
             }
         }

@@ -2,8 +2,10 @@
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
 use baton_api::settings::DefinitionRequest;
+use baton_api::shell::suggest;
 use baton_api::view::ServerRoles;
 use baton_base::id::{GroupName, NodeName};
 use baton_rollout::cluster::settings::definition::BuildLocation;
@@ -80,7 +82,8 @@ pub async fn remove_dead_server(
     let permit = client.permits().await?.into_iter().find(|permit| permit.node == name.as_str());
     if client.remove_node(&name, &AdminRequest { person: user_name() }).await?.waits_for_quorum {
         let text = format!(
-            "{name} is cut off, but the mesh has no majority of its voters, and no new machine can join before it has one: baton recover"
+            "{name} is cut off, but the mesh has no majority of its voters, and no new machine can join before it has one: {}",
+            suggest(Fix::recover())
         );
         return Err(CommandError { exit: Exit::NoQuorum, ..CommandError::error(text) });
     }
@@ -90,6 +93,7 @@ pub async fn remove_dead_server(
 /// Returns a message that explains how to close the permit of a removed server.
 pub fn open_permit_hint(name: &NodeName, permit: &str) -> String {
     format!(
-        "the old {name} holds permit {permit}, which counts until you state that it is powered off: baton rollout override {permit} --fenced --reason WHY"
+        "the old {name} holds permit {permit}, which counts until you state that it is powered off: {}",
+        suggest(Fix::override_permit(permit))
     )
 }

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use baton_api::document::DocumentView;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_provision::provisioning::server_template::ServerTemplate;
@@ -127,7 +129,8 @@ pub async fn connect_members(
         let node = nodes.iter().find(|it| it.name == name);
         let node = node.ok_or_else(|| {
             CommandError::refused(format!(
-                "there is no server {name}; to list them: baton server list"
+                "there is no server {name}; to list them: {}",
+                suggest(Fix::list_servers())
             ))
         })?;
         if node.role == baton_mesh::trust::certificate::MemberRole::Witness {
@@ -186,7 +189,8 @@ impl ProvisionConfirmation {
             return Ok(());
         }
         let message = format!(
-            "nothing was changed, because someone has changed {group} meanwhile: baton audit"
+            "nothing was changed, because someone has changed {group} meanwhile: {}",
+            suggest(Fix::audit())
         );
         Err(CommandError { exit: Exit::Conflict, message })
     }

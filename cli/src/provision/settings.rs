@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::settings::{SettingsChangeResponse, SettingsRequest};
+use baton_api::shell::suggest;
 use baton_api::text::override_warning;
 use baton_api::view::{BlockerOutlook, GroupView, ServiceState, list_names};
 use baton_base::collect::CollectTree as _;
@@ -16,7 +18,6 @@ use baton_node::monitor::rules;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;
 use crate::options::value::parse_duration;
@@ -127,11 +128,13 @@ impl SettingsRolloutOptions {
         }
         if rollout.is_some() && has_no_servers {
             message += &format!(
-                "\nthe servers get the change once they are named: baton group create {group} --servers SERVER,…"
+                "\nthe servers get the change once they are named: {}",
+                suggest(Fix::create_group(group).option("--servers", "SERVER,…"))
             );
         } else if rollout.is_some() {
             message += &format!(
-                "\nthe rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
+                "\nthe rollout is in progress. To wait for its end: {}",
+                suggest(Fix::wait_for_rollout(group))
             );
         } else if request.dry_run {
             message += "\nnothing was changed";
@@ -145,7 +148,8 @@ impl SettingsRolloutOptions {
             );
         } else if !view.settings.pending.is_empty() {
             message += &format!(
-                "\nthe next deployment brings the change. To apply it now: baton restart -g {group}"
+                "\nthe next deployment brings the change. To apply it now: {}",
+                suggest(Fix::restart(group))
             );
         }
         print_done(
@@ -160,7 +164,7 @@ impl SettingsRolloutOptions {
 /// Returns the command that retries the group's last rollout, if a failure has stopped it.
 pub fn retry_command(view: &GroupView) -> Option<String> {
     let failed_rollout = view.last_rollout.as_ref().filter(|rollout| rollout.awaits_correction)?;
-    Some(format!("baton deploy {} -g {}", failed_rollout.version, view.name))
+    Some(suggest(Fix::deploy(&failed_rollout.version, &view.name)))
 }
 
 /// Rejects a change whose restart would discard a database inside a container, as for a deployment.
@@ -222,7 +226,10 @@ pub async fn fetch_group(
 pub fn find_group(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView, CommandError> {
     let view = groups.into_iter().find(|it| it.name == group.as_str());
     view.ok_or_else(|| {
-        CommandError::refused(format!("there is no group {group}; to list them: baton group list"))
+        CommandError::refused(format!(
+            "there is no group {group}; to list them: {}",
+            suggest(Fix::list_groups())
+        ))
     })
 }
 
@@ -247,7 +254,9 @@ pub async fn await_joined(
         }
         if Instant::now() >= deadline {
             let message = match Vec::from_iter(missing).join(", ") {
-                names if names.is_empty() => "the mesh has no leader: baton doctor".to_owned(),
+                names if names.is_empty() => {
+                    format!("the mesh has no leader: {}", suggest(Fix::doctor()))
+                }
                 missing => format!(
                     "{group} is defined, and has not been taken up yet on {missing}. A server that is off follows when it is back. On any \
                      other, see: journalctl -u baton. Then repeat this command"
@@ -296,7 +305,7 @@ pub async fn await_serving(
                 let lines = Vec::from_iter(
                     held_back_problems
                         .iter()
-                        .flat_map(|problem| problem.lines(relay::shell_context())),
+                        .flat_map(|problem| problem.lines(baton_api::shell::context())),
                 );
                 return Err(CommandError { exit: Exit::Paused, message: lines.join("\n") });
             }
@@ -318,8 +327,9 @@ pub async fn await_serving(
                     || blocker.outlook == BlockerOutlook::GivenUp)
             {
                 let message = format!(
-                    "{group} is not in service yet on {name}: {}\nMend that. For the next step: baton doctor",
-                    blocker.cause
+                    "{group} is not in service yet on {name}: {}\nMend that. For the next step: {}",
+                    blocker.cause,
+                    suggest(Fix::doctor())
                 );
                 return Err(CommandError { exit: Exit::Paused, message });
             }
@@ -349,8 +359,9 @@ pub async fn await_serving(
             return Err(CommandError {
                 exit: Exit::Paused,
                 message: format!(
-                    "{group} is not in service yet on {}: baton doctor",
-                    late_servers.join(", ")
+                    "{group} is not in service yet on {}: {}",
+                    late_servers.join(", "),
+                    suggest(Fix::doctor())
                 ),
             });
         }

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
 use baton_api::health::LocalSetup;
+use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
@@ -39,9 +41,10 @@ impl GroupSnippets<'_> {
         snippets: &ConfigSnippets,
     ) -> Result<(), CommandError> {
         if self.status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
-            return Err(CommandError::refused(
-                "--lines needs level 6. Once all servers have this version of baton: baton level raise",
-            ));
+            return Err(CommandError::refused(format!(
+                "--lines needs level 6. Once all servers have this version of baton: {}",
+                suggest(Fix::raise_level())
+            )));
         }
         let used_targets =
             blueprint.snippet_targets(GroupRole { serves: true, has_domains: true, builds: false });
@@ -155,8 +158,9 @@ impl GroupSnippets<'_> {
                         .iter()
                         .filter_map(|path| baton_host::snippet_files::local_path(group, path));
                     eprint_line(&format!(
-                        "warning: a new server does not get these lines of {server}, so a path that they close is open there: {}. To give lines to all servers: baton group set {group} --lines DIRECTORY",
-                        baton_api::text::list_paths(&Vec::from_iter(locations))
+                        "warning: a new server does not get these lines of {server}, so a path that they close is open there: {}. To give lines to all servers: {}",
+                        baton_api::text::list_paths(&Vec::from_iter(locations)),
+                        suggest(Fix::set_group(group).option("--lines", "DIRECTORY"))
                     ));
                 }
             }
@@ -189,8 +193,9 @@ impl GroupSnippets<'_> {
         }
         store(self.mesh, self.group, snippets.clone()).await?;
         eprint_line(&format!(
-            "warning: copy {} from {server} into your directory of --lines, because that option replaces all lines. Servers in service are not changed now; for those that lack these files: baton doctor",
-            paths.join(", ")
+            "warning: copy {} from {server} into your directory of --lines, because that option replaces all lines. Servers in service are not changed now; for those that lack these files: {}",
+            paths.join(", "),
+            suggest(Fix::doctor())
         ));
         Ok(Some(snippets))
     }
@@ -198,7 +203,8 @@ impl GroupSnippets<'_> {
 
 fn unreadable_error(group: &GroupName) -> CommandError {
     CommandError::refused(format!(
-        "{group} has lines of your own for nginx or PHP, which cannot be read from here. Give them again: baton group set {group} --lines DIRECTORY"
+        "{group} has lines of your own for nginx or PHP, which cannot be read from here. Give them again: {}",
+        suggest(Fix::set_group(group).option("--lines", "DIRECTORY"))
     ))
 }
 

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use baton_api::context::user_name;
 use baton_api::document::DocumentRequest;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
 use baton_api::settings::SnippetsRequest;
+use baton_api::shell::suggest;
 use baton_api::view::{MeshStatus, NodeView};
 use baton_backup::import;
 use baton_base::id::{ChunkHash, GroupName, KeyId, KeyName, NodeName};
@@ -28,7 +30,6 @@ use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
 use super::{Input, SshSession};
-use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::provision::replacement::{RoleAssignment, remove_dead_server};
 
@@ -312,11 +313,12 @@ async fn wait_until_converged(
         if Instant::now() >= deadline {
             let problems: Vec<_> = problems
                 .iter()
-                .map(|problem| RenderedProblem::new(problem, relay::shell_context()).to_text())
+                .map(|problem| RenderedProblem::new(problem, baton_api::shell::context()).to_text())
                 .collect();
             return Err(CommandError::error(format!(
-                "{}\nThen check again: baton doctor",
-                problems.join("\n")
+                "{}\nThen check again: {}",
+                problems.join("\n"),
+                suggest(Fix::doctor())
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

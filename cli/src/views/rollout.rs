@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::context::{ClientContext, ProgressTimer, RolloutReporter};
 use baton_api::exit::{CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::Accepted;
+use baton_api::shell::suggest;
 use baton_api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutTaskState, RolloutView, first_line,
     format_bytes, format_duration,
@@ -21,7 +23,6 @@ use baton_rollout::legacy_text;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use crate::cli::advice::adapt_to_user;
 use crate::terminal::output::{
     OutputFormat, eprint_line, or_dash, print_done, print_line, single_line,
 };
@@ -29,6 +30,7 @@ use crate::terminal::progress::bar;
 use crate::views::batches::BatchReporter;
 use crate::views::causes::DelayCauses;
 use crate::views::format_gate;
+use baton_api::shell;
 
 /// Minimum interval between two lines about traffic.
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15);
@@ -274,8 +276,10 @@ impl RolloutReporter for RolloutPrinter {
 fn headline(view: &RolloutView) -> String {
     let updating_nodes: Vec<_> =
         view.nodes.iter().filter(|node| node.permit.is_some()).map(format_node).collect();
-    let reason =
-        view.reason.as_ref().map(|reason| format!(": {}", adapt_to_user(first_line(reason))));
+    let reason = view
+        .reason
+        .as_ref()
+        .map(|reason| format!(": {}", shell::adapt(first_line(reason), &view.fixes)));
     let reason = reason.unwrap_or_default();
     let task = view.tasks.iter().find_map(|task| Some((task, task.node.as_ref()?)));
     let task = task.map(|(task, node)| format!(", task {} on {node}", task.name));
@@ -349,8 +353,10 @@ fn format_node(node: &RolloutNode) -> String {
 /// already printed. A service's last output is left to [`final_report`].
 fn rollout_events(view: &RolloutView) -> Vec<String> {
     let mut events = Vec::new();
-    let reason =
-        view.reason.as_ref().map(|reason| format!(": {}", adapt_to_user(first_line(reason))));
+    let reason = view
+        .reason
+        .as_ref()
+        .map(|reason| format!(": {}", shell::adapt(first_line(reason), &view.fixes)));
     let stage = stage(view);
     let phase = match view.phase {
         RolloutState::Forward if view.restart => "restarts the services".to_owned(),
@@ -371,7 +377,10 @@ fn rollout_events(view: &RolloutView) -> Vec<String> {
         ));
     }
     if view.leader.is_none() && !view.over {
-        events.push("this node knows of no leader. If that lasts: baton doctor".to_owned());
+        events.push(format!(
+            "this node knows of no leader. If that lasts: {}",
+            suggest(Fix::doctor())
+        ));
     }
     events.extend(view.control.iter().map(|server| {
         format!(
@@ -490,7 +499,7 @@ fn describe_outcome(view: &RolloutView) -> String {
     if let Some(correction) = &view.replaced_by {
         return format!("aborted: the rollout of {correction} has replaced this one");
     }
-    let reason = view.reason.as_deref().map(adapt_to_user).unwrap_or_default();
+    let reason = shell::adapt(view.reason.as_deref().unwrap_or_default(), &view.fixes);
     match view.phase {
         RolloutState::Done if view.restart => {
             format!(
@@ -520,7 +529,8 @@ async fn warn_if_in_maintenance(context: &ClientContext, group: &GroupName) {
     let Ok(groups) = context.client.groups().await else { return };
     if groups.iter().any(|view| view.name == group.as_str() && view.maintenance().is_some()) {
         eprint_line(&format!(
-            "warning: {group} stays in maintenance after this rollout, until: baton group maintenance {group} --end"
+            "warning: {group} stays in maintenance after this rollout, until: {}",
+            suggest(Fix::end_suspension("maintenance", group))
         ));
     }
 }
@@ -542,7 +552,8 @@ pub async fn follow(
         return wait(context, group, started_rollout.rollout, timeout).await;
     }
     let message = format!(
-        "the rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
+        "the rollout is in progress. To wait for its end: {}",
+        suggest(Fix::wait_for_rollout(group))
     );
     let selector = baton_api::request::RolloutQuery { id: started_rollout.rollout.clone() };
     let version =

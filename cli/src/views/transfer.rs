@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::FetchRequest;
+use baton_api::shell::suggest;
 use baton_api::view::{FetchProgress, ReleaseTransferView, format_bytes};
 use indicatif::{HumanDuration, ProgressBar};
 
@@ -143,8 +145,9 @@ pub async fn fetch(
                 .trouble
                 .unwrap_or_else(|| "no neighbor of this server offers it".to_owned());
             let message = format!(
-                "{} does not arrive: {cause}. To see which servers have it: baton release list",
-                request.release
+                "{} does not arrive: {cause}. To see which servers have it: {}",
+                request.release,
+                suggest(Fix::list_releases())
             );
             return Err(CommandError { message, exit: Exit::TimedOut });
         }

@@ -190,7 +190,7 @@ impl World {
     fn register_build(&mut self, host: Host, deployment: Deployment, sequence: Sequence) {
         let commit = deployment.attempt.target().commit();
         let Some(behavior) = self.source.build(self.now, commit) else {
-            let failure = OperationError::Refused("the build has failed".to_owned());
+            let failure = OperationError::refused("the build has failed".to_owned());
             return self.deployment_failed(host, deployment, failure);
         };
         if self.cluster_at(host).is_none() {
@@ -266,7 +266,7 @@ impl World {
             OperationError::Refused(reason) => {
                 self.tally.record("push refused");
                 AttemptOutcome::Refused {
-                    reason,
+                    reason: reason.text,
                     took: self.hosts[host].local_time(self.now).since(began),
                 }
             }

@@ -155,7 +155,7 @@ fn needs_level(
     let current_level = replica.level();
     let rejection = |needed| {
         OperationError::Refused(
-            CommandRejection::NeedsLevel { needed, current: current_level }.to_string(),
+            CommandRejection::NeedsLevel { needed, current: current_level }.explain(),
         )
     };
     let mut higher_levels = Level::HIGHEST.and_lower().filter(|needed| current_level < *needed);
@@ -307,11 +307,11 @@ fn expected_response(
             | CommandRejection::AlreadyDeployed(_)
             | CommandRejection::InMaintenance { .. }
             | CommandRejection::Repeated),
-        ) => Err(OperationError::Conflict(rejection.to_string())),
+        ) => Err(OperationError::Conflict(rejection.explain())),
         Err(rejection @ CommandRejection::Frozen { .. }) => {
-            Err(OperationError::Frozen(rejection.to_string()))
+            Err(OperationError::Frozen(rejection.explain()))
         }
-        Err(rejection) => Err(OperationError::Refused(rejection.to_string())),
+        Err(rejection) => Err(OperationError::Refused(rejection.explain())),
     }
 }
 

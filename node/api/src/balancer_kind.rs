@@ -1,5 +1,7 @@
 //! The load balancers that baton supports.
 
+use crate::fix::Fix;
+use crate::shell::suggest;
 use std::path::Path;
 
 /// Program that balances a group.
@@ -27,8 +29,8 @@ impl BalancerKind {
     /// `file`.
     pub fn apply_command(self, group: &str, file: &Path) -> String {
         match self {
-            Self::Haproxy => format!("baton lb haproxy -g {group} --apply {}", file.display()),
-            Self::Nginx => format!("baton lb nginx -g {group} --apply"),
+            Self::Haproxy => suggest(Fix::lb_haproxy(group).option("--apply", file.display())),
+            Self::Nginx => suggest(Fix::apply_nginx(group)),
         }
     }
 }

@@ -8,6 +8,7 @@ use baton_protocol::node::OperationError;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{CommandError, Exit};
+use crate::fix::Fix;
 
 /// Error body of a request that failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,6 +19,9 @@ pub struct ApiError {
     pub error: String,
     /// Kind of the error.
     pub kind: ApiErrorKind,
+    /// Commands that `error` suggests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fixes: Vec<Fix>,
 }
 
 /// Kind of an error. Decides the HTTP status and the exit code of the command line.
@@ -44,7 +48,15 @@ pub enum ApiErrorKind {
 
 impl ApiError {
     pub fn new(kind: ApiErrorKind, error: impl ToString) -> Self {
-        Self { error: super::with_current_names(error), kind }
+        Self { error: super::with_current_names(error), kind, fixes: Vec::new() }
+    }
+
+    /// Appends `lead_in`, such as "; to list them: ", and the command.
+    #[must_use]
+    pub fn suggest(mut self, lead_in: &str, fix: Fix) -> Self {
+        self.error += &format!("{lead_in}{fix}");
+        self.fixes.push(fix);
+        self
     }
 
     pub fn refused(error: impl ToString) -> Self {
@@ -87,14 +99,14 @@ impl From<QueryRejection> for ApiError {
 
 impl From<OperationError> for ApiError {
     fn from(failure: OperationError) -> Self {
-        let kind = match &failure {
-            OperationError::Refused(_) => ApiErrorKind::Refused,
-            OperationError::Conflict(_) => ApiErrorKind::Conflict,
-            OperationError::Frozen(_) => ApiErrorKind::Frozen,
-            OperationError::NoQuorum(_) => ApiErrorKind::NoQuorum,
-            OperationError::Busy => ApiErrorKind::Busy,
+        let (kind, fixes) = match &failure {
+            OperationError::Refused(reason) => (ApiErrorKind::Refused, reason.fixes.clone()),
+            OperationError::Conflict(reason) => (ApiErrorKind::Conflict, reason.fixes.clone()),
+            OperationError::Frozen(reason) => (ApiErrorKind::Frozen, reason.fixes.clone()),
+            OperationError::NoQuorum(_) => (ApiErrorKind::NoQuorum, vec![Fix::status()]),
+            OperationError::Busy => (ApiErrorKind::Busy, Vec::new()),
         };
-        Self::new(kind, failure)
+        Self { fixes, ..Self::new(kind, failure) }
     }
 }
 
@@ -118,13 +130,23 @@ impl From<ApiError> for CommandError {
             ApiErrorKind::NoQuorum => Exit::NoQuorum,
             ApiErrorKind::Busy => Exit::Error,
         };
-        Self { message: error.error, exit }
+        Self { message: crate::shell::adapt(&error.error, &error.fixes), exit }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusal_has_its_commands_as_typed_fixes() {
+        let (rollout, group) = ("r7".parse().unwrap(), "web".parse().unwrap());
+        let rejection =
+            baton_rollout::cluster::event::CommandRejection::Conflict { rollout, group };
+        let error = ApiError::from(OperationError::Conflict(rejection.explain()));
+        assert_eq!(error.fixes, [Fix::wait_for_rollout("web"), Fix::abort("web")]);
+        assert!(error.fixes.iter().all(|fix| error.error.contains(&fix.to_string())), "{error:?}");
+    }
 
     #[test]
     fn api_errors_map_to_exit_codes() {

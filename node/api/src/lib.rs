@@ -5,7 +5,7 @@
 //! - `routes` lists all endpoints, and [`client`] calls them.
 //! - Request bodies: [`request`], [`remote_request`], [`build_job`]. Errors: [`error`].
 //! - Responses: [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`].
-//! - Problems that need an admin, and their fixes: [`problems`], [`fix`].
+//! - Problems that need an admin, and their fixes: [`problems`], [`fix`], [`shell`].
 //! - Support for every command: [`context`], [`exit`], [`text`], [`wall_clock`].
 //! - Calls to systemd and to external web servers: [`systemctl`], [`http_client`].
 
@@ -25,12 +25,12 @@ mod leader_query;
 mod legacy_requests;
 pub mod monitoring;
 pub mod output;
-pub mod problems;
 pub mod remote_request;
 pub mod request;
 pub mod requirements;
 pub mod routes;
 pub mod settings;
+pub mod shell;
 pub mod systemctl;
 pub mod text;
 pub mod upload;
@@ -39,5 +39,6 @@ pub mod view;
 pub mod wall_clock;
 
 pub use baton_rollout::fix;
+pub use baton_rollout::monitor::problem as problems;
 pub use command_names::with_current_names;
 pub use leader_query::LeaderQuery;

@@ -1,6 +1,8 @@
 //! Text helpers for messages: shortened path lists, a warning about overridden variables, and
 //! removal of terminal colors.
 
+use crate::fix::Fix;
+use crate::shell::suggest;
 use std::path::PathBuf;
 
 const LISTED_PATHS_MAX: usize = 10;
@@ -39,9 +41,9 @@ pub fn override_warning<'a>(
     let names = Vec::from_iter(names.into_iter().map(String::as_str));
     (!names.is_empty()).then(|| {
         format!(
-            "the group's value of {} overrides that in baton.toml. If that is not intended: baton env unset {} -g {group}",
+            "the group's value of {} overrides that in baton.toml. If that is not intended: {}",
             names.join(", "),
-            names.join(" ")
+            suggest(Fix::unset_variable(names.join(" "), group))
         )
     })
 }

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
 use baton_rollout::agent::balancer::{AgentCheckState, BackendServer, Weighting};
@@ -196,7 +198,8 @@ pub(super) fn parse_backend(
     if backend_lines.is_empty() {
         return Err(format!(
             "HAProxy has no servers in a backend {backend}; to add them, run on its machine: \
-             baton lb haproxy -g GROUP --apply /etc/haproxy/haproxy.cfg"
+             {}",
+            suggest(Fix::apply_haproxy("GROUP"))
         ));
     }
     let server = |line| {

@@ -14,7 +14,9 @@ use baton_rollout::legacy_text::NOT_ASSIGNED;
 use serde::{Deserialize, Serialize};
 
 use crate::domains::SiteGrant;
+use baton_api::fix::Fix;
 use baton_api::settings::BalancerSetup;
+use baton_api::shell::suggest;
 use baton_api::systemctl::systemctl;
 use baton_files::access::FileAccess;
 use baton_host::config::Config;
@@ -48,7 +50,12 @@ impl BalancerSetupRequest {
         }) {
             let is_provisioned =
                 SiteGrant::load(name)?.is_some_and(|it| it.external_balancer.is_some());
-            return is_provisioned.then_some(()).ok_or_else(|| format!("it is not prepared for an outer balancer. Run there: baton server prepare -g {name}"));
+            return is_provisioned.then_some(()).ok_or_else(|| {
+                format!(
+                    "it is not prepared for an outer balancer. Run there: {}",
+                    suggest(Fix::prepare(name))
+                )
+            });
         }
         if !group
             .and_then(|it| it.settings.definition.as_ref())
@@ -62,13 +69,18 @@ impl BalancerSetupRequest {
         }) {
             // The CLI retries when it sees this message. Meanwhile, another server passes on the
             // key that decrypts the snippets.
-            let snippets = local_node.snippets(name).ok_or_else(|| format!("it cannot read the own lines, although a command {NOT_ASSIGNED} {name}. Give them again: baton group set {name} --lines DIRECTORY"))?;
+            let snippets = local_node.snippets(name).ok_or_else(|| format!(
+                "it cannot read the own lines, although a command {NOT_ASSIGNED} {name}. Give them again: {}",
+                suggest(Fix::set_group(name).option("--lines", "DIRECTORY"))
+            ))?;
             if !snippet_files::are_active(
                 name,
                 &snippets.for_targets(&group.snippet_targets(local_node.id())),
             ) {
                 return Err(format!(
-                    "it lacks the group's own lines. Run there: baton server prepare -g {name}. To do without them, run there: baton lb nginx -g {name} --apply"
+                    "it lacks the group's own lines. Run there: {}. To do without them, run there: {}",
+                    suggest(Fix::prepare(name)),
+                    suggest(Fix::apply_nginx(name))
                 ));
             }
         }
@@ -78,8 +90,9 @@ impl BalancerSetupRequest {
             .find(|node| !cluster.may_read(name, **node))
         {
             Some(node) => Err(format!(
-                "{0} has joined {name} by itself, and would get its users. To allow that: baton server allow {0} --group {name}",
-                cluster.node_name(*node)
+                "{0} has joined {name} by itself, and would get its users. To allow that: {fix}",
+                cluster.node_name(*node),
+                fix = suggest(Fix::admit(cluster.node_name(*node), name))
             )),
             None => Ok(()),
         }
@@ -131,9 +144,7 @@ impl BalancerSetupRequest {
 /// Returns the arguments of `baton lb` for the balancer that runs here. A remote request must not
 /// replace configuration that an admin has written.
 fn lb_arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, String> {
-    let manual_commands = format!(
-        "baton lb nginx -g {group} --apply, or: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
-    );
+    let manual_commands = format!("{}, or: {}", Fix::apply_nginx(group), Fix::apply_haproxy(group));
     match (is_unit_active("nginx"), is_unit_active("haproxy")) {
         (true, _) if SiteGrant::load(group)?.is_some_and(|it| it.external_balancer.is_some()) => {
             Ok(vec!["nginx", "--apply"])
@@ -150,7 +161,8 @@ fn lb_arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>,
             "both nginx and HAProxy run there. Choose one, and run there: {manual_commands}"
         )),
         (false, false) => Err(format!(
-            "neither nginx nor HAProxy runs there. Start one of them, and repeat this command. Or let baton set up nginx: baton group create {group} --default-server"
+            "neither nginx nor HAProxy runs there. Start one of them, and repeat this command. Or let baton set up nginx: {}",
+            suggest(Fix::create_group(group).flag("--default-server"))
         )),
     }
 }

@@ -6,6 +6,8 @@
 use std::path::{Path, PathBuf};
 
 use baton_api::context::ClientContext;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::GroupName;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
@@ -117,7 +119,10 @@ pub(super) fn warn_exposed(
     let update_hint = match SiteEdition::detect(group) {
         SiteEdition::Second => String::new(),
         SiteEdition::First => {
-            format!(", and update the site: baton group create {group} --kind {}", kind.name())
+            format!(
+                ", and update the site: {}",
+                suggest(Fix::create_group(group).option("--kind", kind.name()))
+            )
         }
     };
     if !exposed_files.is_empty() {

@@ -4,6 +4,8 @@ use std::os::unix::fs::MetadataExt as _;
 
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::RolloutPlan;
 use baton_base::id::ServiceName;
 use baton_host::store::ReleaseFile;
@@ -41,9 +43,14 @@ pub fn select(
         None if source.path.is_dir() => Ok(source),
         None => Err(CommandError::refused(format!(
             "{} is neither a directory nor a release file. A single file needs a group with a directory, no --kind, and no earlier release with a \
-             baton.toml, and {} is none. To make one: baton group create NAME --servers SERVER,… --directory /srv/NAME",
+             baton.toml, and {} is none. To make one: {}",
             source.path.file_name().unwrap_or_default().display(),
-            plan.group
+            plan.group,
+            suggest(
+                Fix::create_group("NAME")
+                    .option("--servers", "SERVER,…")
+                    .option("--directory", "/srv/NAME")
+            )
         ))),
     }
 }

@@ -13,6 +13,8 @@ use baton_release::trust::release::{self, ReleaseError};
 use baton_upload::Upload;
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::wall_clock::unix_time;
 use baton_files::access;
 use baton_files::runnable::check_runnable;
@@ -30,7 +32,8 @@ pub fn signer(file: Option<&Path>) -> Result<Signer, CommandError> {
         None => std::env::var(KEY_VARIABLE).ok().filter(|text| !text.trim().is_empty()).ok_or_else(|| {
             CommandError::refused(format!(
                 "the variable {KEY_VARIABLE} is not set, or empty: pass the secret of the CI system to this step. To make a key, run \
-                 baton key new on the server that founded the mesh"
+                 {} on the server that founded the mesh",
+                suggest(Fix::new_key("NAME"))
             ))
         })?,
     };

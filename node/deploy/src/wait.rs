@@ -6,7 +6,9 @@ use baton_base::id::GroupName;
 
 use baton_api::context::{ClientContext, RolloutReporter};
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::RolloutQuery;
+use baton_api::shell::suggest;
 use baton_api::view::{RolloutState, RolloutView, first_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -105,15 +107,19 @@ async fn watch_rollout(
         }
         if Instant::now() >= deadline {
             let text = format!(
-                "the rollout is still in progress{}. To continue waiting: baton rollout show -g {group} --wait",
-                reason_suffix.unwrap_or_default()
+                "the rollout is still in progress{}. To continue waiting: {}",
+                reason_suffix.unwrap_or_default(),
+                suggest(Fix::wait_for_rollout(group))
             );
             return Err(CommandError { message: text, exit: Exit::TimedOut });
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => {
-                let text = format!("the rollout continues. To wait for it again: baton rollout show -g {group} --wait");
+                let text = format!(
+                    "the rollout continues. To wait for it again: {}",
+                    suggest(Fix::wait_for_rollout(group))
+                );
                 return Err(CommandError { message: text, exit: Exit::TimedOut });
             }
         }
@@ -132,8 +138,10 @@ fn has_persisted(since: &mut Option<Instant>, holds: bool, duration: Duration) -
 fn no_quorum_message(group: &GroupName) -> String {
     format!(
         "no quorum: there has been no leader for {LEADERLESS_TIMEOUT:?}, because too few voters reach each other \
-         (baton status). Services keep running, and no other service is restarted until there is a leader. To \
-         continue waiting: baton rollout show -g {group} --wait"
+         ({}). Services keep running, and no other service is restarted until there is a leader. To \
+         continue waiting: {}",
+        suggest(Fix::status()),
+        suggest(Fix::wait_for_rollout(group))
     )
 }
 

@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::NodeId;
 use baton_mesh::diagnosis::{ConnectionEvidence, ConnectionFailure, diagnose};
 use baton_mesh::trust::credential::Signer;
@@ -45,8 +47,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     #[error(
-        "{address} does not answer ({failure}): {}. If it takes no deployments yet, run there: baton config set remote_listen 0.0.0.0:7402",
-        diagnose(&ConnectionEvidence::new(address, *failure))
+        "{address} does not answer ({failure}): {}. If it takes no deployments yet, run there: {}",
+        diagnose(&ConnectionEvidence::new(address, *failure)),
+        suggest(Fix::config_set("remote_listen", "0.0.0.0:7402"))
     )]
     Unreachable { address: String, failure: ConnectionFailure },
     #[error("{address} is no baton server, or breaks the connection off: {reason}")]

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use crate::keys::MeshFile;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::systemctl::{DAEMON_UNIT, systemctl, systemctl_output};
 use baton_api::view::MeshStatus;
 use baton_files::error::StoreError;
@@ -122,8 +124,9 @@ pub async fn await_admission(context: &ClientContext) -> Result<String, CommandE
         if is_rejected || started.elapsed() >= timeout {
             return Err(match status {
                 Ok(status) => CommandError::error(format!(
-                    "{}\nThe daemon goes on trying: baton status",
-                    status.describe_pending_join()
+                    "{}\nThe daemon goes on trying: {}",
+                    status.describe_pending_join(),
+                    suggest(Fix::status())
                 )),
                 Err(_) => {
                     CommandError::error("the daemon does not answer: journalctl -u baton -n 20")

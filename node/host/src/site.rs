@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::GroupName;
 
 use crate::user;
@@ -95,7 +97,8 @@ pub fn include_path(group: &GroupName, extension: &str) -> PathBuf {
 /// Returns the message for a site that is too old to apply a release's rules.
 pub fn outdated_site_message(group: &str, kind: &str) -> String {
     format!(
-        "its site in nginx is from baton 0.5, and would ignore root, closed and fallback under [files]. To update it: baton group create {group} --kind {kind}"
+        "its site in nginx is from baton 0.5, and would ignore root, closed and fallback under [files]. To update it: {}",
+        suggest(Fix::create_group(group).option("--kind", kind))
     )
 }
 

@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{DecryptedRevision, ProcessSettings};
@@ -130,7 +132,7 @@ impl Launcher {
             launch.revision.variables.iter().filter(|_| self.config.takes_group_env)
         {
             let reason = match (value, &launch.container) {
-                (None, _) => "cannot be read on this server: baton status",
+                (None, _) => &format!("cannot be read on this server: {}", suggest(Fix::status())),
                 (Some(value), Some(_)) if value.0.contains(['\n', '\r']) => {
                     "has a line break, which no engine passes on to a container: encode it, for example with base64"
                 }

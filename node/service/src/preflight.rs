@@ -16,8 +16,10 @@ use super::requirements::{detection, missing::supported_architectures};
 use super::settings_support::{LocalGroupSettings, ReleaseFeatures};
 use super::systemd::environment::{FILE_COPY_EXTENSION, OUTPUT_COPY_EXTENSION, last_output_path};
 use super::systemd::{self, drop_in, unit_file};
+use baton_api::fix::Fix;
 use baton_api::health::{VariablesProblem, VariablesSeverity};
 use baton_api::requirements::ReleaseRequirements;
+use baton_api::shell::suggest;
 use baton_api::text::list_paths;
 use baton_files::engine::ContainerEngine;
 use baton_files::image;
@@ -163,8 +165,9 @@ impl PreflightFacts {
         if !self.ignored_persist_paths.is_empty() {
             Some(format!(
                 "persist has no effect for {}, because node.toml there has a `directory` of its own. To consent, add these paths to `persist` \
-                 under [groups.{group}] in that file, and run there: baton config reload",
-                list_paths(&self.ignored_persist_paths)
+                 under [groups.{group}] in that file, and run there: {}",
+                list_paths(&self.ignored_persist_paths),
+                suggest(Fix::reload_config())
             ))
         } else if requirements.is_image == Some(false) && !self.container_persist_paths.is_empty() {
             Some(format!(
@@ -180,8 +183,9 @@ impl PreflightFacts {
         } else {
             (level < Level::FIFTH && !container_paths.is_empty()).then(|| {
                 format!(
-                    "each start of the container loses the data at {}. baton keeps it once the features of baton 0.5 (level 5) are turned on: baton level raise",
-                    list_paths(&container_paths)
+                    "each start of the container loses the data at {}. baton keeps it once the features of baton 0.5 (level 5) are turned on: {}",
+                    list_paths(&container_paths),
+                    suggest(Fix::raise_level())
                 )
             })
         }

@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_rollout::slot::Slot;
 
@@ -121,8 +123,8 @@ impl Launcher {
         self.check_kind(launch)?;
         if self.kind.start_method() == StartMethod::DropIn && !launch.spec.once_workers.is_empty() {
             return Err(format!(
-                "a worker with once needs units that baton writes: baton group convert {}",
-                self.group
+                "a worker with once needs units that baton writes: {}",
+                suggest(Fix::convert(&self.group))
             ));
         }
         launch.container.as_ref().and_then(|it| it.config.engine.blocker()).map_or(Ok(()), Err)?;
@@ -174,7 +176,8 @@ impl Launcher {
             return match self.kind.start_method() {
                 // The cap lets such a server go without consent to downtime.
                 _ if config.activate.is_some() => Err(format!(
-                    "the release has a process, and a group with an activation command takes only files: baton group set {group} --activate none"
+                    "the release has a process, and a group with an activation command takes only files: {}",
+                    suggest(Fix::set_group(group).option("--activate", "none"))
                 )),
                 StartMethod::Shim if !config.unit.persist.is_empty() => {
                     Err("`persist` for a process needs a daemon that systemd has started: systemctl start baton".to_owned())
@@ -190,11 +193,12 @@ impl Launcher {
             .any(|persisted_path| !directory.has_persisted(persisted_path));
         let remedy = match (&config.unit.origin, &self.path_overlaps.covered_group) {
             (UnitOrigin::Adopted, _) => {
-                format!("names a unit. End that first: baton unadopt -g {group}")
+                format!("names a unit. End that first: {}", suggest(Fix::unadopt(group)))
             }
             _ if !self.has_directory() => format!(
-                "needs a directory for them: baton group set {group} --directory /srv/NAME. Or let baton set up nginx: \
-                 baton group create {group} --kind static, or php"
+                "needs a directory for them: {}. Or let baton set up nginx: {}, or php",
+                suggest(Fix::set_group(group).option("--directory", "/srv/NAME")),
+                suggest(Fix::create_group(group).option("--kind", "static"))
             ),
             _ if config.second_slot.is_some() => {
                 "has a second_port, which files do not need: remove it".to_owned()
@@ -207,7 +211,8 @@ impl Launcher {
             {
                 format!(
                     "needs the user who writes the paths of `persist`, such as user = \"www-data\". Or let baton set up nginx: \
-                     baton group create {group} --kind static, or php"
+                     {}, or php",
+                    suggest(Fix::create_group(group).option("--kind", "static"))
                 )
             }
             _ => return Ok(()),

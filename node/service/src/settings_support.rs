@@ -20,6 +20,8 @@ use super::directory::GroupDirectory;
 use super::env_files::names_in;
 use super::site_rules::persist_conflict;
 use super::systemd::environment::last_output_path;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::text::list_paths;
 use baton_files::engine::ContainerEngine;
 use baton_files::paths::DEFAULT_CONFIG;
@@ -161,11 +163,14 @@ impl LocalGroupSettings {
         } = layout;
         let is_files = release.map_or(self.shows_files, |it| it.is_files) || self.is_site();
         let removal_advice = |what: &str| {
-            format!("Remove {what} from [groups.{group}] there, and run there: baton config reload")
+            format!(
+                "Remove {what} from [groups.{group}] there, and run there: {}",
+                suggest(Fix::reload_config())
+            )
         };
-        let provision_command = format!(
-            "baton group create {group} --kind {}",
-            kind.or(self.kind).map_or("", GroupKind::name)
+        let provision_command = suggest(
+            Fix::create_group(group)
+                .option("--kind", kind.or(self.kind).map_or("", GroupKind::name)),
         );
         let mut warnings = Vec::new();
         let has_other_command = self.activation_hash.is_some()
@@ -173,7 +178,8 @@ impl LocalGroupSettings {
         if activation.directory.is_some() && has_other_command {
             warnings.push(format!(
                 "node.toml has another activation command than the group, and the server runs that one. Change activate under [groups.{group}] \
-                 there, and run there: baton config reload"
+                 there, and run there: {}",
+                suggest(Fix::reload_config())
             ));
         }
         if kind.is_some_and(|it| self.kind != Some(it)) {
@@ -227,7 +233,8 @@ impl LocalGroupSettings {
             )),
             (Some(all_names), _) if is_files && self.kind != Some(GroupKind::Php) => warnings.push(format!(
                 "the pages do not get {all_names}, because baton does not run the program that serves these files; tasks, jobs and workers do. \
-                 For PHP: baton group create {group} --kind php. For the build alone: baton env set --build=only"
+                 For PHP: {}. For the build alone: baton env set --build=only",
+                suggest(Fix::create_group(group).option("--kind", "php"))
             )),
             (_, Some(overridden_names)) => warnings.push(format!(
                 "the group's value has no effect for {overridden_names}, because env_file or env_command in node.toml sets another one"
@@ -253,9 +260,12 @@ impl LocalGroupSettings {
         let directory = activation.directory.as_ref()?;
         let is_prepared = self.has_plain_directory
             && (self.activation_hash.is_some() || activation.command.is_none());
-        (!is_prepared).then(|| format!(
-            "node.toml lacks the group's directory or activation command: baton group set {group} --directory {directory}"
-        ))
+        (!is_prepared).then(|| {
+            format!(
+                "node.toml lacks the group's directory or activation command: {}",
+                suggest(Fix::set_group(group).option("--directory", directory))
+            )
+        })
     }
 
     /// Returns whether the server is provisioned for images.
@@ -321,8 +331,9 @@ pub(crate) fn local_variables(unit: &UnitConfig) -> BTreeSet<String> {
 pub fn persist_hint(group: &GroupName, settings: Option<&GroupConfig>) -> String {
     match settings.is_some_and(|it| it.has_custom_directory) {
         true => format!(
-            "add it to `persist` under [groups.{group}] in node.toml, and run: baton config reload"
+            "add it to `persist` under [groups.{group}] in node.toml, and run: {}",
+            suggest(Fix::reload_config())
         ),
-        false => format!("run: baton group set {group} --persist PATH"),
+        false => format!("run: {}", suggest(Fix::set_group(group).option("--persist", "PATH"))),
     }
 }

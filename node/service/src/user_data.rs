@@ -12,6 +12,8 @@ use super::directory::{GroupDirectory, persist};
 use super::home;
 use super::launch::{Launch, Launcher};
 use super::supervisor::blocking;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::text::list_paths;
 use baton_host::config::{Config, ContainerConfig, GroupConfig};
 
@@ -60,7 +62,11 @@ impl Launcher {
                 .all(|path| container.volumes.kept.iter().any(|it| it.path == *path))
         });
         let remedy = match restart_keeps_data {
-            true => format!("First: baton rollout abort -g {0}, and baton restart -g {0}", self.group),
+            true => format!(
+                "First: {}, and {}",
+                suggest(Fix::abort(&self.group)),
+                suggest(Fix::restart(&self.group))
+            ),
             false => "First deploy this image once without its tasks. Do not restart the old one, which loses that data".to_owned(),
         };
         format!(

@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::git;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::text::{self, list_first_paths};
 use baton_files::exclusions::Exclusions;
 use baton_files::exclusions::{FINDER_FILE, GIT_DIR};
@@ -160,8 +162,9 @@ pub fn check(directory: &Path) -> Result<Vec<String>, CommandError> {
     if !env_files.is_empty() {
         warnings.push(format!(
             "the release contains {}, which git does not track. Every server of the mesh gets these files, and the service may \
-             serve them. If they hold secrets, add them to `exclude` in baton.toml, and give them to the group: baton env import",
-            summarize_paths(&env_files)
+             serve them. If they hold secrets, add them to `exclude` in baton.toml, and give them to the group: {}",
+            summarize_paths(&env_files),
+            suggest(Fix::import_variables())
         ));
     }
     if !nested_git_dirs.is_empty() {

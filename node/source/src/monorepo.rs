@@ -12,6 +12,8 @@ use super::ReleaseSource;
 use super::definition::needs_build;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_files::exclusions::GIT_DIR;
 use baton_files::runnable::{SERVICE_FILE, load_service_file};
 
@@ -134,7 +136,8 @@ pub async fn select_member(
         _ => {
             let names = names();
             return Err(CommandError::refused(format!(
-                "this repository has the services {names}. To name the one of {group}: baton group set {group} --service SERVICE"
+                "this repository has the services {names}. To name the one of {group}: {}",
+                suggest(Fix::set_group(group).option("--service", "SERVICE"))
             )));
         }
     };

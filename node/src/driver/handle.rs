@@ -101,7 +101,7 @@ pub enum SeedError {
     #[error("{0}")]
     Incomplete(String),
     /// This host has no key to sign releases.
-    #[error("{}", baton_host::keys::NOT_A_PUBLISHER)]
+    #[error("{}", baton_host::keys::not_a_publisher())]
     NotAPublisher,
     /// The command that started the job has gone away without signing the release.
     #[error("the command was not there to sign the release")]

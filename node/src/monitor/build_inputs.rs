@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::driver::NodeHandle;
 use crate::monitor::query::NodeQuery;
 use baton_api::error::ApiError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_host::config::Config;
 
 /// Applies to each server. A server that is not connected is skipped at once.
@@ -79,6 +81,7 @@ pub(crate) async fn fetch(
         }
     }
     Err(ApiError::busy(format!(
-        "this server builds for {group}, and no server of that group gives it the variables: baton status"
+        "this server builds for {group}, and no server of that group gives it the variables: {}",
+        suggest(Fix::status())
     )))
 }

@@ -14,7 +14,9 @@ use tokio::net::TcpListener;
 
 use crate::state_db::STATE_FILE;
 use baton_api::error::{ApiError, ApiErrorKind};
+use baton_api::fix::Fix;
 use baton_api::monitoring::SignInLink;
+use baton_api::shell::suggest;
 use baton_files::file::replace_private;
 use baton_host::{clock, keys};
 
@@ -96,7 +98,10 @@ impl WebAuth {
     /// link.
     pub(crate) async fn bind(&self, address: SocketAddr) -> Option<TcpListener> {
         let bind_result = TcpListener::bind(address).await.map_err(|error| {
-            format!("the web page cannot use {address}: {error}. Set web_listen in /etc/baton/node.toml, and run: baton config reload")
+            format!(
+                "the web page cannot use {address}: {error}. Set web_listen in /etc/baton/node.toml, and run: {}",
+                suggest(Fix::reload_config())
+            )
         });
         let bind_result = bind_result.inspect_err(|reason| tracing::warn!("{reason}"));
         self.lock().address = Some(bind_result.as_ref().map(|_| address).map_err(String::clone));
@@ -106,7 +111,10 @@ impl WebAuth {
     pub(crate) fn create_link(&self, user: String) -> Result<SignInLink, ApiError> {
         let mut state = self.lock();
         let page_off_error = || {
-            Err("the web page is off on this server: set web_listen in /etc/baton/node.toml, and run: baton config reload".to_owned())
+            Err(format!(
+                "the web page is off on this server: set web_listen in /etc/baton/node.toml, and run: {}",
+                suggest(Fix::reload_config())
+            ))
         };
         let address =
             state.address.clone().unwrap_or_else(page_off_error).map_err(ApiError::refused)?;
@@ -143,10 +151,8 @@ impl WebAuth {
 }
 
 fn forbidden(reason: &str) -> ApiError {
-    ApiError::new(
-        ApiErrorKind::Forbidden,
-        format!("{reason}. For a new link, run on this server: baton web"),
-    )
+    ApiError::new(ApiErrorKind::Forbidden, reason.to_string())
+        .suggest(". For a new link, run on this server: ", Fix::web())
 }
 
 #[cfg(test)]

@@ -42,6 +42,20 @@ fn boundary_before(text: &str, at: usize) -> usize {
     (0..=at.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or_default()
 }
 
+pub const LISTED_NAMES_MAX: usize = 4;
+
+/// Lists the first [`LISTED_NAMES_MAX`] names and counts the rest.
+pub fn list_names<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
+    match names.split_at_checked(LISTED_NAMES_MAX) {
+        Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
+        _ => names.join(", "),
+    }
+}
+
+pub fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

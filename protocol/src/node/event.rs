@@ -51,6 +51,7 @@ use baton_rollout::cluster::settings::snippets::SnippetsCommand;
 use baton_rollout::cluster::signed_command::ExternallySignedCommand;
 use baton_rollout::cluster::suspension::ClosureReport;
 use baton_rollout::cluster::task::TaskOutcome;
+use baton_rollout::fix::Explanation;
 use baton_rollout::slot::InstanceName;
 
 /// Event that the driver reports to a node.
@@ -405,13 +406,13 @@ pub enum OperationResponse {
 pub enum OperationError {
     /// The mesh refuses the request. Exit code 2.
     #[error("{0}")]
-    Refused(String),
+    Refused(Explanation),
     /// Another rollout or change conflicts with the request. Exit code 5.
     #[error("{0}")]
-    Conflict(String),
+    Conflict(Explanation),
     /// The group is in a freeze window. Exit code 8.
     #[error("{0}")]
-    Frozen(String),
+    Frozen(Explanation),
     /// No majority of the voters can be reached. Exit code 6.
     #[error(
         "no quorum: {0}; nothing was changed that this node knows of. Chunks still spread; permits \
@@ -421,4 +422,14 @@ pub enum OperationError {
     /// The node handles too many requests already. Exit code 1.
     #[error("this node is busy with too many requests; try again")]
     Busy,
+}
+
+impl OperationError {
+    pub fn refused(reason: impl Into<Explanation>) -> Self {
+        Self::Refused(reason.into())
+    }
+
+    pub fn conflict(reason: impl Into<Explanation>) -> Self {
+        Self::Conflict(reason.into())
+    }
 }

@@ -79,7 +79,7 @@ impl Node {
     fn draft(&self, random: u64, command: ClusterCommand) -> Result<Vec<u8>, OperationError> {
         let level_check =
             self.cluster().check_level(Level::for_frame(&codec::encode(&command)), &command);
-        level_check.map_err(|rejection| OperationError::Refused(rejection.to_string()))?;
+        level_check.map_err(|rejection| OperationError::Refused(rejection.explain()))?;
         Ok(codec::encode(&CommandEnvelope {
             mesh: self.config.mesh,
             by: self.config.node,
@@ -119,7 +119,7 @@ impl Node {
         &self,
         external_command: &ExternallySignedCommand,
     ) -> Result<(CommandEnvelope, Credential), OperationError> {
-        let refused = |text: String| OperationError::Refused(text);
+        let refused = |text: String| OperationError::refused(text);
         if external_command.envelope_bytes.len() > EXTERNAL_COMMAND_BYTES_MAX {
             return Err(refused("the order is too long".to_owned()));
         }

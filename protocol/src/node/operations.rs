@@ -24,13 +24,14 @@ use baton_rollout::cluster::rollback::RollbackLimitsCommand;
 use baton_rollout::cluster::rollout::Rollout;
 use baton_rollout::cluster::settings::SettingsCommand;
 use baton_rollout::cluster::settings::definition::{BuildLocation, DefineGroup, GroupDefinition};
+use baton_rollout::fix::{Fix, explain};
 
 impl Node {
     /// Returns the error for a command that needs a higher level. A node that has just started
     /// without a saved state knows no level.
     fn level_error(&self, rejection: &CommandRejection) -> OperationError {
         match self.cluster().mesh() {
-            Some(_) => OperationError::Refused(rejection.to_string()),
+            Some(_) => OperationError::Refused(rejection.explain()),
             None => {
                 OperationError::NoQuorum("this node has not got the log of its mesh yet".to_owned())
             }
@@ -189,7 +190,7 @@ impl Node {
                     && !mutant::active(Mutant::OvertakenPushDeployed)
                 {
                     let text = format!("{group} has had another rollout meanwhile");
-                    return Err(OperationError::Conflict(text));
+                    return Err(OperationError::conflict(text));
                 }
                 // Below level 6, a rollback gets this permission from the `LimitRollback` command
                 // that follows.
@@ -242,7 +243,7 @@ impl Node {
             Operation::Override { permit, fenced, reason, person } => {
                 let open_permit = self.cluster().permits().get(&permit);
                 let open_permit = open_permit.ok_or_else(|| {
-                    OperationError::Refused(format!(
+                    OperationError::refused(format!(
                         "there is no permit {permit}; `baton permit list` lists those that are open"
                     ))
                 })?;
@@ -257,7 +258,7 @@ impl Node {
             Operation::Maintain { node, work, person, reboots, kind } => {
                 let node = self.resolve_name_or_self(node)?;
                 if reboots && node != self.config.node {
-                    return Err(OperationError::Refused("a server reboots only itself".to_owned()));
+                    return Err(OperationError::refused("a server reboots only itself".to_owned()));
                 }
                 let ends_boot = reboots.then_some(self.config.boot);
                 let (kind, work) = kind.encode_for_level(self.cluster().level(), work);
@@ -272,7 +273,7 @@ impl Node {
                 let current_maintenance =
                     self.cluster().maintenance_of(node).map(|current| current.id);
                 let maintenance = maintenance.or(current_maintenance).ok_or_else(|| {
-                    OperationError::Refused(format!(
+                    OperationError::refused(format!(
                         "{} is not in maintenance",
                         self.cluster().node_name(node)
                     ))
@@ -314,16 +315,15 @@ impl Node {
     pub(super) fn group_generation(&self, group: &GroupName) -> Result<Generation, OperationError> {
         let generation = self.cluster().groups().get(group).map(|group| group.generation);
         generation.ok_or_else(|| {
-            OperationError::Refused(format!(
-                "there is no group {group}; to list the groups: baton group list"
-            ))
+            let problem = explain(format!("there is no group {group}"));
+            OperationError::Refused(problem.suggest("; to list the groups: ", Fix::list_groups()))
         })
     }
 
     fn active_rollout(&self, group: &GroupName) -> Result<&Rollout, OperationError> {
         let active = self.cluster().groups().get(group).and_then(Group::active_rollout);
         active.ok_or_else(|| {
-            OperationError::Refused(format!("there is no rollout under way on {group}"))
+            OperationError::refused(format!("there is no rollout under way on {group}"))
         })
     }
 
@@ -334,7 +334,7 @@ impl Node {
             let mut member_names =
                 Vec::from_iter(self.cluster().members().values().map(|it| it.name.as_str()));
             member_names.sort_unstable();
-            OperationError::Refused(format!(
+            OperationError::refused(format!(
                 "there is no node {name}. The mesh has {}",
                 baton_base::text::shorten(&member_names.join(", "), 300)
             ))
@@ -399,7 +399,7 @@ impl Node {
     fn reject_request(&mut self, number: u64, rejection: &CommandRejection) {
         let requester = self.requests.complete(number).map(|pending| pending.requester);
         if let Some(Requester::User(id)) = requester {
-            let failure = OperationError::Refused(rejection.to_string());
+            let failure = OperationError::Refused(rejection.explain());
             self.outputs.push_back(Output::Response(id, Err(failure)));
         }
     }
@@ -438,9 +438,9 @@ pub(super) fn response_for(applied: &AppliedEntry) -> Result<OperationResponse, 
         | CommandRejection::Stale(_)
         | CommandRejection::AlreadyDeployed(_)
         | CommandRejection::InMaintenance { .. }
-        | CommandRejection::Repeated => OperationError::Conflict(rejection.to_string()),
-        CommandRejection::Frozen { .. } => OperationError::Frozen(rejection.to_string()),
-        _ => OperationError::Refused(rejection.to_string()),
+        | CommandRejection::Repeated => OperationError::Conflict(rejection.explain()),
+        CommandRejection::Frozen { .. } => OperationError::Frozen(rejection.explain()),
+        _ => OperationError::Refused(rejection.explain()),
     })?;
     let specific_response = events.iter().find_map(|event| match event {
         ClusterEvent::RolloutChanged(rollout) => Some(OperationResponse::Rollout(*rollout)),

@@ -67,7 +67,7 @@ impl Node {
             return Ok(()); // a large mesh, in which only the leader knows all voters
         }
         if (has_leader && !self.has_majority_without(Some(node))) || !self.can_spare(node) {
-            return Err(OperationError::Refused(format!(
+            return Err(OperationError::refused(format!(
                 "without {0}, the mesh has no majority of its voters, and no rollout and no restart can go on. Add a server or a \
                  witness first. If {0} is lost, or somebody has broken into it: switch it off, and run baton recover",
                 self.cluster().node_name(node)

@@ -48,8 +48,8 @@ impl Node {
         admin_name: String,
     ) -> Result<(), OperationError> {
         let takeover = signed_takeover.verify(self.config.mesh);
-        let takeover = takeover.map_err(|error| OperationError::Refused(error.to_string()))?;
-        self.check_takeover(&takeover).map_err(OperationError::Refused)?;
+        let takeover = takeover.map_err(|error| OperationError::refused(error.to_string()))?;
+        self.check_takeover(&takeover).map_err(OperationError::refused)?;
         if !skip_catch_up {
             self.catch_up(now, &takeover)?;
         }
@@ -63,7 +63,7 @@ impl Node {
         let log_command =
             LogCommand { signed: signed_command, at: self.wall_clock, rejection: None };
         let voter = self.create_sole_voter(now, (&takeover, &signed_takeover), log_command);
-        self.voter = Some(voter.map_err(OperationError::Refused)?);
+        self.voter = Some(voter.map_err(OperationError::refused)?);
         self.takeover = Some(signed_takeover);
         self.trust_takeover(now, &takeover);
         self.drain_voter_outputs(now);
@@ -146,7 +146,7 @@ impl Node {
         self.catch_up_source = catch_up_source.map(|(node, _)| node);
         let Some((node, index)) = catch_up_source else { return Ok(()) };
         self.replica.handle(now, replica::Input::Ahead(node, index));
-        Err(OperationError::Conflict(format!(
+        Err(OperationError::conflict(format!(
             "{0} claims to know later changes, which this server tries to fetch. Repeat the command. If that does not help: run it \
              on {0}, or go on without these changes by --as-is",
             self.cluster().node_name(node)

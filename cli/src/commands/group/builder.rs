@@ -2,6 +2,8 @@
 //! releases of a group, and need not run them.
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::{GroupName, KeyId, NodeName};
 use baton_mesh::trust::credential::{Rights, Scope};
 
@@ -83,9 +85,10 @@ pub(super) async fn authorize(
             });
         }
         (_, MeshHandle::Local(_)) => {
-            return Err(CommandError::refused(
-                "this server signs no releases. Run this command on the server that founded the mesh. If that server is lost: baton recover",
-            ));
+            return Err(CommandError::refused(format!(
+                "this server signs no releases. Run this command on the server that founded the mesh. If that server is lost: {}",
+                suggest(Fix::recover())
+            )));
         }
     }
     Ok(())

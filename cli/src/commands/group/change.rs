@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{GroupView, MeshStatus};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
@@ -116,9 +118,10 @@ impl GroupChange {
         let DocumentView { document: before, generation, .. } = match has_documents {
             true => mesh.run_step(SetupStep::Document(self.group.clone())).await?,
             false if self.is_file() => {
-                return Err(CommandError::refused(
-                    "the servers have an older baton, which takes no such file: baton upgrade",
-                ));
+                return Err(CommandError::refused(format!(
+                    "the servers have an older baton, which takes no such file: {}",
+                    suggest(Fix::upgrade())
+                )));
             }
             false => legacy_document(&self.group, view),
         };
@@ -146,9 +149,10 @@ impl GroupChange {
                             || !after.domains.is_empty()
                             || !after.behind.is_empty()) =>
             {
-                return Err(CommandError::refused(
-                    "the servers have an older baton, which cannot make this change: baton upgrade",
-                ));
+                return Err(CommandError::refused(format!(
+                    "the servers have an older baton, which cannot make this change: {}",
+                    suggest(Fix::upgrade())
+                )));
             }
             false => ChangePreview::default(),
         };
@@ -281,8 +285,9 @@ pub fn check_frontend(
     if adds_second_port && view.is_some_and(|view| view.front.checks_whole_servers) {
         return refuse(format!(
             "the balancer of {group} checks whole servers, as Caddy does, and would send users to the idle slot. For two slots, let each server \
-             have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER. If it can check another path for each port, let it ask \
-             for /{group}:2 first"
+             have its own nginx: {}. If it can check another path for each port, let it ask \
+             for /{group}:2 first",
+            suggest(Fix::create_group(group).option("--behind", "ADDRESS_OF_THE_BALANCER"))
         ));
     }
     // The remaining checks apply only to domains on baton's own balancers, and only if the domains,
@@ -311,7 +316,12 @@ pub fn check_frontend(
             after.served_domains().describe().replace(' ', ""),
         );
         return refuse(format!(
-            "a domain needs each balancer of {group} by its name: baton group create {group} --balancer {balancer_argument} --domain {domains}"
+            "a domain needs each balancer of {group} by its name: {}",
+            suggest(
+                Fix::create_group(group)
+                    .option("--balancer", balancer_argument)
+                    .option("--domain", &domains)
+            )
         ));
     }
     match (after.port, after.balancers.intersection(&after.servers).next()) {

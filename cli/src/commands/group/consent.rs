@@ -1,6 +1,8 @@
 //! Describes the effects of a group change, and decides whether the admin must confirm it.
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::NodeName;
 use baton_rollout::cluster::document::preview::{ChangePreview, RemovedItem};
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
@@ -59,7 +61,10 @@ impl ChangeProposal {
             ));
         }
         if preview.overwrites {
-            lines.push(format!("warning: {group} has changed since this file was printed, and the file may undo that: baton audit"));
+            lines.push(format!(
+                "warning: {group} has changed since this file was printed, and the file may undo that: {}",
+                suggest(Fix::audit())
+            ));
         }
         lines.join("\n")
     }

@@ -4,6 +4,8 @@
 use std::path::Path;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::level::Level;
 use baton_files::runnable::SERVICE_FILE;
@@ -50,16 +52,18 @@ pub async fn run(
     let status = mesh.status().await?;
     let group = group.into_option().select(&status.groups)?;
     if status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
-        return Err(CommandError::refused(
-            "a conversion needs level 6. Once all servers have this version of baton: baton level raise",
-        ));
+        return Err(CommandError::refused(format!(
+            "a conversion needs level 6. Once all servers have this version of baton: {}",
+            suggest(Fix::raise_level())
+        )));
     }
     if status.group(&group).and_then(|view| view.rollout).is_some_and(|state| !state.is_finished())
     {
         return Err(CommandError {
             exit: Exit::Conflict,
             message: format!(
-                "a rollout of {group} is under way: baton rollout show -g {group} --wait"
+                "a rollout of {group} is under way: {}",
+                suggest(Fix::wait_for_rollout(&group))
             ),
         });
     }

@@ -2,6 +2,8 @@
 //! their `node.toml`.
 
 use baton_api::exit::{CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::GroupView;
 use baton_base::id::GroupName;
 use serde_json::json;
@@ -75,15 +77,24 @@ async fn report(
 pub fn next_step(view: &GroupView, has_changed_persist: bool) -> Option<String> {
     let group = &view.name;
     if view.members == 0 {
-        Some(format!("{group} has no server yet. To add one: baton server add HOST -g {group}"))
+        Some(format!(
+            "{group} has no server yet. To add one: {}",
+            suggest(Fix::add_server_to("HOST", group))
+        ))
     } else if view.version.is_none() && view.settings.directory.is_some() {
-        Some(format!("next: baton deploy FILE_OR_DIRECTORY -g {group}"))
+        Some(format!("next: {}", suggest(Fix::deploy("FILE_OR_DIRECTORY", group))))
     } else if view.version.is_none() {
         Some(format!(
-            "next: baton env import -g {group} <FILE, if the service has secrets. Then, in its directory: baton deploy -g {group}"
+            "next: {} <FILE, if the service has secrets. Then, in its directory: {}",
+            suggest(Fix::import_variables().option("-g", group)),
+            suggest(Fix::deploy_project(group))
         ))
     } else {
-        (has_changed_persist || !view.settings.pending.is_empty())
-            .then(|| format!("new vars and paths of persist hold from the next deployment on, or now: baton restart -g {group}"))
+        (has_changed_persist || !view.settings.pending.is_empty()).then(|| {
+            format!(
+                "new vars and paths of persist hold from the next deployment on, or now: {}",
+                suggest(Fix::restart(group))
+            )
+        })
     }
 }

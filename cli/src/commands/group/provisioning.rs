@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::settings::SettingsView;
+use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
@@ -44,7 +45,7 @@ impl ProvisionedChange {
             let fix = Fix::undo_preparation(group).on(name.as_str()).hint(purpose);
             eprint_line(&format!(
                 "warning: {name} keeps its setup for {group}; {}",
-                fix.to_text(relay::shell_context())
+                fix.to_text(baton_api::shell::context())
             ));
         }
     }
@@ -149,8 +150,9 @@ impl GroupChange {
             let unprovisioned_servers = proposal.unprovisioned(&status);
             if self.is_file() && has_work(preview) && !unprovisioned_servers.is_empty() {
                 return Err(CommandError::refused(format!(
-                    "nothing was changed, because these servers are not prepared for this file: {}. Run there: baton server prepare --file FILE",
-                    join_names(&unprovisioned_servers)
+                    "nothing was changed, because these servers are not prepared for this file: {}. Run there: {}",
+                    join_names(&unprovisioned_servers),
+                    suggest(Fix::prepare_from_file())
                 )));
             }
             servers::provision(
@@ -278,7 +280,8 @@ impl GroupChange {
         };
         other_service(&status.groups, group, &service).map_or(Ok(()), |group_service| {
             Err(CommandError::refused(format!(
-                "{group} runs {group_service}, and this project is {service}. {NEW_GROUP_HINT}. To change {group}: baton group set {group}"
+                "{group} runs {group_service}, and this project is {service}. {NEW_GROUP_HINT}. To change {group}: {}",
+                suggest(Fix::set_group(group))
             )))
         })
     }
@@ -369,8 +372,10 @@ impl GroupChange {
         for name in roles.keys().filter(|name| !members.contains(name)).map(NodeName::to_string) {
             let access = servers::connect(globals, &name).await.map_err(|failed| CommandError {
                 message: format!(
-                    "{}\nIf it is dead: baton server off {name}. Without ssh, run baton server prepare -g {} --domain … on each balancer, and add --prepared here",
-                    failed.message, self.group
+                    "{}\nIf it is dead: {}. Without ssh, run baton server prepare -g {} --domain … on each balancer, and add --prepared here",
+                    failed.message,
+                    suggest(Fix::server_off(&name)),
+                    self.group
                 ),
                 ..failed
             })?;

@@ -7,7 +7,9 @@ use std::time::Duration;
 use baton_api::client::ApiClient;
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use serde_json::json;
@@ -113,7 +115,8 @@ async fn remove_from_mesh(
     let warning = format!("this {effect} on {}", servers.join(", "));
     if !servers.is_empty() && !yes && !confirm_explicitly(&format!("{warning}. Go on?")) {
         return Err(CommandError::refused(format!(
-            "{warning}. To do so: baton group remove {group} --yes"
+            "{warning}. To do so: {}",
+            suggest(Fix::remove_group(&group).flag("--yes"))
         )));
     }
     // A server has `[groups.NAME]` in its `node.toml` if it was provisioned for the group's kind,
@@ -134,7 +137,8 @@ async fn remove_from_mesh(
     if !still_running.is_empty() {
         let server_names = Vec::from_iter(still_running.iter().map(String::as_str)).join(", ");
         message += &format!(
-            ". Its service has not stopped yet on {server_names}, and will as soon as it can: baton status"
+            ". Its service has not stopped yet on {server_names}, and will as soon as it can: {}",
+            suggest(Fix::status())
         );
     }
     if !servers_with_section.is_empty() && !is_system_node(globals) {

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use baton_api::context::user_name;
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::RolloutCommandRequest;
+use baton_api::shell::suggest;
 use baton_api::view::RolloutState;
 use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::fetch;
@@ -72,7 +74,10 @@ pub async fn restart_servers(
         if !restarted_servers.insert(server.clone()) {
             return Err(unfinished_error(
                 group,
-                &format!("{server} has restarted, and has not followed: baton doctor"),
+                &format!(
+                    "{server} has restarted, and has not followed: {}",
+                    suggest(Fix::doctor())
+                ),
             ));
         }
         // Restarting the whole group would also apply the variables that an admin has deferred.
@@ -106,7 +111,8 @@ pub async fn restart_servers(
     messages.extend(initial_work.leaves.iter().map(|server| {
         match still_running.contains(server.as_str()) {
             true => format!(
-                "{server} has left {group}, and stops the service as soon as it can: baton status"
+                "{server} has left {group}, and stops the service as soon as it can: {}",
+                suggest(Fix::status())
             ),
             false => format!("{server} has left {group}, and stays in the mesh"),
         }
@@ -243,5 +249,8 @@ async fn await_rollout(
     }
     let reason =
         globals.client().rollout(group, &Default::default()).await?.reason.unwrap_or_default();
-    Err(unfinished_error(group, &format!("{reason}\nFor more: baton rollout show -g {group}")))
+    Err(unfinished_error(
+        group,
+        &format!("{reason}\nFor more: {}", suggest(Fix::show_rollout(group))),
+    ))
 }

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::settings::SettingsRequest;
+use baton_api::shell::suggest;
 use baton_api::view::GroupView;
 use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
@@ -199,7 +201,8 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
             lines.into_iter().for_each(|line| globals.print_progress(|| line));
             removed_paths.difference(&proposal.before.persist).for_each(|path| {
                 eprint_line(&format!(
-                    "warning: {path} was no path of persist: baton group show {group}"
+                    "warning: {path} was no path of persist: {}",
+                    suggest(Fix::show_group(group))
                 ))
             });
             warn_about_past_windows(globals, &policy);
@@ -297,8 +300,7 @@ async fn print_policy(
     if policy.strategy == Some(RolloutStrategy::Canary)
         && fetch_group(globals, group).await?.settings.behind.is_none()
     {
-        let apply_command =
-            format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);
+        let apply_command = suggest(Fix::apply_haproxy(group));
         globals.print_progress(|| {
             format!("next, to keep each user on one version, on HAProxy's server: {apply_command} (nginx needs no such step)")
         });

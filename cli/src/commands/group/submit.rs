@@ -7,8 +7,10 @@ use std::time::Duration;
 use baton_api::context::user_name;
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::{AdminRequest, GroupRequest};
 use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
+use baton_api::shell::suggest;
 use baton_api::view::ServiceState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
@@ -210,9 +212,9 @@ impl GroupChange {
             let unprovisioned: BTreeSet<NodeName> = &preview.restarts - &preview.prepared;
             if moves_site && !unprovisioned.is_empty() {
                 return Err(CommandError::refused(format!(
-                    "the site of {group} is not prepared for the new port on {}. Run there: baton server prepare -g {group} --port {}. If you have changed the site's file, add that `listen` yourself",
+                    "the site of {group} is not prepared for the new port on {}. Run there: {}. If you have changed the site's file, add that `listen` yourself",
                     join_names(&unprovisioned),
-                    after.port.unwrap_or_default()
+                    suggest(Fix::prepare(group).option("--port", after.port.unwrap_or_default()))
                 )));
             }
         }
@@ -248,7 +250,13 @@ impl GroupChange {
             ));
         }
         let former_builder = before.builder.as_ref().filter(|_| before.builder != after.builder);
-        hints.extend(former_builder.map(|name| format!("{name} keeps its key, which deploys to {group}. To revoke it: baton key list, and baton key remove")));
+        hints.extend(former_builder.map(|name| {
+            format!(
+                "{name} keeps its key, which deploys to {group}. To revoke it: {}, and {}",
+                suggest(Fix::list_keys()),
+                suggest(Fix::remove_key("NAME"))
+            )
+        }));
         if self.options.builder.is_some() || before.builder != after.builder {
             hints.push(after.builder.as_ref().map_or_else(
                 || format!("the servers of {group} build its releases"),
@@ -270,15 +278,20 @@ impl GroupChange {
             && self.options.is_balancer_none()
             && !before.balancers.is_empty()
         {
-            hints.push(format!("{group} keeps {}. To take a balancer out, name the others: baton group set {group} --balancer SERVER", join_names(&before.balancers)));
+            hints.push(format!(
+                "{group} keeps {}. To take a balancer out, name the others: {}",
+                join_names(&before.balancers),
+                suggest(Fix::set_group(group).option("--balancer", "SERVER"))
+            ));
         }
         let has_site = after.has_balancer_site()
             || !after.behind.is_empty()
             || after.kind.is_some_and(GroupKind::is_site);
         if after.site.default_server && !before.site.default_server {
             hints.push(format!(
-                "{} serves {group} by HTTP at port 80. For HTTPS: baton group set {group} --domain DOMAIN",
-                join_names(&after.balancers)
+                "{} serves {group} by HTTP at port 80. For HTTPS: {}",
+                join_names(&after.balancers),
+                suggest(Fix::set_group(group).option("--domain", "DOMAIN"))
             ));
         }
         if before.site != after.site

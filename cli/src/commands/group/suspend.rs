@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::SuspensionRequest;
+use baton_api::shell::suggest;
 use baton_api::view::MaintenanceLag;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::suspension::SuspensionKind;
@@ -69,7 +71,7 @@ pub async fn run(
     if kind == SuspensionKind::Maintenance {
         await_servers(globals, &group, end).await?;
     }
-    let end_hint = format!("To end it: baton group {kind_name} {group} --end");
+    let end_hint = format!("To end it: {}", suggest(Fix::end_suspension(kind_name, &group)));
     let message = match (kind, end) {
         (_, true) if !changed => format!("{group} had no {kind_name} to end"),
         (SuspensionKind::Maintenance, true) => format!(
@@ -107,7 +109,8 @@ async fn await_servers(
             return Err(CommandError {
                 exit: Exit::Conflict,
                 message: format!(
-                    "someone has changed the maintenance of {group} meanwhile: baton audit"
+                    "someone has changed the maintenance of {group} meanwhile: {}",
+                    suggest(Fix::audit())
                 ),
             });
         }

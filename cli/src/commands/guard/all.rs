@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
 use serde_json::json;
 use tokio::sync::Mutex;
@@ -74,7 +76,8 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         });
         if has_failed {
             eprint_line(&format!(
-                "{name} is out of service after failed work. Only the same command goes on there; before another one: baton return {name}"
+                "{name} is out of service after failed work. Only the same command goes on there; before another one: {}",
+                suggest(Fix::return_server(name))
             ));
         }
         let flags = [
@@ -110,7 +113,10 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
     }
     let (is_reboot, count) = (arguments.reboot, runs.len());
     globals.print_progress(|| {
-        format!("{count} of {group} take their turns. For what each one waits: baton status")
+        format!(
+            "{count} of {group} take their turns. For what each one waits: {}",
+            suggest(Fix::status())
+        )
     });
     queue
         .run(globals, |name| {

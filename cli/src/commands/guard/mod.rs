@@ -13,6 +13,8 @@ use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use baton_api::exit::{CommandError, Exit, shell_exit_code};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::GroupName;
 use baton_base::text;
 use baton_mesh::trust::certificate::MemberRole;
@@ -141,7 +143,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
                 report_with_retry(globals, permit_id, WorkState::Failed { reason }, &server_name)
                     .await?;
                 Err(CommandError::error(format!(
-                    "{cause}\n{server_name} stays out of service until: baton return {server_name}"
+                    "{cause}\n{server_name} stays out of service until: {}",
+                    suggest(Fix::return_server(&server_name))
                 )))
             }
         };
@@ -159,8 +162,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
             )
             .await?;
             eprint_line(&format!(
-                "baton: the command failed ({}); {server_name} stays out of service until: baton return {server_name}",
-                describe_status(status)
+                "baton: the command failed ({}); {server_name} stays out of service until: {}",
+                describe_status(status),
+                suggest(Fix::return_server(&server_name))
             ));
             Ok(shell_exit_code(status))
         }
@@ -189,12 +193,15 @@ async fn local_server_name(
     match group {
         Some(group) if !groups.contains(&group.to_string()) => {
             return Err(CommandError::refused(format!(
-                "{name} is not in group {group}. To see its groups: baton server list. To add a running service: baton adopt UNIT -g {group}"
+                "{name} is not in group {group}. To see its groups: {}. To add a running service: {}",
+                suggest(Fix::list_servers()),
+                suggest(Fix::adopt("UNIT", group))
             )));
         }
         None if groups.is_empty() && role == MemberRole::Member => {
             eprint_line(&format!(
-                "warning: baton knows no service on {name}, and drains nothing: baton adopt UNIT -g GROUP"
+                "warning: baton knows no service on {name}, and drains nothing: {}",
+                suggest(Fix::adopt("UNIT", "GROUP"))
             ));
         }
         _ => {}

@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use baton_api::client::ApiClient;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
 use baton_api::output::{OutputLine, OutputPage, OutputQuery};
 use baton_api::remote_request::RemoteOutputRequest;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::log_access::LogAccessPass;
@@ -158,8 +160,9 @@ impl LogReader {
             .all(|(name, page)| page.is_err() || self.auxiliary_servers.contains(name))
         {
             let no_servers_error = CommandError::refused(format!(
-                "there is no server in a group {}; to list the groups: baton group list",
-                self.source.group
+                "there is no server in a group {}; to list the groups: {}",
+                self.source.group,
+                suggest(Fix::list_groups())
             ));
             return Err(responses
                 .drain(..)

@@ -6,6 +6,8 @@ mod project_context;
 use std::path::PathBuf;
 
 use baton_api::exit::{CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::ServiceName;
 use baton_source::project::setup::DOMAIN_PLACEHOLDER;
 use baton_source::project::{self, DockerfileChoice};
@@ -68,9 +70,10 @@ pub async fn run(
     let indent = |text: &str| Vec::from_iter(text.lines().map(|line| format!("    {line}")));
     lines.extend(context.hint.clone());
     if setup.commands.is_empty() && !setup.has_group {
-        lines.push(
-            "In /etc/baton/node.toml of each server, followed by `baton config reload`:".to_owned(),
-        );
+        lines.push(format!(
+            "In /etc/baton/node.toml of each server, followed by `{}`:",
+            suggest(Fix::reload_config())
+        ));
         lines.extend(indent(&setup.node_toml));
     }
     lines.push(match setup.commands.iter().any(|command| command.ends_with(DOMAIN_PLACEHOLDER)) {

@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::FetchRequest;
+use baton_api::shell::suggest;
 use baton_api::view::ReleaseTransferView;
 use baton_files::access::{self, FileAccess};
 use baton_files::error::StoreError;
@@ -64,9 +66,10 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         never = stop_at_signal(signals, &stop) => match never {},
     };
     copy_result.map_err(|error| match error {
-        StoreError::Corrupted { .. } => {
-            CommandError::error(format!("{error}. To repair the release: baton release scrub"))
-        }
+        StoreError::Corrupted { .. } => CommandError::error(format!(
+            "{error}. To repair the release: {}",
+            suggest(Fix::scrub())
+        )),
         _ => CommandError::error(error),
     })?;
     let ReleaseTransferView { release, service, version, .. } = transfer;

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::ReleaseTransferView;
 
 use crate::options::global::GlobalOptions;
@@ -47,7 +49,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let (service, version) =
         (&unrepaired_release.service, unrepaired_release.version.as_deref().unwrap_or_default());
     let message = format!(
-        "no server has sent a sound copy of {service} {version}. If you still have its directory: baton release seed DIR --version {version}"
+        "no server has sent a sound copy of {service} {version}. If you still have its directory: {}",
+        suggest(Fix::seed("DIR", version))
     );
     Err(CommandError { message, exit: Exit::Paused })
 }

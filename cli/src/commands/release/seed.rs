@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{GroupView, SeedResult};
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::input::FileInput;
@@ -139,7 +141,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
     if let Some(group) = group.filter(|_| error.is_none() && !result.servers.is_empty()) {
         context.print_progress(|| {
-            format!("to roll it out: baton deploy {} -g {}", release.version, group.name)
+            format!("to roll it out: {}", suggest(Fix::deploy(&release.version, &group.name)))
         });
     }
     error.map_or(Ok(Exit::Done), Err)

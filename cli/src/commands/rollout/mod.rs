@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::{OverrideRequest, RolloutQuery};
+use baton_api::shell::suggest;
 use baton_api::view::{
     GateView, InstanceView, PastRolloutView, RolloutNode, RolloutView, TaskView, first_line,
     format_duration,
@@ -17,13 +19,13 @@ use baton_deploy::wait::wait;
 use baton_rollout::cluster::command::RolloutOperation;
 use serde_json::json;
 
-use crate::cli::advice::adapt_to_user;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::value::parse_duration;
 use crate::terminal::output::{eprint_line, or_dash, print_done, show, table, yes_or_no};
 use crate::views::rollout::{stage, traffic};
 use crate::views::{format_gate, rollouts_table};
+use baton_api::shell;
 
 /// Subcommands of `baton rollout`.
 #[derive(Debug, clap::Subcommand)]
@@ -157,20 +159,30 @@ async fn print_accepted(
         RolloutOperation::Pause => "pauses when the servers that have begun are done".to_owned(),
         RolloutOperation::Resume if latest_rollout(globals, group).await.is_ok_and(|view| view.back) => {
             format!(
-                "goes on with its rollback. To wait for its end: baton rollout show -g {group} --wait"
+                "goes on with its rollback. To wait for its end: {}",
+                suggest(Fix::wait_for_rollout(group))
             )
         }
         RolloutOperation::Resume => {
-            format!("goes on. If it awaits an approval: baton rollout promote -g {group}")
+            format!(
+                "goes on. If it awaits an approval: {}",
+                suggest(Fix::promote(group))
+            )
         }
         RolloutOperation::Promote => {
-            format!("goes on. To wait for its end: baton rollout show -g {group} --wait")
+            format!(
+                "goes on. To wait for its end: {}",
+                suggest(Fix::wait_for_rollout(group))
+            )
         }
         RolloutOperation::Abort => {
             "is stopped for good, and each server keeps the release that it has. If a push waits, it is deployed next".to_owned()
         }
         RolloutOperation::Rollback => {
-            format!("turns back. To wait for its end: baton rollout show -g {group} --wait")
+            format!(
+                "turns back. To wait for its end: {}",
+                suggest(Fix::wait_for_rollout(group))
+            )
         }
     };
     print_done(
@@ -201,16 +213,16 @@ fn format_rollout(view: &RolloutView) -> String {
         ]
     };
     let rows: Vec<_> = view.nodes.iter().map(row).collect();
-    let stale_warning = view
-        .leader
-        .is_none()
-        .then_some("this server reaches no leader, so this state may be old: baton doctor");
+    let stale_warning = view.leader.is_none().then_some(format!(
+        "this server reaches no leader, so this state may be old: {}",
+        suggest(Fix::doctor())
+    ));
     let reason: String = view
         .reason
-        .as_deref()
-        .into_iter()
+        .iter()
+        .map(|reason| shell::adapt(reason, &view.fixes))
         .chain(stale_warning)
-        .map(|it| format!("\n{}", adapt_to_user(it)))
+        .map(|line| format!("\n{line}"))
         .collect();
     let task_line = |task: &TaskView| {
         let node = task.node.as_ref().map(|node| format!(" on {node}"));

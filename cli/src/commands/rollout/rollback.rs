@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::{Accepted, LimitsRequest};
+use baton_api::shell::suggest;
 use baton_api::view::{PastRolloutView, RolloutState, RolloutView};
 use baton_base::id::GroupName;
 use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
@@ -119,8 +121,9 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         && fetch_group(globals, &group).await.is_ok_and(|view| view.has_aborted_change())
     {
         return Err(CommandError::refused(format!(
-            "the {} was aborted. To take it back: baton env undo -g {group}. For an earlier release, add --to VERSION",
-            last_rollout.title()
+            "the {} was aborted. To take it back: {}. For an earlier release, add --to VERSION",
+            last_rollout.title(),
+            suggest(Fix::undo_settings(&group))
         )));
     }
     let version = match to {
@@ -176,7 +179,8 @@ fn rollback_target(
             _ => format!("{group} has gone back to {version} already"),
         };
         return Err(CommandError::refused(format!(
-            "{state}. To choose another version: baton rollback -g {group} --to VERSION"
+            "{state}. To choose another version: {}",
+            suggest(Fix::roll_back_to(group, "VERSION"))
         )));
     }
     let (group, current_version) =
@@ -191,10 +195,12 @@ fn rollback_target(
     let earlier_version = served_versions.take_while(|it| *it != current_version).last();
     Err(CommandError::refused(match earlier_version {
         Some(version) => format!(
-            "{group} is back on {current_version} already. To go back further: baton rollback -g {group} --to {version}"
+            "{group} is back on {current_version} already. To go back further: {}",
+            suggest(Fix::roll_back_to(group, version))
         ),
         None => format!(
-            "{group} has had no release before {current_version}. To choose one of baton release list: baton rollback -g {group} --to VERSION"
+            "{group} has had no release before {current_version}. To choose one of baton release list: {}",
+            suggest(Fix::roll_back_to(group, "VERSION"))
         ),
     }))
 }

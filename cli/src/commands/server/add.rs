@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
 use baton_api::requirements::RequirementsRequest;
 use baton_api::settings::{DefinitionRequest, SettingsEffects};
+use baton_api::shell::suggest;
 use baton_base::id::{GroupName, NodeName};
 use baton_base::level::Level;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
@@ -79,7 +81,8 @@ pub async fn run(
     if !settings.defined && port.is_none() {
         return Err(CommandError::refused(format!(
             "only the node.toml of each server describes {group}, so a new one would not know how to run it. To copy that from a server, \
-             add --like SERVER. Or define it first: baton group create {group} --port PORT"
+             add --like SERVER. Or define it first: {}",
+            suggest(Fix::create_group(group).option("--port", "PORT"))
         )));
     }
     let nodes = mesh.nodes().await?;

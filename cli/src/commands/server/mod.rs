@@ -8,7 +8,9 @@ mod replace;
 use baton_api::client::ApiClient;
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::{AdminRequest, QuarantineRequest, RightsRequest};
+use baton_api::shell::suggest;
 use baton_api::view::NodeView;
 use baton_base::id::{GroupName, NodeName};
 use baton_mesh::trust::certificate::ServerRights;
@@ -102,7 +104,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             let server = client.nodes().await?.into_iter().find(|it| it.name == node.as_str());
             let unknown_server_error = || {
                 CommandError::refused(format!(
-                    "there is no server {node}; to list them: baton server list"
+                    "there is no server {node}; to list them: {}",
+                    suggest(Fix::list_servers())
                 ))
             };
             show(globals.output, &server.ok_or_else(unknown_server_error)?, |view| {
@@ -132,7 +135,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                 ),
                 true => format!(
                     "all servers that this one reaches have cut off {node}. The mesh has no majority of its voters, and records the \
-                     removal once it has one. Start the silent voters. Only if they are lost for good: baton recover"
+                     removal once it has one. Start the silent voters. Only if they are lost for good: {}",
+                    suggest(Fix::recover())
                 ),
             };
             print_done(
@@ -165,12 +169,14 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                 && client.nodes().await?.iter().any(|it| it.name == node.as_str())
             {
                 return Err(CommandError::refused(format!(
-                    "{node} answers, so baton sees its balancer and its workers. If they do not work: baton doctor"
+                    "{node} answers, so baton sees its balancer and its workers. If they do not work: {}",
+                    suggest(Fix::doctor())
                 )));
             }
             client.balancer_off(&node, &AdminRequest { person: user_name() }).await?;
             let balancer_message = format!(
-                "rollouts go on without the balancer on {node}, until {node} is back. For a new machine: baton server replace USER@{node}"
+                "rollouts go on without the balancer on {node}, until {node} is back. For a new machine: {}",
+                suggest(Fix::replace_host(format!("USER@{node}")))
             );
             let workers_message = holds_lease
                 .then(|| format!("the workers with once move from {node} to another server"));

@@ -3,7 +3,9 @@
 
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::settings::SettingsView;
+use baton_api::shell::suggest;
 use baton_balancer::domains::SiteGrant;
 use baton_base::id::NodeName;
 use baton_provision::provisioning::undo::RemainingRoles;
@@ -69,7 +71,8 @@ impl PrepareFromFile {
             && !blueprint.snippet_targets(role).is_empty()
         {
             eprint_line(&format!(
-                "warning: {group} has lines of your own, which this command writes only with --lines DIRECTORY. For servers that lack them: baton doctor"
+                "warning: {group} has lines of your own, which this command writes only with --lines DIRECTORY. For servers that lack them: {}",
+                suggest(Fix::doctor())
             ));
         }
         let desired_roles = RemainingRoles {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::health::LocalSetup;
+use baton_api::shell::suggest;
 use baton_api::view::{Deployers, MeshStatus, NodeView, ServerRoles};
 use baton_base::id::{GroupName, NodeName};
 use baton_mesh::membership::FULL_MESH_MAX;
@@ -14,7 +15,6 @@ use baton_provision::provisioning::{GroupBlueprint, GroupRole, ProvisionRequest}
 use serde::Serialize;
 use serde_json::json;
 
-use crate::laptop::relay;
 use crate::options::domain::fetch_certificate;
 use crate::options::global::GlobalOptions;
 use crate::provision::replacement::{RoleAssignment, open_permit_hint, remove_dead_server};
@@ -80,8 +80,13 @@ async fn replace_over_ssh(
         Some(Err(alive_error)) => alive_error,
         // An unknown name that looks like an address is probably the new machine, given without the
         // dead server.
-        None if !name.as_str().starts_with(|it: char| it.is_ascii_alphabetic()) || name.as_str().contains('.') => {
-            CommandError::refused(format!("name the dead server first, as baton server list has it: baton server replace SERVER {host}"))
+        None if !name.as_str().starts_with(|it: char| it.is_ascii_alphabetic())
+            || name.as_str().contains('.') =>
+        {
+            CommandError::refused(format!(
+                "name the dead server first, as baton server list has it: {}",
+                suggest(Fix::replace_server("SERVER", &host))
+            ))
         }
         _ => failed,
     })?;
@@ -96,7 +101,8 @@ async fn replace_over_ssh(
     let is_repeated = match (existing_node, setup.member_id(&mesh).await?) {
         (Some(old), Some(id)) if old.id == id && !old.connected => {
             return Err(CommandError::refused(format!(
-                "{host} is the old {name}, whose baton runs again now; nothing was changed. If it stays silent: baton doctor"
+                "{host} is the old {name}, whose baton runs again now; nothing was changed. If it stays silent: {}",
+                suggest(Fix::doctor())
             )));
         }
         (Some(old), id) => id.as_ref() == Some(&old.id),
@@ -236,11 +242,14 @@ async fn lost_setup_warnings(
             .with_options(args.iter().skip(1).cloned());
         format!(
             "warning: the old {old} has deployed each push to {group}; {}",
-            fix.on(deployer).hint("to go on").to_text(relay::shell_context())
+            fix.on(deployer).hint("to go on").to_text(baton_api::shell::context())
         )
     });
     let notification_warnings = setup.notifications.iter().map(|name| {
-        format!("warning: the old {old} has sent notifications to {name}, and {new} does not. Add [notifications.{name}] to its /etc/baton/node.toml, and try it there: baton notify")
+        format!(
+            "warning: the old {old} has sent notifications to {name}, and {new} does not. Add [notifications.{name}] to its /etc/baton/node.toml, and try it there: {}",
+            suggest(Fix::notify().on(new))
+        )
     });
     follow_warnings.chain(notification_warnings).collect()
 }
@@ -251,10 +260,12 @@ fn manual_step_hint(
 ) -> String {
     match serves {
         true => format!(
-            "only the node.toml of each server describes {group}. To copy it: baton server add {server} -g {group} --like SERVER"
+            "only the node.toml of each server describes {group}. To copy it: {}",
+            suggest(Fix::add_server_to(server, group).option("--like", "SERVER"))
         ),
         false => format!(
-            "{group} had its balancer there. Install nginx or HAProxy, and then: baton group create {group} --balancer {server}"
+            "{group} had its balancer there. Install nginx or HAProxy, and then: {}",
+            suggest(Fix::create_group(group).option("--balancer", server))
         ),
     }
 }
@@ -315,18 +326,20 @@ fn next_steps(result: &ReplaceResult) -> String {
     let join_instructions = result.token.as_ref().map_or_else(
         || {
             format!(
-                "baton join\nIt needs a token, and this server cannot make one. Run baton token on the server that founded the mesh. \
-                 If that was {name}, run here: baton recover && baton token"
+                "baton join\nIt needs a token, and this server cannot make one. Run {} on the server that founded the mesh. \
+                 If that was {name}, run here: baton recover && baton token",
+                suggest(Fix::new_token())
             )
         },
-        |token| format!("baton join, with this token:\n{token}"),
+        |token| format!("baton join, with this token:\n{token}"        ),
     );
     let permit =
         result.permit.as_ref().map(|permit| format!("\n{}", open_permit_hint(name, permit)));
     format!(
         "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join_instructions}{}\n\
          A signing key of the old {name} is still valid. If others may have its disk, read: baton key remove --help\n\
-         To set up the new machine over ssh instead, with the groups and sites of the old one: baton server replace USER@{name}",
-        permit.unwrap_or_default()
+         To set up the new machine over ssh instead, with the groups and sites of the old one: {}",
+        permit.unwrap_or_default(),
+        suggest(Fix::replace_host(format!("USER@{name}")))
     )
 }

@@ -42,7 +42,7 @@ const ACTION_KEYS: [(char, RolloutOperation); 5] = [
 pub struct Arguments {}
 
 fn with_rendered_problems(mut overview: Overview) -> Overview {
-    overview.status.render_problems(crate::laptop::relay::shell_context());
+    overview.status.render_problems(baton_api::shell::context());
     overview
 }
 

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
 use baton_base::id::MaintenanceId;
 use baton_files::access;
@@ -175,7 +177,7 @@ fn check_safe_without_permit(status: &MeshStatus) -> Result<(), CommandError> {
         _ => return Ok(()),
     };
     Err(CommandError {
-        message: format!("nothing was installed, because {message}: baton status"),
+        message: format!("nothing was installed, because {message}: {}", suggest(Fix::status())),
         exit,
     })
 }
@@ -310,7 +312,9 @@ async fn roll_back(
     };
     if let Err(rollback_error) = install_result {
         let return_hint = permit_id
-            .map(|_| format!(". When the daemon runs again: baton return {server}"))
+            .map(|_| {
+                format!(". When the daemon runs again: {}", suggest(Fix::return_server(server)))
+            })
             .unwrap_or_default();
         let message = format!(
             "the old package fails, too: {rollback_error}\nThe services keep running. The old package is {}{return_hint}",

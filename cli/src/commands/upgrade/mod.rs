@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{LevelView, MeshStatus};
 use baton_base::level::Level;
 use baton_files::paths::DATA_DIR;
@@ -72,9 +74,10 @@ fn parse_login(text: &str) -> Result<(String, String), String> {
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let package_set = PackageSet::load(&arguments.package)?;
     if arguments.here && globals.laptop.is_some() {
-        return Err(CommandError::refused(
-            "from a laptop, name the server: baton upgrade FILE --server SERVER",
-        ));
+        return Err(CommandError::refused(format!(
+            "from a laptop, name the server: {}",
+            suggest(Fix::upgrade().option("--server", "SERVER"))
+        )));
     }
     let mesh = MeshHandle::connect(globals)?;
     let status = mesh.status().await?;
@@ -172,7 +175,10 @@ fn check_level(
 /// Checks that the mesh has a leader, and that no rollout is under way.
 fn check_idle(status: &MeshStatus) -> Result<(), CommandError> {
     if status.leader.is_none() {
-        let message = "there is no leader, so no server can get a permit: baton doctor".to_owned();
+        let message = format!(
+            "there is no leader, so no server can get a permit: {}",
+            suggest(Fix::doctor())
+        );
         return Err(CommandError { message, exit: Exit::NoQuorum });
     }
     let mut groups = status.groups.iter();
@@ -181,7 +187,8 @@ fn check_idle(status: &MeshStatus) -> Result<(), CommandError> {
     };
     let name = &group.name;
     let message = format!(
-        "a rollout of {name} is under way. Wait for its end: baton rollout show -g {name} --wait"
+        "a rollout of {name} is under way. Wait for its end: {}",
+        suggest(Fix::wait_for_rollout(name))
     );
     Err(CommandError { message, exit: Exit::Conflict })
 }
@@ -198,7 +205,8 @@ async fn upgrade_order(
         selected_servers.iter().find(|name| nodes.iter().all(|node| node.name != **name))
     {
         return Err(CommandError::refused(format!(
-            "there is no server {name}; to list them: baton server list"
+            "there is no server {name}; to list them: {}",
+            suggest(Fix::list_servers())
         )));
     }
     nodes.retain(|node| selected_servers.is_empty() || selected_servers.contains(&node.name));
@@ -270,9 +278,12 @@ fn upgrade_server(
     let message = match status.code() {
         Some(0) => return Ok(()),
         None | Some(ssh::CONNECTION_FAILED_CODE) => {
-            "the connection was lost, and the server may go on by itself: baton status"
+            format!(
+                "the connection was lost, and the server may go on by itself: {}",
+                suggest(Fix::status())
+            )
         }
-        Some(_) => "the upgrade has failed, for the reason above",
+        Some(_) => "the upgrade has failed, for the reason above".to_owned(),
     };
-    Err(CommandError { message: message.to_owned(), exit: Exit::from_status(status) })
+    Err(CommandError { message, exit: Exit::from_status(status) })
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_mesh::trust::certificate::MemberRole;
 use clap::ArgGroup;
 
@@ -65,12 +67,16 @@ impl SetupOptions {
         options: Self,
     ) -> Result<ServerSetup, CommandError> {
         if !mesh.run_step::<bool>(SetupStep::CanAdmit).await? {
-            return Err(CommandError::refused(
-                match mesh {
-                    MeshHandle::Ssh(server) => format!("only the server that founded the mesh can let a new one in, and {0} is another. If the founder is lost: baton --ssh {0} recover", server.host),
-                    MeshHandle::Local(_) => "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover".to_owned(),
-                },
-            ));
+            return Err(CommandError::refused(match mesh {
+                MeshHandle::Ssh(server) => format!(
+                    "only the server that founded the mesh can let a new one in, and {0} is another. If the founder is lost: baton --ssh {0} recover",
+                    server.host
+                ),
+                MeshHandle::Local(_) => format!(
+                    "only the server that founded the mesh can let a new one in: run this there. If it is lost: {}",
+                    suggest(Fix::recover())
+                ),
+            }));
         }
         if globals.laptop.is_some() {
             options.connect_from_laptop()

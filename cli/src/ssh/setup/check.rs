@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::NodeName;
 
 use super::{ServerSetup, server};
@@ -92,8 +94,8 @@ impl ServerSetup {
             let (nodes, host_argument) = (mesh.nodes().await?, &host.login.host);
             let replace_hint = |name: &str| {
                 format!(
-                    "If this machine is to take its place: baton server replace {name} {}",
-                    host.login.destination
+                    "If this machine is to take its place: {}",
+                    suggest(Fix::replace_server(name, &host.login.destination))
                 )
             };
             match nodes.iter().find(|node| node.name == name) {

@@ -20,6 +20,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{GroupView, MeshStatus, list_names};
 use baton_base::id::NodeName;
 use baton_mesh::trust::certificate::MemberRole;
@@ -269,24 +271,30 @@ fn next_step(
 ) -> String {
     if !ungrouped_names.is_empty() && settings.defined {
         return format!(
-            "in no group yet: {ungrouped_names}\nnext: baton server add {} -g {name}",
-            ungrouped_names.replace(", ", " ")
+            "in no group yet: {ungrouped_names}\nnext: {}",
+            suggest(Fix::add_server_to(ungrouped_names.replace(", ", " "), name))
         );
     }
     if !ungrouped_names.is_empty() {
         return format!(
-            "in no group yet: {ungrouped_names}\nnext: baton server add {} -g {name} --like SERVER",
-            ungrouped_names.replace(", ", " ")
+            "in no group yet: {ungrouped_names}\nnext: {}",
+            suggest(
+                Fix::add_server_to(ungrouped_names.replace(", ", " "), name)
+                    .option("--like", "SERVER")
+            )
         );
     }
     match version {
-        None => format!("next: baton deploy DIRECTORY -g {name}"),
+        None => format!("next: {}", suggest(Fix::deploy("DIRECTORY", name))),
         Some(_) if settings.defined => format!(
-            "new servers install the present release\nto give {name} a {}balancer: baton group create {name} --balancer SERVER",
-            if watchers.is_empty() { "" } else { "further " }
+            "new servers install the present release\nto give {name} a {}balancer: {}",
+            if watchers.is_empty() { "" } else { "further " },
+            suggest(Fix::create_group(name).option("--balancer", "SERVER"))
         ),
         Some(_) => format!(
-            "new servers install the present release\nnext, beside the balancer: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or: baton lb nginx -g {name} --apply"
+            "new servers install the present release\nnext, beside the balancer: {}, or: {}",
+            suggest(Fix::apply_haproxy(name)),
+            suggest(Fix::apply_nginx(name))
         ),
     }
 }

@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_mesh::diagnosis::TargetState;
 use baton_mesh::trust::certificate::MemberRole;
@@ -98,7 +100,8 @@ async fn await_removal(mesh: &MeshHandle, host: &str, id: &str) -> Result<(), Co
     while mesh.nodes().await?.iter().any(|it| it.id == id) {
         if Instant::now() >= deadline {
             return Err(CommandError::error(format!(
-                "{host}: the server has left, and the mesh has not removed it yet: baton status"
+                "{host}: the server has left, and the mesh has not removed it yet: {}",
+                suggest(Fix::status())
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

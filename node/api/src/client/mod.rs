@@ -25,6 +25,8 @@ use super::error::ApiError;
 use super::request::EventsQuery;
 use super::routes::{self, ApiRoute, Decode};
 use crate::exit::CommandError;
+use crate::fix::Fix;
+use crate::shell::suggest;
 use crate::systemctl::runs_daemon_for;
 use baton_files::paths::DATA_DIR;
 
@@ -222,7 +224,8 @@ impl BufferedResponse {
 
 fn connection_lost_error(error: hyper::Error) -> CommandError {
     CommandError::error(format!(
-        "the node closed the connection before it answered: {error}. It may have started anew. To see whether the command has taken effect: baton status"
+        "the node closed the connection before it answered: {error}. It may have started anew. To see whether the command has taken effect: {}",
+        suggest(Fix::status())
     ))
 }
 

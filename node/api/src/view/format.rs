@@ -1,6 +1,7 @@
 //! Formats durations, sizes, server lists and rollout progress as text. The web page and the
 //! command line share these functions.
 
+pub use baton_base::text::{LISTED_NAMES_MAX, first_line, list_names};
 use core::cmp::Ordering;
 use core::fmt;
 
@@ -131,16 +132,6 @@ impl RolloutView {
     }
 }
 
-pub const LISTED_NAMES_MAX: usize = 4;
-
-/// Lists the first [`LISTED_NAMES_MAX`] names and counts the rest.
-pub fn list_names<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
-    match names.split_at_checked(LISTED_NAMES_MAX) {
-        Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
-        _ => names.join(", "),
-    }
-}
-
 /// Formats a size in binary units, such as "1.5 MiB".
 pub fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -159,10 +150,6 @@ pub fn format_local_time(unix_seconds: u64) -> String {
     let moment = i64::try_from(unix_seconds).ok().and_then(|it| Timestamp::from_second(it).ok());
     let local_time = moment.map(|it| it.to_zoned(TimeZone::system()));
     local_time.map_or_else(|| unix_seconds.to_string(), |it| it.strftime("%F %T").to_string())
-}
-
-pub fn first_line(text: &str) -> &str {
-    text.lines().next().unwrap_or_default()
 }
 
 #[cfg(test)]

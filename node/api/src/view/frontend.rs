@@ -70,7 +70,10 @@ impl FrontendView {
             local_node.coordinator().map(|it| it.reports()).into_iter().flat_map(|reports| {
                 let watchers = reports.unreadable_watchers(now, cluster, (name, group)).into_iter();
                 watchers.map(move |node| {
-                    (cluster.node_name(node), reports.describe_unreadable(now, cluster, name, node))
+                    (
+                        cluster.node_name(node),
+                        reports.describe_unreadable(now, cluster, name, node).text,
+                    )
                 })
             });
         let mut certificates = Vec::new();

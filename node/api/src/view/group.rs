@@ -412,7 +412,7 @@ pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
             unadmitted: members_without_secrets.map(|node| cluster.node_name(*node)).collect(),
             alarms: alarms
                 .iter()
-                .map(|(kind, it)| (*kind, fix::join(&it.text, &it.fixes)))
+                .map(|(kind, it)| (*kind, fix::explain(&it.text).with_fixes(it.fixes.clone()).text))
                 .collect_map(),
             alarm_details: alarms,
             traffic: traffic::recent_traffic(local_node, now, (group_name, group)),

@@ -1,5 +1,7 @@
 //! View of scheduled jobs and their latest runs.
 
+use crate::fix::Fix;
+use crate::shell::suggest;
 use core::fmt;
 
 use baton_base::id::GroupName;
@@ -108,15 +110,17 @@ impl JobView {
         if let Some(next) = self.next.as_ref().filter(|_| self.is_ahead) {
             return Some(format!(
                 "the job {name} does not run until {}, because the clock of a leader was ahead. To let it run from now on: \
-                 baton group set {group} --jobs off, and then --jobs on",
-                next.local
+                 {}, and then --jobs on",
+                next.local,
+                suggest(Fix::set_group(group).option("--jobs", "off"))
             ));
         }
         let RunView { due, state, .. } = self.recent_failure(now)?;
         let verb = if *state == RunState::Failed { "has" } else { "was" };
         Some(format!(
-            "the run of the job {name} at {} {verb} {state}: baton job show {name} -g {group}",
-            due.local
+            "the run of the job {name} at {} {verb} {state}: {}",
+            due.local,
+            suggest(Fix::show_job(name, group))
         ))
     }
 }

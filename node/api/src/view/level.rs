@@ -1,6 +1,8 @@
 //! View of the mesh's level: the version of the formats and rules that all servers use. The level
 //! rises after all servers are upgraded, and from then on the upgrade cannot be undone.
 
+use crate::fix::Fix;
+use crate::shell::suggest;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_protocol::node::{LevelOutlook, Node};
@@ -65,8 +67,9 @@ impl LevelView {
         match (self.behind.as_slice(), self.unknown.as_slice()) {
             ([], []) if self.upgrading.is_empty() => None,
             ([], []) => Some(format!(
-                "the upgrade of {} is not over: baton upgrade FILE",
-                list_names(&self.upgrading)
+                "the upgrade of {} is not over: {}",
+                list_names(&self.upgrading),
+                suggest(Fix::upgrade())
             )),
             ([], unknown) => Some(format!("no answer from {}", list_names(unknown))),
             (behind, _) => {
@@ -84,10 +87,14 @@ impl LevelView {
         let when = match (self.blocker(), date) {
             (Some(blocker), _) => format!("It cannot rise yet: {blocker}"),
             (None, Some(date)) => format!(
-                "It rises by itself on {}. To raise it now: baton level raise",
-                date.strftime("%Y-%m-%d at %H:%M UTC")
+                "It rises by itself on {}. To raise it now: {}",
+                date.strftime("%Y-%m-%d at %H:%M UTC"),
+                suggest(Fix::raise_level())
             ),
-            (None, None) => "It rises by itself seven days after the last upgrade. To raise it now: baton level raise".to_owned(),
+            (None, None) => format!(
+                "It rises by itself seven days after the last upgrade. To raise it now: {}",
+                suggest(Fix::raise_level())
+            ),
         };
         (mesh < highest).then(|| {
             format!(

@@ -6,7 +6,9 @@ use baton_rollout::coordinator::user_impact::Trouble;
 use serde::{Deserialize, Serialize};
 
 use super::{MeshStatus, list_names};
+use crate::fix::Fix;
 use crate::fix::ShellContext;
+use crate::shell::suggest;
 
 /// Sentence about the mesh, with the command that helps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,8 +161,9 @@ impl MeshStatus {
             }
             0 => format!(
                 "none may fail: while {} is down, nothing can be deployed or rolled back; add a node, or a \
-                 witness on a third machine: baton join --witness",
-                self.voters.join(" or ")
+                 witness on a third machine: {}",
+                self.voters.join(" or "),
+                suggest(Fix::join().flag("--witness"))
             ),
             count => format!("any {count} may fail"),
         }

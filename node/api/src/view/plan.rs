@@ -31,6 +31,8 @@ use serde::{Deserialize, Serialize};
 
 use super::find_release;
 use crate::command_names::with_current_names;
+use crate::fix::Fix;
+use crate::shell::suggest;
 use crate::wall_clock::unix_time;
 use baton_files::paths::is_database;
 
@@ -235,7 +237,11 @@ pub fn plan(
 ) -> Result<RolloutPlan, String> {
     let cluster = local_node.cluster();
     let group = cluster.groups().get(group_name).ok_or_else(|| {
-        format!("there is no group {group_name}; to list the groups: baton group list. To make one: baton group create. After a change of node.toml: baton config reload")
+        format!(
+            "there is no group {group_name}; to list the groups: {}. To make one: baton group create. After a change of node.toml: {}",
+            suggest(Fix::list_groups()),
+            suggest(Fix::reload_config())
+        )
     })?;
     let group_with_downtime = allow_downtime.then(|| with_downtime_allowed(local_node, now, group));
     let group = group_with_downtime.as_ref().unwrap_or(group);
@@ -243,7 +249,8 @@ pub fn plan(
         PlannedRelease::Release(text) | PlannedRelease::NewOrEarlier(text) => {
             Some(find_release(local_node, group_name, text).ok_or_else(|| {
                 format!(
-                    "{group_name} has no release {text}; to list those that it has: baton release list"
+                    "{group_name} has no release {text}; to list those that it has: {}",
+                    suggest(Fix::list_releases())
                 )
             })?)
         }
@@ -358,7 +365,7 @@ pub fn plan(
             coordinator.reports().is_silent_for_all(now, cluster, node)
         });
         let blocker = coordinator.reports().traffic_share_blocker(now, cluster, group_name, group);
-        plan.share_obstacle = blocker.map(|blocker| advice.unwrap_or(blocker));
+        plan.share_obstacle = blocker.map(|blocker| advice.unwrap_or(blocker).text);
         plan.warnings.extend(sticky_cookie_warning(local_node, now, group_name, group));
     }
     let mut blockers = blockers(local_node, now, group_name, group, planned, release);
@@ -521,16 +528,17 @@ fn balancer_warnings(
         }
         let text = format!(
             "{NO_BALANCER} of {group_name}: requests that reach a server during its restart fail, unless hooks or a \
-             balancer_delay keep them away. If HAProxy sends to {group_name}, run on its server: baton lb haproxy -g {group_name} --apply \
-             /etc/haproxy/haproxy.cfg. If nginx does: baton lb nginx -g {group_name} --apply. For any other balancer: baton group create \
-             {group_name} --behind ITS_ADDRESS, or let it check the health path, /{group_name} on port 7401"
+             balancer_delay keep them away. If HAProxy sends to {group_name}, run on its server: {}. If nginx does: {}. For any other balancer: {}, or let it check the health path, /{group_name} on port 7401",
+            suggest(Fix::apply_haproxy(group_name)),
+            suggest(Fix::apply_nginx(group_name)),
+            suggest(Fix::create_group(group_name).option("--behind", "ITS_ADDRESS"))
         );
         return vec![text];
     }
     let Some(coordinator) = local_node.coordinator() else { return Vec::new() };
     if let Some(read_problem) = coordinator.reports().read_problem(now, cluster, group_name, group)
     {
-        return vec![read_problem];
+        return vec![read_problem.text];
     }
     let reports = coordinator.reports();
     let agent_check_of = |node: &NodeId| {
@@ -551,11 +559,13 @@ fn balancer_warnings(
     let warning = |(server, state)| match state {
         AgentCheckState::Works => None,
         AgentCheckState::Unreachable => Some(format!(
-            "the balancer cannot connect to the agent-check of {server}. For the cause: baton doctor"
+            "the balancer cannot connect to the agent-check of {server}. For the cause: {}",
+            suggest(Fix::doctor())
         )),
         AgentCheckState::Missing => Some(format!(
             "the balancer has no agent-check for {server}, and would go on sending to it: on its machine, \
-             run baton lb haproxy -g {group_name} --apply /etc/haproxy/haproxy.cfg"
+             run {}",
+            suggest(Fix::apply_haproxy(group_name))
         )),
     };
     let config_warnings = reports.config_warnings(now, cluster, (group_name, group));
@@ -597,8 +607,8 @@ fn sticky_cookie_warning(
         local_node.coordinator()?.reports().sticky_balancer(now, local_node.cluster(), name)?;
     Some(format!(
         "HAProxy on {balancer_node} binds users to servers with `cookie`, so earlier users of a canary's server return to it, beyond \
-         its share. To let baton bind them, remove that option, and on {balancer_node}: baton lb haproxy -g {name} --apply \
-         /etc/haproxy/haproxy.cfg"
+         its share. To let baton bind them, remove that option, and on {balancer_node}: {}",
+        suggest(Fix::apply_haproxy(name))
     ))
 }
 
@@ -614,7 +624,10 @@ fn blockers(
     let cluster = local_node.cluster();
     let mut blockers = Vec::new();
     if local_node.leader().is_none() {
-        blockers.push("no quorum: too few voters reach each other (baton status)".to_owned());
+        blockers.push(format!(
+            "no quorum: too few voters reach each other ({})",
+            suggest(Fix::status())
+        ));
     }
     let conflicting_rollout = cluster.conflicting_rollout(group, release);
     match (planned, conflicting_rollout, &group.service) {
@@ -650,7 +663,7 @@ fn blockers(
         _ if is_rollback => {}
         Some(advice) => {
             blockers.retain(|blocker| *blocker != CapError::SingleServer.to_string());
-            blockers.push(advice);
+            blockers.push(advice.text);
         }
         None => blockers.extend(unreachable_members_blocker(local_node, now, group)),
     }
@@ -709,7 +722,7 @@ fn balancer_blocker(
             .filter(has_second_port)
             .find_map(|node| reports.balancer_blocker(now, cluster, name, node))
     };
-    reports.read_problem(now, cluster, name, group).or_else(blocker)
+    reports.read_problem(now, cluster, name, group).or_else(blocker).map(|it| it.text)
 }
 
 /// Names a gate that no server can measure. The rollout would wait for it.

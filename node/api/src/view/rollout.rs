@@ -55,6 +55,9 @@ pub struct RolloutView {
     pub phase: RolloutState,
     /// Reason of the phase, if it has one.
     pub reason: Option<String>,
+    /// Commands that the reason of a pause or a block suggests. Empty below level 7.
+    #[serde(default)]
+    pub fixes: Vec<crate::fix::Fix>,
     /// Whether the rollout was rolling back when it paused.
     pub back: bool,
     /// Whether a person paused the rollout, and not a failure.
@@ -606,6 +609,7 @@ pub fn rollout_summary(
             .and_then(|(evaluation, progress)| Some(evaluation.watch_left(progress)?.as_secs())),
         phase,
         reason,
+        fixes: rollout.fixes().to_vec(),
         back: rollout.is_rolling_back(),
         paused_by_person: matches!(rollout.phase, RolloutPhase::Paused { is_manual: true, .. }),
         over: is_over,

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::fix::Fix;
+use crate::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
@@ -85,8 +87,14 @@ impl MaintenanceLag {
             Self::Workers => format!("workers still run on {servers}"),
             Self::Job => format!("a job still runs on {servers}"),
             Self::Page => format!("the balancer on {servers} does not show the page yet"),
-            Self::Connections => format!("the balancer on {servers} still has connections from before. If they are WebSockets, end them: baton restart -g {group}"),
-            Self::OwnSite => format!("users still reach the service through your own site on {servers}. Close it yourself, or beside nginx: baton lb nginx -g {group} --sites --apply"),
+            Self::Connections => format!(
+                "the balancer on {servers} still has connections from before. If they are WebSockets, end them: {}",
+                suggest(Fix::restart(group))
+            ),
+            Self::OwnSite => format!(
+                "users still reach the service through your own site on {servers}. Close it yourself, or beside nginx: {}",
+                suggest(Fix::lb_nginx(group).flag("--sites").flag("--apply"))
+            ),
             Self::NoSite => "users still reach the service, because they come through no site that baton can close. Close their way yourself".to_owned(),
             Self::Halted => format!("the maintenance has not ended yet on {servers}"),
         }

@@ -23,6 +23,8 @@ use baton_rollout::coordinator::user_impact::with_settings_as_release;
 use serde::{Deserialize, Serialize};
 
 use crate::command_names::with_current_names;
+use crate::fix::Fix;
+use crate::shell::suggest;
 
 /// Window over which a group's recent traffic is summed.
 const RECENT_WINDOW_SECONDS: u64 = 60;
@@ -241,7 +243,8 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
         record.filter(has_not_failed).zip(rollout.observations.request_hiding_config_line.as_ref())
     {
         let text = not_judged(&format!(
-            "{uncounted_reason}. Of the counted requests, {release} failed. For the edit that helps: baton doctor"
+            "{uncounted_reason}. Of the counted requests, {release} failed. For the edit that helps: {}",
+            suggest(Fix::doctor())
         ));
         return Some(ErrorGuardView {
             result: Some(GuardResult::Uncounted),

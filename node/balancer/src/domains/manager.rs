@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{SiteGrant, certbot, challenge};
 use crate::haproxy_config::managed_upstream;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::format_local_time;
 use baton_files::file;
 use baton_host::clock;
@@ -110,7 +112,10 @@ impl CertificateManager {
         let (urgency, fix) = match grant.domains.has_own_certificate {
             true => (
                 Urgency::Overdue,
-                format!("Give a new one: baton group set {group} --certificate FILE"),
+                format!(
+                    "Give a new one: {}",
+                    suggest(Fix::set_group(group).option("--certificate", "FILE"))
+                ),
             ),
             false => {
                 let Some(probe) = self.probe(domain).await? else { return Ok(None) };
@@ -231,8 +236,11 @@ impl CertificateManager {
             DomainTarget::Here => (
                 Urgency::Overdue,
                 format!(
-                    "The last attempt has failed: {failure}. Details are in /var/log/letsencrypt. baton tries again by itself; to hurry that: baton group set {group} --domain {}",
-                    grant.domains.describe().replace(' ', "")
+                    "The last attempt has failed: {failure}. Details are in /var/log/letsencrypt. baton tries again by itself; to hurry that: {}",
+                    suggest(
+                        Fix::set_group(group)
+                            .option("--domain", grant.domains.describe().replace(' ', ""))
+                    )
                 ),
             ),
         }

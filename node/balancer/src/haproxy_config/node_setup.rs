@@ -9,6 +9,8 @@ use baton_base::id::GroupName;
 use baton_api::client::ApiClient;
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::BalancerView;
 use baton_files::file::replace;
 use baton_files::paths::DEFAULT_CONFIG;
@@ -35,9 +37,10 @@ pub fn check_kind(view: &BalancerView, expected: BalancerKind) -> Result<(), Com
     let Some(other_kind) = view.balancer.filter(|it| *it != expected) else { return Ok(()) };
     Err(CommandError::refused(format!(
         "baton is connected to this server's {} for {}, and a server can have only one balancer of a group. Remove the group under [balancer] in \
-         {DEFAULT_CONFIG}, run `baton config reload`, and repeat this command",
+         {DEFAULT_CONFIG}, run `{}`, and repeat this command",
         other_kind.name(),
-        view.group
+        view.group,
+        suggest(Fix::reload_config())
     )))
 }
 

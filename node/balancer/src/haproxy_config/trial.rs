@@ -11,7 +11,9 @@ use baton_rollout::slot::Slot;
 use crate::haproxy_checks::{CheckedServer, HealthSnapshot};
 use baton_api::client::ApiClient;
 use baton_api::exit::Exit;
+use baton_api::fix::Fix;
 use baton_api::request::RolloutQuery;
+use baton_api::shell::suggest;
 use baton_api::view::{BalancerServer, BalancerView};
 
 /// Time for a new process to respond. `systemctl reload` may return before HAProxy has read its
@@ -77,7 +79,8 @@ impl ReloadTrial<'_> {
             }
             if started.elapsed() > CHECKS_TIMEOUT {
                 warnings.push(format!(
-                    "HAProxy has not finished its checks within {CHECKS_TIMEOUT:?}. To see their result later: baton doctor"
+                    "HAProxy has not finished its checks within {CHECKS_TIMEOUT:?}. To see their result later: {}",
+                    suggest(Fix::doctor())
                 ));
                 return ReloadOutcome::Passed(warnings);
             }
@@ -147,7 +150,8 @@ impl ReloadTrial<'_> {
             {
                 Some(format!(
                     "HAProxy cannot reach the agent of {name} at tcp/{port}, so it does not learn whether the service is ready, and no drain \
-                 succeeds. For the cause: baton doctor"
+                 succeeds. For the cause: {}",
+                    suggest(Fix::doctor())
                 ))
             }
             // The agent itself takes an empty slot down. So this service should get requests,

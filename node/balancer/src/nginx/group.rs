@@ -9,6 +9,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::agent::balancer::{BackendServer, NGINX_ALGORITHM_PREFIX, Weighting};
@@ -116,8 +118,9 @@ impl NginxGroup {
 
     fn no_upstream_message(&self) -> String {
         format!(
-            "nginx has no upstream for {0}; on its machine, run: baton lb nginx -g {0} --apply",
-            self.name
+            "nginx has no upstream for {0}; on its machine, run: {fix}",
+            self.name,
+            fix = suggest(Fix::apply_nginx(&self.name))
         )
     }
 

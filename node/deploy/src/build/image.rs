@@ -18,6 +18,8 @@ use super::layers::ImageLayers;
 use super::unit::{self, BuildContext};
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::systemctl::systemctl;
 use baton_files::access::FileAccess;
 use baton_files::engine::ContainerEngine;
@@ -99,8 +101,9 @@ impl<'a> ImageBuild<'a> {
                 .and_then(|config| Some(config.groups.get(group)?.container.as_ref()?.engine));
             let engine = running_engine.unwrap_or(ContainerEngine::Docker);
             return Err(CommandError::refused(format!(
-                "this server does not allow builds of a Dockerfile for {group}. To allow them: baton group create {group} --kind {engine}. Or \
-                 add the line {group} = \"{engine}\" under [builds] in its node.toml"
+                "this server does not allow builds of a Dockerfile for {group}. To allow them: {}. Or \
+                 add the line {group} = \"{engine}\" under [builds] in its node.toml",
+                suggest(Fix::create_group(group).option("--kind", engine))
             )));
         };
         engine
@@ -146,7 +149,8 @@ impl<'a> ImageBuild<'a> {
             .find(|(name, value)| value.is_none() && !variables.contains_key(*name))
         {
             return Err(CommandError::refused(format!(
-                "build.args names {name}, and builds for {group} get no such variable: baton env set {name} -g {group} --build"
+                "build.args names {name}, and builds for {group} get no such variable: {}",
+                suggest(Fix::set_variable(name).option("-g", group).flag("--build"))
             )));
         }
         Ok(Self { engine, job, recipe, dockerfile, context_dir, variables })
@@ -277,7 +281,12 @@ impl<'a> ImageBuild<'a> {
         let unset_secrets = secrets
             .iter()
             .filter(|name| !self.variables.contains_key(**name) && !name.contains('$'));
-        let unset_warnings = unset_secrets.map(|name| format!("{file} reads the secret {name}, which builds do not get: baton env set {name} -g {group} --build"));
+        let unset_warnings = unset_secrets.map(|name| {
+            format!(
+                "{file} reads the secret {name}, which builds do not get: {}",
+                suggest(Fix::set_variable(name).option("-g", group).flag("--build"))
+            )
+        });
         let is_from_engine =
             |name: &str| name.starts_with("BUILDKIT_") || name.to_lowercase().ends_with("_proxy");
         let undeclared_args =

@@ -51,7 +51,9 @@ use baton_spec::service::{BuildRecipe, BuildSpec, ServiceFile};
 
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
-use baton_host::keys::{NOT_A_PUBLISHER, local_signer};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
+use baton_host::keys::{local_signer, not_a_publisher};
 use baton_host::versions;
 use baton_rollout::cluster::ownership;
 use baton_source::definition::{read_definition, release_tree_path};
@@ -271,7 +273,7 @@ fn warn_about_uv_export(context: &ClientContext, recipe: &BuildRecipe) {
 pub(crate) fn local_publisher(context: &ClientContext) -> Result<Signer, CommandError> {
     let signer =
         local_signer(context)?.filter(|signer| !signer.credential().rights.services.is_empty());
-    signer.ok_or_else(|| CommandError::refused(NOT_A_PUBLISHER))
+    signer.ok_or_else(|| CommandError::refused(not_a_publisher()))
 }
 
 /// Rejects a build that a `key` on another machine may not request, or whose release nobody could
@@ -305,8 +307,14 @@ async fn check_service(
     match status.group(group).and_then(|group| group.service.as_ref()) {
         Some(current_service) if current_service != service.as_str() => {
             Err(CommandError::refused(format!(
-                "{group} runs another service than {service}: {current_service}. Give this project a group of its own: baton group create NAME --servers SERVER,… --port PORT. \
-             Or, to replace {current_service}: baton group set {group} --service {service}"
+                "{group} runs another service than {service}: {current_service}. Give this project a group of its own: {}. \
+             Or, to replace {current_service}: {}",
+                suggest(
+                    Fix::create_group("NAME")
+                        .option("--servers", "SERVER,…")
+                        .option("--port", "PORT")
+                ),
+                suggest(Fix::set_group(group).option("--service", service))
             )))
         }
         _ => Ok(()),
@@ -479,7 +487,8 @@ async fn with_variable_hint(
             BuildRecipe::Image(_) => "the Dockerfile",
         };
         error.message += &format!(
-            "\nBuilds do not get the variable {name}. Give it a dummy value in {location}, or the real one: baton env set {name} -g {group} --build"
+            "\nBuilds do not get the variable {name}. Give it a dummy value in {location}, or the real one: {}",
+            suggest(Fix::set_variable(&name).option("-g", group).flag("--build"))
         );
     }
     error

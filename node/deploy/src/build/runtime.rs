@@ -7,6 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_spec::runtime::{self, RuntimeTool};
 use reqwest::redirect::Policy;
 
@@ -158,8 +160,11 @@ pub(super) fn with_advice(
         error.message +=
             "\nThe disk of this server is full. Whatever is below /var/cache/baton may be deleted";
     } else if error.message.contains(NOT_INSTALLED) {
-        error.message += "\nIf conda-forge lacks that version, write fewer of its numbers under [runtime], and loosen it in a Gemfile, too. If this server has no internet, name \
-                           a mirror: baton env set MAMBA_CHANNEL_ALIAS --build=only. To use the servers' own programs, remove [runtime]";
+        error.message += &format!(
+            "\nIf conda-forge lacks that version, write fewer of its numbers under [runtime], and loosen it in a Gemfile, too. If this server has no internet, name \
+             a mirror: {}. To use the servers' own programs, remove [runtime]",
+            suggest(Fix::set_variable("MAMBA_CHANNEL_ALIAS").flag("--build=only"))
+        );
     } else if let Some(versions) = describe_versions(versions) {
         error.message += &format!(
             "\nThe build had {versions}. If the project was made for other versions, name them under [runtime]"
@@ -191,8 +196,9 @@ async fn installer(
     }
     let fetch_error = |reason: String| {
         CommandError::refused(format!(
-            "[runtime] needs micromamba {MICROMAMBA_VERSION}, which cannot be fetched: {reason}\nPut it into /usr/local/bin on this server, or name a copy: baton \
-             env set {MIRROR_VARIABLE} --build=only. To use the servers' own programs, remove [runtime] from baton.toml"
+            "[runtime] needs micromamba {MICROMAMBA_VERSION}, which cannot be fetched: {reason}\nPut it into /usr/local/bin on this server, or name a copy: \
+             {}. To use the servers' own programs, remove [runtime] from baton.toml",
+            suggest(Fix::set_variable(MIRROR_VARIABLE).flag("--build=only"))
         ))
     };
     let download =

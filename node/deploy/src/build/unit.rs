@@ -18,6 +18,8 @@ use super::guard::unit_name;
 use super::journal::JournalWriter;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::systemctl::escape_dollars;
 use baton_service::env_files::parse_entries;
 use baton_service::excerpt;
@@ -271,8 +273,8 @@ async fn explain_failure(
     lines.extend((is_killed || mentions_memory).then(|| {
         format!(
             "The build has probably run out of memory. It may use half of the server's, and Node.js has a limit of its own in \
-             --max-old-space-size. To build on a larger server: baton group set {} --builder SERVER",
-            job.group
+             --max-old-space-size. To build on a larger server: {}",
+            suggest(Fix::set_group(job.group).option("--builder", "SERVER"))
         )
     }));
     failure(&reason, lines)

@@ -3,7 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
+use baton_api::fix::Fix;
 use baton_api::settings::SettingsView;
+use baton_api::shell::suggest;
 use baton_base::id::GroupName;
 use baton_spec::service::ServiceSpec;
 use serde::Deserialize;
@@ -131,7 +133,10 @@ impl DjangoSettings {
                 true => "which the next release does not see",
                 false => "which is read-only",
             };
-            problems.push(format!("Django keeps {description} in {relative_text}, {consequence}. To keep that path: baton group set {group} --persist {relative_text}"));
+            problems.push(format!(
+                "Django keeps {description} in {relative_text}, {consequence}. To keep that path: {}",
+                suggest(Fix::set_group(group).option("--persist", &relative_text))
+            ));
         }
         // A user's own nginx or config snippets may serve these files.
         let has_only_batons_site =

@@ -25,7 +25,7 @@ use baton_api::view;
 use baton_api::view::{ReleaseView, RolloutState, first_line};
 use baton_host::clock;
 use baton_host::follower_state;
-use baton_host::keys::{NOT_A_PUBLISHER, local_signer};
+use baton_host::keys::{local_signer, not_a_publisher};
 use baton_source::asset::AssetOptions;
 use baton_source::git::Repository;
 use baton_source::github::GithubClient;
@@ -39,7 +39,7 @@ fn check_key(context: &ClientContext, group: &GroupName) -> Result<(), CommandEr
         let may_submit = rights.groups.contains(group) || rights.deployments.contains(group);
         may_submit && !rights.services.is_empty()
     });
-    may_deploy.then_some(()).ok_or_else(|| CommandError::refused(NOT_A_PUBLISHER))
+    may_deploy.then_some(()).ok_or_else(|| CommandError::refused(not_a_publisher()))
 }
 
 /// Polls a source, and deploys what is new there.

@@ -10,11 +10,13 @@ mod signer;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_mesh::trust::key::SecretKey;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
 use file::{WriteMode, read, write_private};
-pub use local::{NOT_A_PUBLISHER, local_mesh, local_signer};
+pub use local::{local_mesh, local_signer, not_a_publisher};
 pub use mesh_file::{MeshFile, MeshFileError, has_founded, mark_admitted, mark_founded};
 pub use signer::{create_signer, load_signer, store_signer};
 
@@ -63,12 +65,14 @@ pub enum KeyError {
     /// The file holds no signing key of this mesh.
     #[error(
         "{} holds no signing key of this mesh; restore the file from a backup, or move it away, \
-         start the daemon, and store a new key: baton key new, then baton key use",
-        .0.display()
+         start the daemon, and store a new key: {}, then {}",
+        .0.display(),
+        suggest(Fix::new_key("NAME")),
+        suggest(Fix::use_key())
     )]
     NoSigner(PathBuf),
     /// The data directory is in format 1.
-    #[error("{} has the first format of baton's data; to convert it, once: baton migrate", .0.display())]
+    #[error("{} has the first format of baton's data; to convert it, once: {}", .0.display(), suggest(Fix::migrate()))]
     FormatV1(PathBuf),
     /// The mesh file is damaged.
     #[error("{}: {reason}; restore the file from a backup, or remove it and join with a new token", path.display())]

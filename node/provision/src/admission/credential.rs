@@ -11,7 +11,9 @@ use baton_mesh::trust::key::SecretKey;
 use super::token;
 use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
 use baton_api::request::CredentialRequest;
+use baton_api::shell::suggest;
 use baton_host::keys;
 
 /// Makes a key with these rights, and announces it to the mesh.
@@ -51,7 +53,10 @@ pub async fn grant_deploy(
     let stored_credential =
         context.client.credentials().await?.into_iter().find(|it| it.key == key.to_string());
     let stored_credential = stored_credential.filter(|it| !it.is_revoked).ok_or_else(|| {
-        CommandError::refused("the key of that server is revoked. Give it another: baton key new, and there baton key use")
+        CommandError::refused(format!(
+            "the key of that server is revoked. Give it another: {}, and there baton key use",
+            suggest(Fix::new_key("NAME"))
+        ))
     })?;
     let (deployments, groups) =
         (scope(Some(stored_credential.deployments)), scope(stored_credential.groups));

@@ -13,7 +13,9 @@ use baton_mesh::trust::token::{JoinToken, KnownVoters, MeshContacts, TOKEN_LIFET
 
 use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
 use baton_api::request::TokenRequest;
+use baton_api::shell::suggest;
 use baton_api::wall_clock::unix_time;
 use baton_host::keys::{self, KeyFile, MeshFile};
 
@@ -75,8 +77,11 @@ pub fn mesh_key(context: &ClientContext) -> Result<SecretKey, CommandError> {
     let dir = &context.data_dir;
     let root = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
     root.ok_or_else(|| {
-        let text = "this node does not hold the mesh's key: run this on the server that founded the mesh. If that server is \
-                    lost, first run baton recover here";
+        let text = format!(
+            "this node does not hold the mesh's key: run this on the server that founded the mesh. If that server is \
+                    lost, first run {} here",
+            suggest(Fix::recover())
+        );
         CommandError::refused(format!("{text} (looked in {})", dir.display()))
     })
 }

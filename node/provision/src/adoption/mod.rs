@@ -24,7 +24,9 @@ use unadopt::clean_up;
 
 use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::{AdminRequest, RolloutQuery, SeedRequest};
+use baton_api::shell::suggest;
 use baton_api::view::format_bytes;
 use baton_deploy::wait::wait;
 use baton_files::access::FileAccess;
@@ -149,17 +151,19 @@ fn is_adopted(options: &AdoptOptions) -> Result<bool, CommandError> {
         options.together.iter().find(|unit| is_fully_adopted && !together.contains(unit))
     {
         return Err(CommandError::refused(format!(
-            "{name} was adopted without {missing_unit}. In {}, write together = {:?}, and run: baton config reload",
+            "{name} was adopted without {missing_unit}. In {}, write together = {:?}, and run: {}",
             options.config.display(),
-            options.together
+            options.together,
+            suggest(Fix::reload_config())
         )));
     }
     match options.units.iter().skip(1).find(|worker| is_fully_adopted && !workers.contains(worker))
     {
         Some(worker) => Err(CommandError::refused(format!(
-            "{name} was adopted without {worker}. In {}, write units = {:?}, and run: baton config reload",
+            "{name} was adopted without {worker}. In {}, write units = {:?}, and run: {}",
             options.config.display(),
-            options.units
+            options.units,
+            suggest(Fix::reload_config())
         ))),
         None => Ok(is_fully_adopted),
     }
@@ -191,7 +195,8 @@ async fn adopt(context: &ClientContext, options: &AdoptOptions) -> CommandResult
     }
     if version.is_none() && local_signer(context)?.is_none() {
         return Err(CommandError::refused(format!(
-            "{group} has no release yet, and this server has no key to make one. Adopt the service on the server that founded the mesh first, and then repeat this command. If that server is lost: baton recover"
+            "{group} has no release yet, and this server has no key to make one. Adopt the service on the server that founded the mesh first, and then repeat this command. If that server is lost: {}",
+            suggest(Fix::recover())
         )));
     }
     if !context.console.confirm("Adopt it like this? To change something: baton adopt --help") {
@@ -334,7 +339,7 @@ impl Adoption<'_> {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                let message = "the mesh has no quorum: baton status".to_owned();
+                let message = format!("the mesh has no quorum: {}", suggest(Fix::status()));
                 return Err(CommandError { message, exit: Exit::NoQuorum });
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -11,6 +11,8 @@ use baton_spec::service::{Readiness, ReadinessProbe};
 
 use super::{AdoptOptions, persist_paths};
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_host::config::UnitConfig;
 use baton_host::mounts;
 use baton_service::directory::GroupDirectory;
@@ -174,7 +176,8 @@ fn private_reason(
             (other_group.unit_names(), options.units.iter().chain(&options.together));
         if let Some(taken_unit) = requested_units.find(|it| other_units.contains(it)) {
             return Err(CommandError::refused(format!(
-                "{taken_unit} belongs to the group {name} already. To end that: baton unadopt -g {name}"
+                "{taken_unit} belongs to the group {name} already. To end that: {}",
+                suggest(Fix::unadopt(name))
             )));
         }
         let other_shows_releases =

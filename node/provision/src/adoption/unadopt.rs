@@ -12,7 +12,9 @@ use baton_rollout::cluster::policy::PolicyChange;
 use super::{leave, load_config, restart_here};
 use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::GroupRequest;
+use baton_api::shell::suggest;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
 use baton_host::config::{GroupConfig, UnitConfig, edit};
@@ -49,12 +51,14 @@ pub async fn run(
     };
     if config.groups.get(group).is_some_and(|settings| settings.converted.is_some()) {
         return Err(CommandError::refused(format!(
-            "{group} runs in baton's own units. First return to yours: baton group convert {group} --back"
+            "{group} runs in baton's own units. First return to yours: {}",
+            suggest(Fix::convert(group).flag("--back"))
         )));
     }
     if config.groups.get(group).is_some_and(|it| it.site.is_some()) {
         return Err(CommandError::refused(format!(
-            "baton has set up this site itself, so there is nothing to give back. To end it: baton group remove {group}"
+            "baton has set up this site itself, so there is nothing to give back. To end it: {}",
+            suggest(Fix::remove_group(group))
         )));
     }
     if let Some(settings) = config.groups.get(group).filter(shows_files) {
@@ -81,9 +85,11 @@ pub async fn run(
     })?;
     if settings.second_slot.is_some() {
         return Err(CommandError::refused(format!(
-            "{group} has two slots here. When `baton rollout show -g {group}` shows only slot 1 for this server, remove \
-             second_port from {}, run `baton config reload`, and repeat this command. `baton restart` changes the slot",
-            config_file.display()
+            "{group} has two slots here. When `{}` shows only slot 1 for this server, remove \
+             second_port from {}, run `{}`, and repeat this command. `baton restart` changes the slot",
+            suggest(Fix::show_rollout(group)),
+            config_file.display(),
+            suggest(Fix::reload_config())
         )));
     }
     let mut held_marker = None;
@@ -153,7 +159,8 @@ async fn give_directory_back(
         && !UnadoptMarker::exists(state_dir)
     {
         return Err(CommandError::refused(format!(
-            "a rollout of {group} is under way, and would change the directory. To wait for its end: baton rollout show -g {group} --wait"
+            "a rollout of {group} is under way, and would change the directory. To wait for its end: {}",
+            suggest(Fix::wait_for_rollout(group))
         )));
     }
     let (unit, notes) = (&settings.unit, DeployNotes::default());
@@ -204,7 +211,8 @@ fn interruption_error(
     move |error| {
         let directory = unit.directory.display();
         CommandError::error(format!(
-            "{directory}: {error}. No file is lost. To go on: baton unadopt -g {group}"
+            "{directory}: {error}. No file is lost. To go on: {}",
+            suggest(Fix::unadopt(group))
         ))
     }
 }

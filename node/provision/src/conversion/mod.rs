@@ -10,6 +10,8 @@ mod unit;
 
 use std::path::{Path, PathBuf};
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::systemctl::systemctl;
 use baton_base::id::GroupName;
 use baton_files::access::FileAccess;
@@ -90,7 +92,12 @@ impl ServiceConverter {
         // cannot run.
         if target == ConversionTarget::Adopted && converter.settings.second_slot.is_some() {
             return Err(format!(
-                "your unit runs only once on a server. First: baton group set {group} --strategy rolling --second-port none"
+                "your unit runs only once on a server. First: {}",
+                suggest(
+                    Fix::set_group(group)
+                        .option("--strategy", "rolling")
+                        .option("--second-port", "none")
+                )
             ));
         }
         for former_unit in converter.record.units().filter(|_| target == ConversionTarget::Adopted)
@@ -284,8 +291,9 @@ async fn read_units(
     }
     if !current_link(&config.data_dir, group).exists() {
         return Err(format!(
-            "{} still runs from its own files. First deploy once: baton deploy -g {group}",
-            settings.unit.name
+            "{} still runs from its own files. First deploy once: {}",
+            settings.unit.name,
+            suggest(Fix::deploy_project(group))
         ));
     }
     let (unit_names, port, mut notes) = (settings.unit_names(), port_of(settings), Vec::new());

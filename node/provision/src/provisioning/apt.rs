@@ -8,6 +8,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::text::shorten;
 use baton_files::access::FileAccess;
 
@@ -81,7 +83,10 @@ pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), St
 /// a warning if a list could not be updated. Does blocking I/O.
 pub fn download_upgrades() -> Result<Option<String>, String> {
     if run_command(&["apt-get", "--version"]).is_err() {
-        return Err("--upgrade needs apt. On other systems, name the command: baton guard -- dnf -y upgrade".to_owned());
+        return Err(format!(
+            "--upgrade needs apt. On other systems, name the command: {}",
+            suggest(Fix::guard("dnf").flag("-y").flag("upgrade"))
+        ));
     }
     let lock = lock::acquire()?;
     let apt = |args: &[&str]| run_with_retry(&[&APT, args].concat(), &lock);

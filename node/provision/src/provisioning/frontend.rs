@@ -17,6 +17,8 @@ use super::ProvisioningPlan;
 use super::change::{FileOwnership, NewFile, PlanStep, indented, nginx_processes};
 use super::external_balancer::claim_port;
 use super::kind::add_nginx;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::systemctl::systemctl;
 use baton_api::view::format_local_time;
 use baton_balancer::binary;
@@ -187,7 +189,8 @@ impl FrontendSite {
             let other_group_exists = self.groups.as_ref().is_none_or(|it| it.contains(other_group));
             if other_group_exists && !self.takes_domains {
                 return Err(format!(
-                    "the group {other_group} has {domain}. To move it, once {group} has a release: baton group create {group} --domain {domain}"
+                    "the group {other_group} has {domain}. To move it, once {group} has a release: {}",
+                    suggest(Fix::create_group(group).option("--domain", domain))
                 ));
             }
             let mut grant = old_grant.clone();

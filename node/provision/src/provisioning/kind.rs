@@ -8,6 +8,8 @@ use baton_rollout::cluster::settings::definition::GroupKind;
 
 use super::change::{FileOwnership, NewFile, PlanStep, run_command};
 use super::{ProvisionRequest, ProvisioningPlan};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::systemctl::systemctl;
 use baton_files::engine::ContainerEngine;
 use baton_files::paths::{DATA_DIR, current_link};
@@ -183,7 +185,8 @@ fn add_site(
             .extend(files.into_iter().filter(|(path, _)| !path.exists()).map(new_file_step));
         plan.notes.push(format!(
             "PHP's own sessions will be files that no other server sees. If the application calls session_start, set \
-             php_value[session.save_path] to shared storage in the php.conf of: baton group set {group} --lines DIRECTORY. Or keep sessions in a database"
+             php_value[session.save_path] to shared storage in the php.conf of: {}. Or keep sessions in a database",
+            suggest(Fix::set_group(group).option("--lines", "DIRECTORY"))
         ));
     }
     let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();

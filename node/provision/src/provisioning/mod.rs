@@ -36,6 +36,8 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use activation::ActivationChange;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::systemctl::{DAEMON_UNIT, systemctl};
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::{self, Config, GroupConfig, UnitOrigin, edit};
@@ -282,8 +284,8 @@ impl ProvisioningPlan {
         self.hashes.extend(changes_files.then(|| change.desired.hash.clone()));
         if change.changes_php() {
             self.notes.push(format!(
-                "PHP gets its lines at its next start: baton restart -g {}",
-                request.group
+                "PHP gets its lines at its next start: {}",
+                suggest(Fix::restart(&request.group))
             ));
         }
         // A new preset or pool must work with the snippets, and an interrupted command may have

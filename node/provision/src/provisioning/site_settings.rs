@@ -3,6 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::GroupName;
 use baton_files::access::FileAccess;
 use baton_files::file::replace;
@@ -54,7 +56,8 @@ pub(super) fn add_to(
             })
         {
             plan.notes.push(format!(
-                "PHP keeps a limit that goes until its next start: baton restart -g {group}"
+                "PHP keeps a limit that goes until its next start: {}",
+                suggest(Fix::restart(group))
             ));
         }
         let descriptions = files.iter().map(|(path, text)| match text {

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 
@@ -50,8 +52,9 @@ pub fn first_deploy_blocker(data_dir: &Path, group: &GroupName, source: &str) ->
     let description =
         describe(&config, group, "A rollback would return to the files of that time")?;
     Some(format!(
-        "{description}\nTo keep the present files as a release first: baton deploy {} -g {group} --version NAME. Releases that were seeded earlier then need a new version\nTo give them up: baton restart -g {group}",
-        directory.display()
+        "{description}\nTo keep the present files as a release first: {}. Releases that were seeded earlier then need a new version\nTo give them up: {}",
+        suggest(Fix::deploy(directory.display(), group).option("--version", "NAME")),
+        suggest(Fix::restart(group))
     ))
 }
 

@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::GroupName;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 
@@ -288,14 +290,15 @@ pub fn unhide_hint(group: &GroupName, config: &GroupConfig, files: &[PathBuf]) -
     };
     let steps = [
         (!set_on_group.is_empty())
-            .then(|| format!("baton group set {group} --unset-persist {}", list(&set_on_group))),
+            .then(|| suggest(Fix::set_group(group).option("--unset-persist", list(&set_on_group)))),
         (!set_on_server.is_empty()).then(|| {
             format!("take {} out of `persist` in node.toml on each server", list(&set_on_server))
         }),
     ];
     format!(
-        "If releases are to bring these files, persist only the directories with data, and then: {}. That takes effect with the next deployment, or with: baton restart -g {group}",
-        Vec::from_iter(steps.into_iter().flatten()).join(", and ")
+        "If releases are to bring these files, persist only the directories with data, and then: {}. That takes effect with the next deployment, or with: {}",
+        Vec::from_iter(steps.into_iter().flatten()).join(", and "),
+        suggest(Fix::restart(group))
     )
 }
 

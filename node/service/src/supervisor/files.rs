@@ -5,6 +5,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::id::ReleaseId;
 use baton_rollout::agent::service::WorkerState;
 use baton_rollout::cluster::singleton_lease::SingletonLease;
@@ -111,8 +113,8 @@ impl<S: Supervisor> FilesSupervisor<S> {
         let (launcher, release) = (self.launcher.clone(), launch.release);
         if UnadoptMarker::exists(&self.dir) {
             return Err(format!(
-                "its directory is being given back. To end that: baton unadopt -g {}",
-                launcher.group
+                "its directory is being given back. To end that: {}",
+                suggest(Fix::unadopt(&launcher.group))
             ));
         }
         let launch = blocking(move || {

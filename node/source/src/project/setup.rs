@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::view::{GroupView, NodeView};
 use baton_base::collect::CollectTree as _;
 use baton_mesh::trust::certificate::MemberRole;
@@ -237,7 +239,7 @@ impl ServiceProposal {
                 paths.map(|paths| format!(" in {paths}")).unwrap_or_default()
             )
         });
-        let downtime = format!("baton group set {group} --allow-downtime");
+        let downtime = suggest(Fix::allow_downtime(group));
         let update = match (self.kind(), has_two_slots) {
             (ProposalKind::Files, _) => None,
             (_, true) if self.keeps_files() => Some(format!(

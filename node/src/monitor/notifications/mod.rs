@@ -26,7 +26,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Monitor;
+use baton_api::fix::Fix;
 use baton_api::monitoring::NotificationTestResult;
+use baton_api::shell::suggest;
 use baton_host::clock;
 use baton_host::config::{Config, NotificationChannel, NotificationConfig};
 use checkpoints::Checkpoints;
@@ -90,7 +92,10 @@ impl Notifier {
     /// failed.
     pub(crate) fn failures(&self) -> Vec<String> {
         let describe = |(name, error)| {
-            format!("notifications to {name} fail: {error}. To try again: baton notify")
+            format!(
+                "notifications to {name} fail: {error}. To try again: {}",
+                suggest(Fix::notify())
+            )
         };
         self.errors().into_iter().map(describe).collect()
     }

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
 use crate::monitor::query::NodeQuery;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::text::list_paths;
 use baton_api::view::RolloutPlan;
 use baton_host::config::Config;
@@ -132,14 +134,10 @@ fn describe_fixes(
     paths: &[PathBuf],
 ) -> String {
     // A container chooses these names and an admin pastes the command, so they must be quoted.
-    let shell_list = |values: Vec<String>| {
-        let list = Vec::from_iter(values.into_iter().take(SUGGESTED_PATHS_MAX))
+    let join_paths = |values: Vec<String>| {
+        Vec::from_iter(values.into_iter().take(SUGGESTED_PATHS_MAX))
             .join(",")
-            .replace(char::is_control, "?");
-        match list.chars().all(|sign| sign.is_ascii_alphanumeric() || "/._-,".contains(sign)) {
-            true => list,
-            false => format!("'{}'", list.replace('\'', r"'\''")),
-        }
+            .replace(char::is_control, "?")
     };
     let directories = lost_databases
         .iter()
@@ -149,8 +147,11 @@ fn describe_fixes(
     let mut lines = Vec::new();
     if !directories.is_empty() {
         lines.push(format!(
-            "To keep the data: baton group set {group} --persist {}",
-            shell_list(directories.into_iter().collect())
+            "To keep the data: {}",
+            suggest(
+                Fix::set_group(group)
+                    .option("--persist", join_paths(directories.into_iter().collect()))
+            )
         ));
     }
     let unpersistable_paths = lost_databases
@@ -164,9 +165,10 @@ fn describe_fixes(
             list_paths(&Vec::from_iter(unpersistable_paths))
         ));
     }
-    let paths = shell_list(paths.iter().map(|path| path.display().to_string()).collect());
+    let paths = join_paths(paths.iter().map(|path| path.display().to_string()).collect());
     lines.push(format!(
-        "If the service can do without the data: baton group set {group} --disposable {paths}"
+        "If the service can do without the data: {}",
+        suggest(Fix::set_group(group).option("--disposable", &paths))
     ));
     lines.join("\n")
 }

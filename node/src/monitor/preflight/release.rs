@@ -11,7 +11,9 @@ use baton_base::level::Level;
 use super::{databases, shared_storage};
 use crate::driver::NodeHandle;
 use crate::monitor::query::NodeQuery;
+use baton_api::fix::Fix;
 use baton_api::settings::SettingsEffects;
+use baton_api::shell::suggest;
 use baton_api::text::{list_paths, override_warning};
 use baton_api::view::RolloutPlan;
 use baton_service::home;
@@ -115,9 +117,9 @@ impl GroupSnapshot {
         (self.servers.len() > 1 && !self.has_separate_files() && !descriptions.is_empty()).then(|| {
             format!(
                 "the service keeps data in its HOME, which baton copies to no other server ({}). Let it use a database or shared storage, \
-                 or use one server. If separate files are intended: baton group set {} --separate-files",
+                 or use one server. If separate files are intended: {}",
                 descriptions.join("; "),
-                self.name
+                suggest(Fix::separate_files(&self.name))
             )
         })
     }

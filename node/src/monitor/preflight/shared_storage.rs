@@ -15,6 +15,8 @@ use tokio::sync::Semaphore;
 
 use crate::driver::{NodeHandle, QueryReply};
 use crate::monitor::query::NodeQuery;
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_api::text::list_paths;
 use baton_api::wall_clock::unix_time;
 use baton_host::config::Config;
@@ -329,7 +331,8 @@ impl SharingResults {
         };
         Some(format!(
             "{problem}, so users will miss files that were written on another server. {mount}, keep the files in an object store, or use \
-             one server (a process then needs --second-port). If separate files are intended: baton group set {group} --separate-files"
+             one server (a process then needs --second-port). If separate files are intended: {}",
+            suggest(Fix::separate_files(group))
         ))
     }
 }

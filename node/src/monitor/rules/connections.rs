@@ -163,13 +163,13 @@ impl Observations {
                 [Fix::manual(format!("start {server}, or open that port to the other servers"))]
                     .into_iter()
                     .chain(recover)
-                    .chain([Fix::replace_server(server).hint("for a new machine")])
+                    .chain([Fix::replace_server(server, "USER@HOST").hint("for a new machine")])
                     .collect()
             }
             ConnectionCause::DaemonStopped => vec![
                 Fix::restart_unit("baton").on(server),
                 Fix::journal("baton").on(server).hint("if it stops again"),
-                Fix::replace_server(server).hint("after the loss of its disk"),
+                Fix::replace_server(server, "USER@HOST").hint("after the loss of its disk"),
             ],
             ConnectionCause::DaemonFrozen => vec![Fix::restart_unit("baton").on(server)],
             ConnectionCause::OtherProgram => {

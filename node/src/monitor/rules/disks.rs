@@ -1,22 +1,14 @@
-//! Rules for disks that are full or nearly full, with their thresholds.
+//! Rules for disks that are full or nearly full.
 
 use baton_api::fix::Fix;
 use baton_api::health::{Disk, NodeHealth};
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::format_bytes;
+use baton_rollout::monitor::machine::{
+    DISK_FREE_MIN, DiskResource, DiskShortage, INODES_FREE_MIN, disk_shortage,
+};
 
 use super::Observations;
-
-/// Free space below which the daemon may be unable to write its state.
-pub(super) const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
-
-/// Free space below which a disk is nearly full. A release with its unpacked files often needs that
-/// much.
-const DISK_FREE_MIN: u64 = 1 << 30;
-
-/// Number of free inodes below which a disk is about to run out. Few releases have fewer files than
-/// this.
-const INODES_FREE_MIN: u64 = 1_000;
 
 /// Reports disks that are full or nearly full.
 pub fn check(observations: &Observations) -> Vec<Problem> {
@@ -47,27 +39,20 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
 
 fn disk_problem(server: &str, disk: &Disk) -> Option<Problem> {
     let Disk { path, free_inodes, .. } = disk;
-    // A disk without the data directory may be small, so its threshold is at most a tenth of its
-    // size.
-    let threshold = if disk.has_data { DISK_FREE_MIN } else { DISK_FREE_MIN.min(disk.bytes / 10) };
+    let bytes = DiskResource { total: disk.bytes, free: disk.free_bytes };
+    let inodes = DiskResource { total: disk.inodes, free: *free_inodes };
     // The suggested commands list what takes more than 2% of the disk.
-    let (state, fix) = if *free_inodes < INODES_FREE_MIN.min(disk.inodes / 4) {
-        (
+    let large_files = Fix::large_files(disk.bytes / 50 / 1024, path);
+    let (state, fix) = match disk_shortage(bytes, inodes, disk.has_data)? {
+        DiskShortage::Inodes => (
             format!("running out of inodes: {free_inodes} are free"),
             Fix::large_directories(disk.inodes / 50, path),
-        )
-    } else if disk.free_bytes < threshold {
-        let state = match disk.free_bytes < FULL_BELOW_BYTES {
-            true => "full".to_owned(),
-            false => format!(
-                "nearly full: {} are free, less than {}",
-                format_bytes(disk.free_bytes),
-                format_bytes(threshold)
-            ),
-        };
-        (state, Fix::large_files(disk.bytes / 50 / 1024, path))
-    } else {
-        return None;
+        ),
+        DiskShortage::Full => ("full".to_owned(), large_files),
+        DiskShortage::NearlyFull { threshold_bytes } => {
+            let [free, threshold] = [disk.free_bytes, threshold_bytes].map(format_bytes);
+            (format!("nearly full: {free} are free, less than {threshold}"), large_files)
+        }
     };
     let name = if disk.has_data { "the data directory" } else { path };
     Some(

@@ -222,7 +222,7 @@ fn balancer_problems(observations: &Observations, group: &GroupView) -> Vec<Prob
             lost_problem
                 .in_group(name)
                 .with_topic("lost")
-                .with_fix(Fix::replace_server(server).hint("for a new machine"))
+                .with_fix(Fix::replace_server(server, "USER@HOST").hint("for a new machine"))
                 .with_fixes(drop_balancer_fix),
         );
     }
@@ -268,7 +268,7 @@ pub fn legacy_site_problem(group: &GroupView, harm: &str) -> Option<Problem> {
         .filter_map(|(option, value)| Some([option.to_owned(), value?]))
         .flatten();
     let fix =
-        Fix::renew_group(name).with_options(options).hint("to see the difference and update it");
+        Fix::create_group(name).with_options(options).hint("to see the difference and update it");
     let problem =
         format!("the site in nginx on {} is that of baton 0.5, {harm}", list_names(servers));
     (!servers.is_empty()).then(|| {

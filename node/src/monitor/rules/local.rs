@@ -5,12 +5,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use super::disks::FULL_BELOW_BYTES;
 use crate::state_db::STATE_FILE;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::problems::{Problem, ProblemKind};
+use baton_rollout::monitor::machine::FULL_BELOW_BYTES;
 
 /// Files that only the daemon's user may read.
 const PRIVATE_FILES: [&str; 6] =

@@ -4,6 +4,7 @@
 use super::Observations;
 use baton_api::fix::Fix;
 use baton_api::problems::{Problem, ProblemKind};
+use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MeshStatus};
 
 /// Explains why this server is in no mesh. All other problems follow from that.
@@ -69,8 +70,11 @@ fn quorum_problem(observations: &Observations) -> Option<Problem> {
     );
     // A removed server is not notified, and running `baton recover` on it would create a second
     // mesh.
-    let caution = "if this server was down or cut off, first run baton server list on another server. If this server is not listed there, it was \
-        removed: stop its daemon, delete /var/lib/baton, and add it again";
+    let caution = format!(
+        "if this server was down or cut off, first run {} on another server. If this server is not listed there, it was \
+        removed: stop its daemon, delete /var/lib/baton, and add it again",
+        suggest(Fix::list_servers())
+    );
     let start_fixes = silent_voters.iter().map(|name| Fix::start_unit("baton").on(name));
     let recover =
         Fix::recover().on(status.node.as_ref()?).hint("otherwise, if they are lost for good");

@@ -5,8 +5,10 @@ use baton_base::text::shorten;
 use baton_rollout::cluster::settings::definition::GroupKind;
 
 use super::{Observations, groups};
+use baton_api::fix::Fix;
 use baton_api::fix::ShellContext;
 use baton_api::health::FollowerState;
+use baton_api::shell::suggest;
 use baton_api::view::{
     GroupView, LISTED_NAMES_MAX, MaintenanceState, MessageLevel, RolloutState, RolloutView,
     ServiceState, StatusMessage, first_line, list_names,
@@ -64,7 +66,12 @@ impl Notices {
         let name = &group.name;
         for (kind, suspension) in &group.suspensions {
             let (kind, since) = (kind.name(), baton_api::view::format_local_time(suspension.since));
-            self.add_activity(format!("{name}: {kind} since {since}, by {}: {}. To end it: baton group {kind} {name} --end", suspension.person, suspension.reason));
+            self.add_activity(format!(
+                "{name}: {kind} since {since}, by {}: {}. To end it: {}",
+                suspension.person,
+                suspension.reason,
+                suggest(Fix::end_suspension(kind, name))
+            ));
         }
         for (lag, servers) in &group.lags {
             self.add_activity(format!("{name}: {}", lag.describe(name, servers)));
@@ -81,23 +88,31 @@ impl Notices {
             self.add_activity(format!("{name}: {server} is {reason}"));
         }
         if let more @ 1.. = starting_servers.count() {
-            self.add_activity(format!("{name}: and {more} more: baton rollout show -g {name}"));
+            self.add_activity(format!(
+                "{name}: and {more} more: {}",
+                suggest(Fix::show_rollout(name))
+            ));
         }
         let new_server_count = group
             .members
             .saturating_sub(group.counted + group.quarantined.len() + group.absent.len());
         if new_server_count > 0 && group.version.is_some() && group.serving.is_some() {
             self.add_activity(format!(
-                "{name}: new servers that are not ready yet: {new_server_count}. If that lasts: baton doctor"
+                "{name}: new servers that are not ready yet: {new_server_count}. If that lasts: {}",
+                suggest(Fix::doctor())
             ));
         }
         for server in group.front.off.iter().filter(|_| !group.watchers.is_empty()) {
-            self.add_advice(format!("{name}: rollouts go on without the balancer on {server}, until that server is back. For a new machine: baton server replace USER@{server}"));
+            self.add_advice(format!(
+                "{name}: rollouts go on without the balancer on {server}, until that server is back. For a new machine: {}",
+                suggest(Fix::replace_host(format!("USER@{server}")))
+            ));
         }
         if let Some(first_absent) = group.absent.first() {
             self.add_advice(format!(
-                "{name}: rollouts go on without {}: an absent server catches up when it is back. If it is gone for good: baton server remove {first_absent} --keep-token",
-                list_names(&group.absent)
+                "{name}: rollouts go on without {}: an absent server catches up when it is back. If it is gone for good: {}",
+                list_names(&group.absent),
+                suggest(Fix::remove_server(first_absent).flag("--keep-token"))
             ));
         }
     }
@@ -119,7 +134,10 @@ impl Notices {
             self.add_advice(site.lines(&ShellContext::default()).concat());
         }
         for server in &group.settings.leaving {
-            self.add_advice(format!("{name}: {server} is to leave, and serves until its turn: baton restart -g {name} --server {server}"));
+            self.add_advice(format!(
+                "{name}: {server} is to leave, and serves until its turn: {}",
+                suggest(Fix::restart_server(name, server))
+            ));
         }
         if !group.outdated.is_empty() {
             let names = list_names(&group.outdated);
@@ -168,7 +186,8 @@ impl Notices {
                     version
                 };
                 self.add_advice(format!(
-                    "{name}: {subject} was rolled back. For the reason: baton rollout show -g {name}"
+                    "{name}: {subject} was rolled back. For the reason: {}",
+                    suggest(Fix::show_rollout(name))
                 ));
             }
             _ => {}

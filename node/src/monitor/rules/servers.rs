@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use baton_base::id::GroupName;
+use baton_rollout::monitor::machine::wrong_clocks;
 
 use super::Observations;
 use baton_api::fix::Fix;
@@ -10,25 +11,15 @@ use baton_api::health::{NodeHealth, ServiceProblem, VariablesProblem, VariablesS
 use baton_api::problems::{Problem, ProblemKind, Severity};
 use baton_api::view::{RolloutPlan, ServiceState};
 
-/// Tolerated difference between two clocks. The servers' responses take up to a second to arrive.
-const CLOCK_DIFFERENCE_MAX_MS: u64 = 5_000;
-
-/// Reports servers whose clock differs from the median. Tokens and releases expire by these clocks.
 pub fn clocks(observations: &Observations) -> Vec<Problem> {
-    let nodes = &observations.health.nodes;
-    let mut clocks: Vec<_> = nodes.iter().map(|node| node.clock_ahead_ms).collect();
-    clocks.sort_unstable();
-    let Some(&median) = clocks.get(clocks.len().saturating_sub(1) / 2) else { return Vec::new() };
-    let clock_problem = |node: &NodeHealth| {
-        let ahead_ms = node.clock_ahead_ms.saturating_sub(median);
+    let offsets = observations.health.nodes.iter().map(|node| (&node.node, node.clock_ahead_ms));
+    let clock_problem = |(server, ahead_ms): (&String, i64)| {
         let seconds = ahead_ms.unsigned_abs() / 1_000;
         let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let problem = format!("the clock is {seconds} s {direction} that of the other servers");
-        let fix = Fix::synchronize_clock().on(&node.node);
-        let differs = ahead_ms.unsigned_abs() > CLOCK_DIFFERENCE_MAX_MS;
-        differs.then(|| ProblemKind::Clock.for_server(&node.node, problem).with_fix(fix))
+        ProblemKind::Clock.for_server(server, problem).with_fix(Fix::synchronize_clock().on(server))
     };
-    nodes.iter().filter_map(clock_problem).collect()
+    wrong_clocks(offsets).into_iter().map(clock_problem).collect()
 }
 
 /// Reports damaged releases for which no server has delivered intact files.

@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use baton_rollout::monitor::event::MonitorEvent;
-use baton_rollout::monitor::problems::ProblemTracker;
+use baton_rollout::monitor::problem_tracker::ProblemTracker;
 use serde::{Deserialize, Serialize};
 
 use super::EVENTS_DIRECTORY;

@@ -2,7 +2,7 @@
 
 use baton_base::time::UnixTime;
 use baton_rollout::monitor::event::{EventKind, MonitorEvent};
-use baton_rollout::monitor::problems::ProblemChanges;
+use baton_rollout::monitor::problem_tracker::ProblemChanges;
 
 use baton_api::fix::ShellContext;
 use baton_api::problems::{EventPolicy, Problem};

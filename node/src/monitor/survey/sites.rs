@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use baton_base::id::GroupName;
-use baton_rollout::monitor::problems::UsualStatus;
+use baton_rollout::monitor::problem_tracker::UsualStatus;
 use baton_rollout::monitor::visits::{SiteVisitOutcome, VisitStreak};
 use futures::future::join_all;
 

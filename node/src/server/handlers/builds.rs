@@ -19,6 +19,7 @@ use crate::server::request_stream::RequestStream;
 use baton_api::build_job::{BuildMessage, BuilderView};
 use baton_api::error::ApiError;
 use baton_api::exit::CommandError;
+use baton_api::fix::Fix;
 use baton_api::upload::UploadResponse;
 use baton_service::systemd;
 
@@ -49,15 +50,16 @@ pub(crate) async fn find_builder(
             .cluster()
             .choose_builder(&group, node_state.id(), is_connected)
             .ok_or_else(|| {
-                ApiError::busy(format!(
-                    "the [build] runs on a server of {group}, and none answers: baton status"
-                ))
+                ApiError::busy(format!("the [build] runs on a server of {group}, and none answers"))
+                    .suggest(": ", Fix::status())
             })?;
         let name = node_state.cluster().node_name(id);
         if !is_connected(id) {
-            return Err(ApiError::busy(format!(
-                "{name} builds for {group}, and does not answer. To build on the group's own servers: baton group create {group} --builder none"
-            )));
+            return Err(ApiError::busy(format!("{name} builds for {group}, and does not answer"))
+                .suggest(
+                    ". To build on the group's own servers: ",
+                    Fix::create_group(&group).option("--builder", "none"),
+                ));
         }
         Ok(BuilderView { id, name, is_here: id == node_state.id() })
     });
@@ -113,9 +115,8 @@ async fn forward_call(
     })?;
     let (builder_applied, response): (LogIndex, BuildMessage) = serde_json::from_slice(&response)
         .map_err(|_| {
-        ApiError::refused(format!(
-            "the server that builds for {group} has an older baton: baton upgrade"
-        ))
+        ApiError::refused(format!("the server that builds for {group} has an older baton"))
+            .suggest(": ", Fix::upgrade())
     })?;
     // The response may name a new release, which the client then deploys through this server.
     let mut local_applied = node.applied.clone();

@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::error::{ApiError, ApiErrorKind};
+use baton_api::fix::Fix;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
@@ -116,8 +117,9 @@ async fn wait_for_current_log(node: &NodeHandle) -> Result<(), ApiError> {
         if started.elapsed() > LOG_CATCH_UP_TIMEOUT {
             return Err(ApiError::new(
                 ApiErrorKind::NoQuorum,
-                "no quorum: this server has reached no majority of the voters since its start; see baton status",
-            ));
+                "no quorum: this server has reached no majority of the voters since its start",
+            )
+            .suggest("; see ", Fix::status()));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -2,7 +2,9 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use baton_api::fix::Fix;
 use baton_api::request::SuspensionRequest;
+use baton_api::shell::suggest;
 use baton_base::id::{GateName, GroupName, NodeName};
 use baton_protocol::node::Operation;
 use baton_rollout::cluster::command::ClusterCommand;
@@ -69,9 +71,10 @@ pub(crate) async fn remove(
     let health = monitor.check_health().await;
     if let Some(server) = health.nodes.iter().find(|it| it.adopted.contains(&group)) {
         return Err(ApiError::refused(format!(
-            "{group} has an adopted unit on {}. Give it back first, on each server of the group: baton unadopt -g {group}. \
+            "{group} has an adopted unit on {}. Give it back first, on each server of the group: {}. \
              That needs the unit in node.toml",
-            server.node
+            server.node,
+            suggest(Fix::unadopt(&group))
         )));
     }
     submit(&monitor.node, Operation::RemoveGroup { group, person: body.person }).await

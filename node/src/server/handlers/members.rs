@@ -10,6 +10,7 @@ use super::{Body, MonitorExtractor, NodeExtractor, Reply, inspect, parse_param, 
 use crate::monitor::overview;
 use crate::monitor::preflight::server_data;
 use baton_api::error::ApiError;
+use baton_api::fix::Fix;
 use baton_api::request::{
     Accepted, AdminRequest, CredentialRequest, MaintenanceRequest, QuarantineRequest,
     RightsRequest, TakeoverRequest, TokenRequest, WorkReport,
@@ -142,9 +143,8 @@ pub(crate) async fn roles(
     let node: NodeName = parse_param(&name)?;
     let roles = inspect(&handle, move |node_state, _| view::roles(node_state, &node)).await?.0;
     roles.map(Json).ok_or_else(|| {
-        ApiError::refused(format!(
-            "no dead or removed server is called {name}; to list the servers: baton server list"
-        ))
+        ApiError::refused(format!("no dead or removed server is called {name}"))
+            .suggest("; to list the servers: ", Fix::list_servers())
     })
 }
 

@@ -14,6 +14,7 @@ use super::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
 use crate::monitor::site_check;
 use baton_api::error::{ApiError, ApiErrorKind};
+use baton_api::fix::Fix;
 use baton_api::request::{
     Accepted, ActionRequest, DeployRequest, LimitsRequest, OverrideRequest, RestartRequest,
     RolloutCommandRequest, RolloutQuery, TaskRequest,
@@ -117,9 +118,8 @@ pub(crate) async fn deploy(
     })
     .await?;
     let release = release_id.ok_or_else(|| {
-        ApiError::refused(format!(
-            "{group} has no release {text}; to list those that it has: baton release list"
-        ))
+        ApiError::refused(format!("{group} has no release {text}"))
+            .suggest("; to list those that it has: ", Fix::list_releases())
     })?;
     let deploy = Operation::Deploy {
         group: group.clone(),

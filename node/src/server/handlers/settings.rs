@@ -21,6 +21,7 @@ use crate::monitor::preflight::{self};
 use crate::monitor::query::NodeQuery;
 use crate::reload::Reloader;
 use baton_api::error::{ApiError, ApiErrorKind};
+use baton_api::fix::Fix;
 use baton_api::request::Accepted;
 use baton_api::settings::{
     self, BalancerSetup, BuildHistory, DefinitionRequest, SettingsChangeResponse, SettingsEffects,
@@ -35,7 +36,8 @@ use baton_service::systemd::{environment, unit_file};
 const BALANCER_SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn unknown_group_error(group: &GroupName) -> ApiError {
-    ApiError::refused(format!("there is no group {group}; to list the groups: baton group list"))
+    ApiError::refused(format!("there is no group {group}"))
+        .suggest("; to list the groups: ", Fix::list_groups())
 }
 
 pub(crate) async fn define(
@@ -274,9 +276,7 @@ pub(crate) async fn build_variables(
         None => inspect(&node, move |node_state, _| node_state.build_variables(&name)).await?.0,
     };
     if let Some((name, _)) = variables.iter().find(|(_, (_, value))| value.is_none()) {
-        return Err(ApiError::refused(format!(
-            "the build needs the variable {name}, which the server that builds for {group} cannot read. For the reason: baton status"
-        )));
+        return Err(ApiError::refused(format!("the build needs the variable {name}, which the server that builds for {group} cannot read")).suggest(". For the reason: ", Fix::status()));
     }
     let text = unit_file::render_env_file(
         variables

@@ -15,6 +15,7 @@ use futures::{StreamExt as _, stream};
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 use crate::monitor::query::NodeQuery;
 use baton_api::error::ApiError;
+use baton_api::fix::Fix;
 use baton_api::request::{Accepted, FetchRequest, PrefetchRequest};
 use baton_api::view::{self, FetchProgress, ReleaseTransferView, ServerFetch};
 
@@ -92,9 +93,8 @@ fn resolve_release(node_state: &node::Node, text: &str) -> Result<ReleaseId, Api
             .any(|it| it == text)
     };
     match releases.filter(is_match).collect::<Vec<_>>().as_slice() {
-        [] => Err(ApiError::unknown(format!(
-            "there is no release {text}; to list the releases: baton release list"
-        ))),
+        [] => Err(ApiError::unknown(format!("there is no release {text}"))
+            .suggest("; to list the releases: ", Fix::list_releases())),
         [(id, header)]
             if node_state.cluster().may_have_service(node_state.id(), Some(&header.service)) =>
         {

@@ -18,6 +18,7 @@ use crate::server::handlers::plans::build_plan;
 use crate::server::handlers::rollouts;
 use crate::server::handlers::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};
 use baton_api::error::ApiError;
+use baton_api::fix::Fix;
 use baton_api::remote_request::{CommandDraft, DraftRequest, RemotePlanRequest};
 use baton_api::request::{Accepted, RolloutQuery};
 use baton_api::routes;
@@ -91,9 +92,9 @@ pub(super) async fn authorize(
     client: RemoteClient,
 ) -> Result<Credential, ApiError> {
     let credential = find_credential(node, client.key).await?.ok_or_else(|| {
-        ApiError::refused(
-            "this mesh does not know the key; make one on the server that founded it: baton key new NAME --service \
-             SERVICE --deploy GROUP",
+        ApiError::refused("this mesh does not know the key").suggest(
+            "; make one on the server that founded it: ",
+            Fix::new_key("NAME").option("--service", "SERVICE").option("--deploy", "GROUP"),
         )
     })?;
     let name = &credential.name;

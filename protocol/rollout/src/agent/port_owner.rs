@@ -4,6 +4,7 @@
 //! The runtime of each instance drives this check itself, because only the runtime can inspect the
 //! server's processes.
 
+use crate::fix::Fix;
 use core::fmt;
 use core::net::SocketAddr;
 
@@ -128,9 +129,10 @@ impl PortCheck {
         };
         let message = format!(
             "port {} belongs to {process}, and not to the release. Stop that process. If it passes the requests on to the \
-             release, write port_owner = \"{}\" into the group's table in node.toml, and run there: baton config reload",
+             release, write port_owner = \"{}\" into the group's table in node.toml, and run there: {}",
             address.port(),
-            process.port_owner_value()
+            process.port_owner_value(),
+            Fix::reload_config()
         );
         if self.is_required() {
             *self = Self::Taken;

@@ -147,7 +147,7 @@ impl ClusterState {
         // Without earlier settings to restore, the last change was itself an undo.
         let undo = match group.settings.undo_revision {
             Some(_) => Fix::undo_settings(name),
-            None => Fix::set_variable(name),
+            None => Fix::set_variable("NAME").option("-g", name),
         };
         if !change.is_restart {
             return Some((

@@ -31,6 +31,7 @@ use crate::cluster::rollback::RollbackLimitsCommand;
 use crate::cluster::rollout::HoldReason;
 use crate::cluster::settings::SettingsCommand;
 use crate::cluster::task::TaskOutcome;
+use crate::fix::{Explanation, Fix};
 use crate::slot::Slot;
 use baton_base::codec::{self, Field, Variant};
 use baton_base::id::{
@@ -459,6 +460,9 @@ pub enum RolloutVerdict {
         /// Machine-readable form of `reason`.
         #[serde(with = "Field::<6>")]
         hold: Option<HoldReason>,
+        /// Commands that `reason` suggests.
+        #[serde(with = "Field::<7>")]
+        fixes: Vec<Fix>,
     },
     /// Continues a blocked rollout, because the blocker is gone.
     Unblock,
@@ -469,6 +473,9 @@ pub enum RolloutVerdict {
         /// Machine-readable form of `reason`.
         #[serde(with = "Field::<6>")]
         hold: Option<HoldReason>,
+        /// Commands that `reason` suggests.
+        #[serde(with = "Field::<7>")]
+        fixes: Vec<Fix>,
     },
     /// Turns the rollout back to the previous release.
     Rollback {
@@ -493,19 +500,16 @@ pub enum RolloutVerdict {
 }
 
 impl HoldReason {
-    /// Returns the verdict that pauses a rollout, with the steps that an admin can take.
-    pub fn pause_with(self, reason: String, fixes: Vec<crate::fix::Fix>) -> RolloutVerdict {
-        self.pause(crate::fix::join(&reason, &fixes))
-    }
-
     /// Returns the verdict that blocks a rollout for a reason of this kind.
-    pub fn block(self, reason: String) -> RolloutVerdict {
-        RolloutVerdict::Block { reason, hold: Some(self) }
+    pub fn block(self, reason: impl Into<Explanation>) -> RolloutVerdict {
+        let Explanation { text, fixes } = reason.into();
+        RolloutVerdict::Block { reason: text, hold: Some(self), fixes }
     }
 
     /// Returns the verdict that pauses a rollout for a reason of this kind.
-    pub fn pause(self, reason: String) -> RolloutVerdict {
-        RolloutVerdict::Pause { reason, hold: Some(self) }
+    pub fn pause(self, reason: impl Into<Explanation>) -> RolloutVerdict {
+        let Explanation { text, fixes } = reason.into();
+        RolloutVerdict::Pause { reason: text, hold: Some(self), fixes }
     }
 }
 

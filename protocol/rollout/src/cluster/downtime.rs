@@ -7,6 +7,7 @@ use crate::cluster::command::NewRollout;
 use crate::cluster::event::ClusterEvent;
 use crate::cluster::group::Group;
 use crate::cluster::policy::RolloutStrategy;
+use crate::fix::{Explanation, Fix, explain};
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -68,7 +69,7 @@ impl ClusterState {
         (name, group): (&GroupName, &Group),
         release: Option<ReleaseId>,
         is_unreachable: impl Fn(NodeId) -> bool,
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         let (unreachable, reachable): (Vec<_>, Vec<_>) =
             group.counted_members().partition(|node| is_unreachable(*node));
         let ([last_server], [] | [_]) = (reachable.as_slice(), unreachable.as_slice()) else {
@@ -84,17 +85,15 @@ impl ClusterState {
             && (unreachable.is_empty() || group.can_spare_one());
         (needs_consent && would_consent_help).then(|| {
             let cause = unreachable.first().map(|node| format!("{} is silent, so ", self.node_name(*node)));
-            let command = match release {
-                Some(release) => {
-                    format!(": baton deploy {} -g {name} --allow-downtime", self.version_of(release))
-                }
-                None => ", add --allow-downtime to baton deploy".to_owned(),
-            };
-            format!(
-                "{}{} is the last server that serves, and all requests would fail during its restart. To accept that for this deployment{command}",
+            let advice = explain(format!(
+                "{}{} is the last server that serves, and all requests would fail during its restart. To accept that for this deployment",
                 cause.unwrap_or_default(),
                 self.node_name(*last_server)
-            )
+            ));
+            match release.map(|release| Fix::deploy(self.version_of(release), name)) {
+                Some(deploy) => advice.suggest(": ", deploy.flag("--allow-downtime")),
+                None => advice.append(", add --allow-downtime to baton deploy"),
+            }
         })
     }
 }

@@ -5,6 +5,7 @@
 //! mesh's formats and rules.
 
 use crate::cluster::cap::CapError;
+use crate::fix::{Explanation, Fix};
 use baton_base::id::{
     Generation, GroupName, KeyName, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, RolloutId,
     Version, VoterId,
@@ -230,4 +231,35 @@ pub enum CommandRejection {
     /// The holder has begun the permit, or begun it again, since the admin submitted the override.
     #[error("permit {0} has moved on meanwhile; look again: `baton permits`")]
     PermitPhaseChanged(PermitId),
+}
+
+impl CommandRejection {
+    /// Returns the text with its typed fixes. The audit log stores that text, so all versions must
+    /// agree on it, and it keeps the names that the commands had when it was released.
+    pub fn explain(&self) -> Explanation {
+        let new_key = || Fix::new_key("NAME");
+        let new_key_with =
+            |options: &str| new_key().with_options(options.split(' ').map(str::to_owned));
+        let fixes = match self {
+            Self::NeedsLevel { .. } => vec![Fix::level()],
+            Self::Credential => vec![Fix::list_keys()],
+            Self::TokenExpired | Self::TokenWithdrawn | Self::TokenUsedUp(_) => {
+                vec![Fix::new_token()]
+            }
+            Self::NameTaken(name) => vec![Fix::replace_host(name)],
+            Self::NoOperator(option) | Self::MissingRight { option, .. } => {
+                vec![new_key_with(option), Fix::use_key()]
+            }
+            Self::RevokedOperator(_) | Self::ExpiredOperator(_) => vec![new_key(), Fix::use_key()],
+            Self::GroupNotAllowed { server, option } => {
+                vec![Fix::allow(server, option.replacen(' ', "=", 1))]
+            }
+            Self::GroupRemoved(group) => vec![Fix::reload_config(), Fix::set_group(group)],
+            Self::Conflict { group, .. } => vec![Fix::wait_for_rollout(group), Fix::abort(group)],
+            Self::PossibleReplay | Self::NoMaintenance(_) | Self::Stale(_) => vec![Fix::status()],
+            Self::PermitPhaseChanged(_) => vec![Fix::list_permits()],
+            _ => Vec::new(),
+        };
+        Explanation { text: self.to_string(), fixes }
+    }
 }

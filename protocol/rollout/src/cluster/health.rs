@@ -11,6 +11,7 @@ use crate::agent::report::CrashReport;
 use crate::cluster::ClusterState;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
+use crate::fix::{Explanation, Fix, explain};
 use baton_base::codec::Field;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, ReleaseId};
@@ -202,9 +203,11 @@ impl ClusterState {
 
 /// Tells the admin where to find out why a service fails. A release that consists of files only has
 /// no output of its own.
-pub fn log_hint(name: &GroupName, is_files_only: bool) -> String {
+pub fn log_hint(name: &GroupName, is_files_only: bool) -> Explanation {
     match is_files_only {
-        true => "the error log of the web server or of PHP, usually in /var/log/nginx or /var/log/apache2".to_owned(),
-        false => format!("baton logs -g {name}"),
+        true => explain(
+            "the error log of the web server or of PHP, usually in /var/log/nginx or /var/log/apache2",
+        ),
+        false => explain("").suggest("", Fix::logs(name)),
     }
 }

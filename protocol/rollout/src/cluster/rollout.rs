@@ -16,9 +16,11 @@ use crate::cluster::observations::RolloutObservations;
 use crate::cluster::rollback::RollbackLimits;
 use crate::cluster::settings::SettingsTransition;
 use crate::cluster::task::RolloutTask;
+use crate::fix::{Explanation, Fix};
 use crate::legacy_text;
-use baton_base::codec::Field;
+use baton_base::codec::{self, Field};
 use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, ReleaseId, RolloutId};
+use baton_base::level::Level;
 use baton_base::time::UnixTime;
 
 /// Why a rollout is paused or blocked. Only the reasons that some code depends on are
@@ -116,6 +118,9 @@ pub struct Rollout {
     /// Number of times that a server has returned to the previous release for a comparison.
     #[serde(rename = "controls", with = "Field::<6>")]
     pub comparison_count: u8,
+    /// Commands that the last reason to pause or block suggests.
+    #[serde(with = "Field::<7>")]
+    pub last_hold_fixes: Vec<Fix>,
 }
 
 /// State of a rollout.
@@ -217,8 +222,17 @@ impl Rollout {
         Some(self.last_hold_reason.unwrap_or_else(|| legacy_text::parse_hold_reason(reason)))
     }
 
-    pub(super) fn pause(&mut self, reason: &str, is_manual: bool) {
-        let (reason, rollback_reason) = (reason.to_owned(), self.rollback_reason().cloned());
+    /// Returns the commands that can end the pause or the block, if there is one.
+    pub fn fixes(&self) -> &[Fix] {
+        self.hold_reason().map_or(&[], |_| &self.last_hold_fixes)
+    }
+
+    pub(super) fn pause(&mut self, reason: Explanation, is_manual: bool) {
+        let (Explanation { text: reason, fixes }, rollback_reason) =
+            (reason, self.rollback_reason().cloned());
+        if codec::readable_level() >= Level::SEVENTH {
+            self.last_hold_fixes = fixes;
+        }
         self.phase = RolloutPhase::Paused { reason, rollback_reason, is_manual };
         self.approved = false;
         // `None` stays `None`, because the field is not used below level 6.

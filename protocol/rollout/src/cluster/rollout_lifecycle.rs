@@ -19,6 +19,7 @@ use crate::cluster::rollout::HoldReason;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use crate::cluster::signed_command::VerifiedCommand;
 use crate::cluster::task::TaskOutcome;
+use crate::fix::{Explanation, Fix, explain};
 use baton_base::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId, RolloutId, ServiceName};
 use baton_base::level::Level;
 use baton_base::limits::ROLLOUT_HISTORY;
@@ -104,6 +105,7 @@ impl ClusterState {
             owner: verified.operator.as_ref().filter(|_| has_owner).map(|operator| operator.key),
             approved: false,
             comparison_count: 0,
+            last_hold_fixes: Vec::new(),
             last_hold_reason: is_level_6_or_higher.then_some(HoldReason::Other),
         };
         rollout.pause_for_task(None);
@@ -424,8 +426,9 @@ impl ClusterState {
         match verdict {
             RolloutVerdict::Advance => self.advance(name, now)?,
             RolloutVerdict::Done => self.complete(name, now)?,
-            RolloutVerdict::Block { reason, hold } => {
+            RolloutVerdict::Block { reason, hold, fixes } => {
                 let rollout = self.active_rollout_mut(name)?;
+                rollout.last_hold_fixes.clone_from(fixes);
                 let (reason, back) = (reason.clone(), rollout.rollback_reason().cloned());
                 (rollout.phase, rollout.last_hold_reason) =
                     (RolloutPhase::Blocked { reason, rollback_reason: back }, *hold);
@@ -436,9 +439,9 @@ impl ClusterState {
                     rollout.phase = RolloutPhase::running(rollout.rollback_reason().cloned());
                 }
             }
-            RolloutVerdict::Pause { reason, hold } => {
+            RolloutVerdict::Pause { reason, hold, fixes } => {
                 let rollout = self.active_rollout_mut(name)?;
-                rollout.pause(reason, false);
+                rollout.pause(Explanation { text: reason.clone(), fixes: fixes.clone() }, false);
                 rollout.last_hold_reason = *hold;
             }
             RolloutVerdict::Rollback { reason } => {
@@ -484,11 +487,11 @@ impl ClusterState {
         let Some(window) = group.freeze_for(rollout.release, now).filter(|_| !is_exempt) else {
             return Ok(false);
         };
-        let reason = format!(
-            "the freeze window {window} has begun. After its end: baton rollout resume -g {name}. To go on now: baton \
-             rollout promote -g {name}"
-        );
-        self.active_rollout_mut(name)?.pause(&reason, false);
+        let reason = explain(format!("the freeze window {window} has begun")).with_fixes([
+            Fix::resume(name).hint("after its end"),
+            Fix::promote(name).hint("to go on now"),
+        ]);
+        self.active_rollout_mut(name)?.pause(reason, false);
         Ok(true)
     }
 
@@ -702,8 +705,8 @@ impl ClusterState {
         match operation {
             RolloutOperation::Pause => {
                 let reason =
-                    format!("paused by a person; to continue: baton rollout resume -g {name}");
-                rollout.pause(&reason, true);
+                    explain("paused by a person").suggest("; to continue: ", Fix::resume(name));
+                rollout.pause(reason, true);
             }
             RolloutOperation::Resume => {}
             RolloutOperation::Promote => rollout.promoted |= promotes,
@@ -733,10 +736,11 @@ impl ClusterState {
             let Some(group) = self.groups.get_mut(&name) else { continue };
             group.generation = group.generation.next();
             let Some(rollout) = group.active_rollout_mut() else { continue };
-            let reason = format!(
+            let text = format!(
                 "{error}. To go back: baton rollout rollback -g {name}; to stop here: baton rollout abort -g {name}"
             );
-            rollout.pause(&reason, false);
+            let fixes = vec![Fix::roll_back(&name), Fix::abort(&name)];
+            rollout.pause(Explanation { text, fixes }, false);
             events.extend([
                 ClusterEvent::RolloutChanged(rollout.id),
                 ClusterEvent::GroupChanged(name),

@@ -16,6 +16,7 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
 use crate::cluster::permit::{Permit, PermitKind, PermitPhase, PermitPurpose};
 use crate::cluster::rollout::{Rollout, RolloutPhase};
+use crate::fix::{Fix, explain};
 use baton_base::codec::{self, Field};
 use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId, RolloutId, TaskName};
 use baton_base::level::Level;
@@ -145,17 +146,16 @@ impl Rollout {
         let location =
             server.map(|server| format!("\nThe task ran on {server}.")).unwrap_or_default();
         let has_failed = matches!(task.outcome, Some(TaskOutcome::Failed { .. }));
-        let fix_hint = match has_failed && codec::readable_level() >= Level::FOURTH {
-            true => format!("To replace the release: baton deploy -g {group} with a corrected one"),
-            false => {
-                format!("To deploy a corrected release instead: baton rollout abort -g {group}")
-            }
+        let reason = explain(format!("the task {name} {problem}{location}"))
+            .suggest("\nTo run it again: ", Fix::task_again(name, group))
+            .suggest("\nIf its work is done: ", Fix::task_done(name, group));
+        let reason = match has_failed && codec::readable_level() >= Level::FOURTH {
+            true => reason
+                .suggest("\nTo replace the release: ", Fix::deploy_project(group))
+                .append(" with a corrected one"),
+            false => reason.suggest("\nTo deploy a corrected release instead: ", Fix::abort(group)),
         };
-        let reason = format!(
-            "the task {name} {problem}{location}\nTo run it again: baton task again {name} -g {group}\nIf its work is done: \
-             baton task done {name} -g {group}\n{fix_hint}"
-        );
-        self.pause(&reason, false);
+        self.pause(reason, false);
     }
 }
 

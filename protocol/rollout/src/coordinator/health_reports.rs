@@ -380,9 +380,11 @@ impl HealthReports {
         let problem = is_ready.then(|| {
             let read_problem =
                 || self.read_problem(now, cluster, group, cluster.groups().get(group)?);
-            self.describe_exclusion(now, cluster, group, node)
-                .or_else(|| self.local_nginx_problem(now, cluster, group, node))
-                .or_else(read_problem)
+            self.describe_exclusion(now, cluster, group, node).or_else(|| {
+                Some(
+                    self.local_nginx_problem(now, cluster, group, node).or_else(read_problem)?.text,
+                )
+            })
         });
         problem.flatten()
     }

@@ -17,6 +17,7 @@ use crate::cluster::permit::Permit;
 use crate::coordinator::Coordinator;
 use crate::coordinator::health_reports::HealthReports;
 use crate::coordinator::singleton::SingletonPlanner;
+use crate::fix::Fix;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
@@ -157,7 +158,7 @@ fn describe_absences(
         nodes_to_name.append(&mut nodes_to_count);
     }
     let count = (!nodes_to_count.is_empty())
-        .then(|| format!("{} are in maintenance: baton status", nodes_to_count.len()));
+        .then(|| format!("{} are in maintenance: {}", nodes_to_count.len(), Fix::status()));
     Vec::from_iter(
         nodes_to_name
             .into_iter()

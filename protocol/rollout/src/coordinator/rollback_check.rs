@@ -4,6 +4,7 @@ use crate::cluster::ClusterState;
 use crate::cluster::command::{ClusterCommand, NewRollout, RolloutDirection};
 use crate::cluster::release::RegisteredRelease;
 use crate::coordinator::Coordinator;
+use crate::fix::Fix;
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 
@@ -56,7 +57,8 @@ impl Coordinator {
         let version = &missing_release.header.version;
         format!(
             "no server has {version} any more; {alternatives}. To bring {version} back, seed its directory \
-             again: baton release seed DIRECTORY --version {version}"
+             again: {}",
+            Fix::seed("DIRECTORY", version)
         )
     }
 }

@@ -15,6 +15,7 @@ use crate::agent::report::ServiceCondition;
 use crate::cluster::ClusterState;
 use crate::cluster::group::Ports;
 use crate::coordinator::health_reports::HealthReports;
+use crate::fix::{Explanation, Fix, explain};
 use crate::slot::{ServerName, Slot};
 use baton_base::id::{GroupName, NodeId, NodeName, Round};
 use baton_base::mutant::{self, Mutant};
@@ -169,7 +170,7 @@ impl HealthReports {
         cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         if let Some(reason) = self
             .local_nginx_problem(now, cluster, name, node)
             .filter(|_| !self.ignored_watchers(now, cluster, name).contains(&node))
@@ -180,33 +181,39 @@ impl HealthReports {
             return Some(reason);
         }
         let ports = ports(cluster, name, node);
-        let apply_hint = |watcher_name| {
-            format!(
-                "on {watcher_name}: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or baton lb nginx -g {name} --apply"
-            )
-        };
         let definition = cluster.groups().get(name).and_then(|it| it.settings.definition.as_ref());
         let defines_second_port = definition.is_some_and(|defined| {
             !defined.balancers.is_empty() && defined.layout.second_port.is_some()
         });
         ports.balanced_slots().find_map(|slot| {
             let entry_name = server_name(cluster, name, node, slot)?;
-            self.server_lists_for(now, cluster, name, node).find_map(|(watcher_name, servers)| match servers.get(&entry_name) {
-                None if defines_second_port && slot == Slot::Second => Some(format!(
-                    "{watcher_name}'s balancer does not have {entry_name} yet. Its node adds a new second port within seconds; if not, on {watcher_name}: baton doctor"
-                )),
-                None => Some(format!("{watcher_name}'s balancer has no server {entry_name}; to add it, {}", apply_hint(watcher_name))),
-                Some(_) if !ports.has_second_port() => None,
-                // A shift to the other slot would end the maintenance that an admin has set.
-                Some(server) if server.state.starts_with("MAINT") => {
-                    Some(format!("{watcher_name}'s balancer has {entry_name} in {}: set it ready there", server.state))
-                }
-                // The balancer would send to a new instance as soon as it listens.
-                Some(server) if server.agent_check != AgentCheckState::Works => Some(format!(
-                    "{watcher_name}'s balancer does not reach the agent-check of {entry_name}{}; to find the cause, on {watcher_name}: baton doctor",
-                    server.address_suffix()
-                )),
-                Some(_) => None,
+            self.server_lists_for(now, cluster, name, node).find_map(|(watcher, servers)| {
+                let balancer = |state: String| explain(format!("{watcher}'s balancer {state}"));
+                let on_watcher = format!(", on {watcher}: ");
+                Some(match servers.get(&entry_name) {
+                    None if defines_second_port && slot == Slot::Second => {
+                        balancer(format!("does not have {entry_name} yet"))
+                            .append(". Its node adds a new second port within seconds; if not")
+                            .suggest(&on_watcher, Fix::doctor().on(watcher))
+                    }
+                    None => balancer(format!("has no server {entry_name}; to add it"))
+                        .suggest(&on_watcher, Fix::apply_haproxy(name).on(watcher))
+                        .suggest(", or ", Fix::apply_nginx(name).on(watcher)),
+                    Some(_) if !ports.has_second_port() => return None,
+                    // A shift to the other slot would end the maintenance that an admin has set.
+                    Some(server) if server.state.starts_with("MAINT") => balancer(format!(
+                        "has {entry_name} in {}: set it ready there",
+                        server.state
+                    )),
+                    // The balancer would send to a new instance as soon as it listens.
+                    Some(server) if server.agent_check != AgentCheckState::Works => {
+                        balancer(format!("does not reach the agent-check of {entry_name}"))
+                            .append(server.address_suffix())
+                            .append("; to find the cause")
+                            .suggest(&on_watcher, Fix::doctor().on(watcher))
+                    }
+                    Some(_) => return None,
+                })
             })
         })
     }
@@ -218,7 +225,7 @@ impl HealthReports {
         cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         let former_ports = Some(&cluster.groups().get(name)?.settings.edits.former_ports)
             .filter(|port_set| !port_set.is_empty())?;
         let ports = ports(cluster, name, node);
@@ -227,7 +234,10 @@ impl HealthReports {
             self.server_lists_for(now, cluster, name, node).find_map(|(watcher_name, servers)| {
                 let port = servers.get(&entry_name)?.address?.port();
                 (former_ports.contains(&port) && ports.for_slot(slot) != Some(port)).then(|| {
-                    format!("{watcher_name}'s balancer still has {entry_name} at port {port}. Its node follows within seconds; if not: baton doctor")
+                    explain(format!(
+                        "{watcher_name}'s balancer still has {entry_name} at port {port}"
+                    ))
+                    .suggest(". Its node follows within seconds; if not: ", Fix::doctor())
                 })
             })
         })
@@ -377,7 +387,9 @@ mod tests {
 
         fn read_problem(&self) -> Option<String> {
             let (name, cluster) = (&self.mesh.group, &self.mesh.cluster);
-            self.evidence.read_problem(self.now, cluster, name, &cluster.groups()[name])
+            self.evidence
+                .read_problem(self.now, cluster, name, &cluster.groups()[name])
+                .map(|it| it.text)
         }
     }
 

@@ -11,6 +11,7 @@ use super::health_reports::HealthReports;
 use crate::agent::balancer::{BalancerStatus, InstanceTraffic, TrafficUpdate};
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
+use crate::fix::{Explanation, Fix, explain};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::level::Level;
@@ -81,7 +82,7 @@ impl HealthReports {
         cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         let group = cluster.groups().get(name)?;
         let external_balancer = group
             .external_balancer()
@@ -89,11 +90,11 @@ impl HealthReports {
         self.fresh_report(now, cluster, node)?;
         Some(match group.watchers.contains(&node) {
             true => self.describe_unreadable(now, cluster, name, node),
-            false => format!(
-                "{} has no nginx for {name} yet. To set it up: baton group create {name} --behind {}",
-                cluster.node_name(node),
-                external_balancer.to_flag_value()
-            ),
+            false => explain(format!("{} has no nginx for {name} yet", cluster.node_name(node)))
+                .suggest(
+                    ". To set it up: ",
+                    Fix::create_group(name).option("--behind", external_balancer.to_flag_value()),
+                ),
         })
     }
 
@@ -202,7 +203,7 @@ impl HealthReports {
         cluster: &ClusterState,
         name: &GroupName,
         group: &Group,
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         let node = *self.unreadable_watchers(now, cluster, (name, group)).first()?;
         Some(self.describe_unreadable(now, cluster, name, node))
     }
@@ -213,7 +214,7 @@ impl HealthReports {
         now: Instant,
         cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         let blocking_watchers = &self.unreadable_watchers(now, cluster, (name, group))
             - &self.ignored_watchers(now, cluster, name);
         Some(self.describe_unreadable(now, cluster, name, *blocking_watchers.first()?))
@@ -226,21 +227,21 @@ impl HealthReports {
         cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
-    ) -> String {
+    ) -> Explanation {
         let node_name = cluster.node_name(node);
         let Some(report) = self.fresh_report(now, cluster, node) else {
-            let remedy = match cluster.level() >= Level::FIFTH {
-                true => format!("if its balancer is off, too: baton server off {node_name}"),
-                false => format!("take it out for good: baton server remove {node_name}"),
+            let reason = explain(format!(
+                "{node_name}, which watches the balancer of {name}, is silent: bring it back, or "
+            ));
+            return match cluster.level() >= Level::FIFTH {
+                true => reason.suggest("if its balancer is off, too: ", Fix::server_off(node_name)),
+                false => reason.suggest("take it out for good: ", Fix::remove_server(node_name)),
             };
-            return format!(
-                "{node_name}, which watches the balancer of {name}, is silent: bring it back, or {remedy}"
-            );
         };
         let cause = match report.balancers.get(name).map(|reading| &reading.status) {
             Some(BalancerStatus::Unreadable { reason }) => reason,
             _ => "it has no recent reading",
         };
-        format!("{node_name} cannot read its balancer for {name}: {cause}")
+        explain(format!("{node_name} cannot read its balancer for {name}: {cause}"))
     }
 }

@@ -7,6 +7,7 @@ use crate::cluster::canary::Weight;
 use crate::cluster::group::Group;
 use crate::coordinator::health_reports::HealthReports;
 use crate::coordinator::traffic::server_name;
+use crate::fix::{Explanation, Fix, explain};
 use crate::slot::{ServerName, Slot};
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
@@ -20,17 +21,17 @@ impl HealthReports {
         cluster: &ClusterState,
         name: &GroupName,
         group: &Group,
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         group.share_of_users(0)?;
         let blocker = if let Some(share) = group.impossible_share() {
             format!(
                 "{share} % of the users need all servers of {name}: add a server, or choose smaller --stages"
-            )
+            ).into()
         } else if group.watchers.is_empty() {
-            format!(
-                "only HAProxy and nginx can send a share of the users to a canary, and no node reads one for {name}. On its server, \
-                 run: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or: baton lb nginx -g {name} --apply"
-            )
+            explain("only HAProxy and nginx can send a share of the users to a canary")
+                .append(format!(", and no node reads one for {name}"))
+                .suggest(". On its server, run: ", Fix::apply_haproxy(name))
+                .suggest(", or: ", Fix::apply_nginx(name))
         } else {
             let (watcher_name, change) =
                 self.server_lists(now, cluster, name).find_map(|(watcher_name, servers)| {
@@ -45,11 +46,10 @@ impl HealthReports {
             format!(
                 "the balancer on {watcher_name} cannot send a share of the users to a canary of {name}. In its configuration, {change}, \
                  and reload it"
-            )
+            ).into()
         };
-        Some(format!(
-            "{blocker}. To give all servers their full weight instead: baton group set {name} --strategy rolling"
-        ))
+        let fix = Fix::set_group(name).option("--strategy", "rolling");
+        Some(blocker.suggest(". To give all servers their full weight instead: ", fix))
     }
 
     /// Names a balancer that does not send to `node` with this weight.
@@ -60,7 +60,7 @@ impl HealthReports {
         name: &GroupName,
         node: NodeId,
         weight: Weight,
-    ) -> Option<String> {
+    ) -> Option<Explanation> {
         let entry_name = &server_name(cluster, name, node, self.active_slot(name, node))?;
         let has_expected_weight = |server: &BackendServer| {
             server.gets_requests && server.weighting == Weighting::Exact(weight)
@@ -68,10 +68,11 @@ impl HealthReports {
         let mut server_lists = self.server_lists_for(now, cluster, name, node);
         let (watcher_name, _) = server_lists
             .find(|(_, servers)| !servers.get(entry_name).is_some_and(has_expected_weight))?;
-        Some(format!(
-            "{watcher_name}'s balancer does not send to the canary {entry_name} with the weight {weight}. To find the cause, on {watcher_name}: \
-             baton doctor"
-        ))
+        let reason = format!(
+            "{watcher_name}'s balancer does not send to the canary {entry_name} with the weight {weight}"
+        );
+        let lead_in = format!(". To find the cause, on {watcher_name}: ");
+        Some(explain(reason).suggest(&lead_in, Fix::doctor().on(watcher_name)))
     }
 
     /// Names a balancer that binds users to the servers of a group by a cookie of its own.

@@ -1,6 +1,7 @@
 //! A *target* is a push or a GitHub release that a follower deploys. Its result is derived from the
 //! group's past rollouts.
 
+use crate::fix::Fix;
 use core::fmt;
 
 use baton_base::id::{GroupName, RolloutId, Version};
@@ -158,7 +159,8 @@ impl FollowTarget {
             PastPhase::Done => {
                 let current_version = &latest_not_rolled_back(past)?.version;
                 let text = format!(
-                    "{group} has gone on to {current_version}; to return: baton rollback -g {group} --to {version}"
+                    "{group} has gone on to {current_version}; to return: {}",
+                    Fix::roll_back_to(group, version)
                 );
                 (DeploymentStatus::Error, text)
             }

@@ -275,6 +275,7 @@ impl From<RolloutV1> for Rollout {
             owner: None,
             approved: false,
             last_hold_reason: None,
+            last_hold_fixes: Vec::new(),
             comparison_count: 0,
             is_catch_up: false,
             settings: None,

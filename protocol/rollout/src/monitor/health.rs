@@ -16,7 +16,7 @@ pub(super) fn observe(cluster: &ClusterState, last_seen_index: LogIndex) -> Vec<
         for (kind, alarm) in group.health.alarms.iter().filter(|(_, it)| it.index > last_seen_index)
         {
             let (text, fixes) = cluster.explain_alarm(name, group, (kind, alarm));
-            let detail = Some(crate::fix::join(&text, &fixes));
+            let detail = Some(crate::fix::explain(&text).with_fixes(fixes).text);
             let (kind, description) = match kind {
                 AlarmKind::SharedFailure => {
                     (EventKind::SharedFailure, "most servers fail their probe")

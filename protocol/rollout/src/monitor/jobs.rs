@@ -5,6 +5,7 @@ use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
 use crate::cluster::job::{MissedRuns, PastRun, RunResult, ScheduledJob};
 use crate::cluster::task::TaskOutcome;
+use crate::fix::Fix;
 use baton_base::id::{GroupName, LogIndex};
 
 /// Returns the events of the results that the log has recorded after the entry `last_seen_index`.
@@ -63,7 +64,7 @@ fn run_event(
         format!("{name}/{job}/{}", past_run.due.0),
         format!("{name}: the job {job} {description}"),
     );
-    let detail = Some(format!("{detail}\nFor its last runs: baton job show {job} -g {name}"));
+    let detail = Some(format!("{detail}\nFor its last runs: {}", Fix::show_job(job, name)));
     let group = Some(name.to_string());
     Some(MonitorEvent {
         detail,

@@ -5,7 +5,9 @@
 //!
 //! - [`event`] defines the events.
 //! - [`observer`] detects them, with `rollouts`, `servers`, `health` and `jobs`.
-//! - [`problems`] debounces changes in the list of problems.
+//! - [`problem`] defines an entry of the list of problems, and [`problem_tracker`] debounces changes
+//!   in that list.
+//! - [`machine`] decides when a disk or a clock is a problem.
 //! - [`visits`] schedules the requests that check a site.
 //! - [`followers`] decides when a follower counts as lost.
 //! - [`claims`] lets only one node send a notification, although many have the same destination.
@@ -15,8 +17,10 @@ pub mod event;
 pub mod followers;
 mod health;
 mod jobs;
+pub mod machine;
 pub mod observer;
-pub mod problems;
+pub mod problem;
+pub mod problem_tracker;
 mod rollouts;
 mod servers;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::event::{EventKind, MonitorEvent};
 use super::observer::{MemberOutage, MemberReachability};
 use crate::cluster::ClusterState;
 use crate::cluster::maintenance::WorkState;
+use crate::fix::Fix;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{MaintenanceId, NodeId};
 use baton_base::time::UnixTime;
@@ -146,8 +147,9 @@ impl ObservedServers {
             let lost_event =
                 server_event((cluster, *node), (EventKind::ServerLost, *occasion), now, "is lost");
             let detail = format!(
-                "it has not answered for {} s. Its services may still run. To find the cause: baton doctor",
-                length.as_secs()
+                "it has not answered for {} s. Its services may still run. To find the cause: {}",
+                length.as_secs(),
+                Fix::doctor()
             );
             events.push(MonitorEvent { detail: Some(detail), ..lost_event });
         }
@@ -181,7 +183,8 @@ impl ObservedServers {
                 };
                 let detail = format!(
                     "services keep running, but nothing can be deployed or rolled back from there. Voters without a connection: \
-                     {missing_list}. To find the cause: baton doctor"
+                     {missing_list}. To find the cause: {}",
+                    Fix::doctor()
                 );
                 Some(MonitorEvent { detail: Some(detail), ..lost_event })
             }

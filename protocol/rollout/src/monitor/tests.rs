@@ -36,7 +36,11 @@ fn pause_is_reported_at_once_after_an_hour_and_then_daily() {
     assert_eq!(observer.observe_log(&mesh.cluster, NOW), []);
     commit_verdict(
         &mut mesh,
-        RolloutVerdict::Pause { hold: None, reason: "awaits an approval".to_owned() },
+        RolloutVerdict::Pause {
+            hold: None,
+            fixes: Vec::new(),
+            reason: "awaits an approval".to_owned(),
+        },
     );
     let mut reported = Vec::new();
     for minute in 0..50 * 60 {
@@ -56,13 +60,16 @@ fn blocked_rollout_is_reported_once_although_its_reason_changes() {
     let (mut mesh, mut observer) = mesh_with_observer();
     let mut events = Vec::new();
     for reason in ["n2 is silent", "n2 is not ready"] {
-        commit_verdict(&mut mesh, RolloutVerdict::Block { hold: None, reason: reason.to_owned() });
+        commit_verdict(
+            &mut mesh,
+            RolloutVerdict::Block { hold: None, fixes: Vec::new(), reason: reason.to_owned() },
+        );
         events.extend(observer.observe_log(&mesh.cluster, NOW));
     }
     assert_eq!(kinds(&events), ["rollout-waiting"]);
     for verdict in [
         RolloutVerdict::Unblock,
-        RolloutVerdict::Block { hold: None, reason: "n2 is silent".to_owned() },
+        RolloutVerdict::Block { hold: None, fixes: Vec::new(), reason: "n2 is silent".to_owned() },
     ] {
         commit_verdict(&mut mesh, verdict);
         events.extend(observer.observe_log(&mesh.cluster, NOW));

@@ -191,9 +191,9 @@ impl MonitoredMesh {
         self.lab["web3"].output("systemctl start baton-web");
     }
 
-    fn check_wrong_clock_and_partition(&self) {
-        let (Some(library), server) = (libfaketime(), &self.lab["web3"]) else { return };
-        server.copy_file(&library, "/usr/lib/libfaketime.so");
+    fn check_wrong_clock_and_partition(&self, library: &std::path::Path) {
+        let server = &self.lab["web3"];
+        server.copy_file(library, "/usr/lib/libfaketime.so");
         let variables = "[Service]\nEnvironment=LD_PRELOAD=/usr/lib/libfaketime.so FAKETIME=+1d FAKETIME_DONT_FAKE_MONOTONIC=1\n";
         server.put_file("/etc/systemd/system/baton.service.d/clock.conf", variables);
         server.output("systemctl daemon-reload && systemctl restart baton");
@@ -282,11 +282,12 @@ fn deploy_command(version: &str) -> String {
 
 #[test]
 fn each_incident_fires_its_alert_and_can_be_fixed() {
+    let Some(library) = libfaketime() else { return };
     let Some(evening) = MonitoredMesh::start() else { return };
     evening.check_release_that_fails_requests();
     evening.check_full_disk();
     evening.check_failed_maintenance();
-    evening.check_wrong_clock_and_partition();
+    evening.check_wrong_clock_and_partition(&library);
     evening.check_logs_and_metrics();
     evening.check_lost_majority();
     let all = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));

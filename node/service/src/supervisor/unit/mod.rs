@@ -25,6 +25,8 @@ pub(crate) mod workers;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
@@ -147,7 +149,7 @@ impl UnitSupervisor {
         let adoption = || AdoptionRecord::load(&self.dir).map(|adoption| adoption.release);
         self.mounted_release(process)?.or_else(adoption).ok_or_else(|| {
             let (unit, group) = (&self.unit.name, &self.launcher.group);
-            format!("{unit} runs files of no release: baton adopt {unit} -g {group}")
+            format!("{unit} runs files of no release: {}", suggest(Fix::adopt(unit, group)))
         })
     }
 

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use tokio::time::{Instant, sleep};
 
 use super::UnitSupervisor;
@@ -43,7 +45,10 @@ impl UnitSupervisor {
         };
         match restart.await.map_err(|error| format!("{}: {error}", unit.name))? {
             true => Ok(()),
-            false => Err(format!("PHP-FPM has not started: baton logs -g {}", self.launcher.group)),
+            false => Err(format!(
+                "PHP-FPM has not started: {}",
+                suggest(Fix::logs(&self.launcher.group))
+            )),
         }
     }
 
@@ -52,7 +57,8 @@ impl UnitSupervisor {
         let (group, variables) = (&self.launcher.group, self.dir.join(VARIABLES_FILE));
         let program = site::php_fpm().ok_or_else(|| {
             format!(
-                "PHP-FPM is not installed. To install it: baton group create {group} --kind php"
+                "PHP-FPM is not installed. To install it: {}",
+                suggest(Fix::create_group(group).option("--kind", "php"))
             )
         })?;
         unit_file::check_privileges(unit, &launch.spec.run)?;

@@ -8,6 +8,7 @@ use core::time::Duration;
 use crate::agent::balancer::{AgentCheckState, InstanceTraffic};
 use crate::agent::service::Connections;
 use crate::external_balancer::{DEREGISTRATION_DELAY, HEALTH_PATH};
+use crate::fix::Fix;
 use crate::legacy_text::WAITS_FOR_CONNECTIONS;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
@@ -348,13 +349,18 @@ impl ServiceController {
                  server. Let it check the health path, /{group} on port 7401, or use hooks. To stop the service regardless, deploy \
                  a release with timeout = \"0s\" under [drain]"
             ),
-            (DrainBlocker::Balancer, AgentCheckState::Works) => "the balancer still sends".to_owned(),
-            (DrainBlocker::Balancer, AgentCheckState::Unreachable) => "the balancer still sends, because it cannot connect to the \
-                 agent-check of this server (tcp/7401, or `agent_check` in node.toml). For the cause: baton doctor"
-                .to_owned(),
+            (DrainBlocker::Balancer, AgentCheckState::Works) => {
+                "the balancer still sends".to_owned()
+            }
+            (DrainBlocker::Balancer, AgentCheckState::Unreachable) => format!(
+                "the balancer still sends, because it cannot connect to the \
+                 agent-check of this server (tcp/7401, or `agent_check` in node.toml). For the cause: {}",
+                Fix::doctor()
+            ),
             (DrainBlocker::Balancer, AgentCheckState::Missing) => format!(
                 "the balancer still sends, because it has no agent-check for this server: on its machine, \
-                 run baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg"
+                 run {}",
+                Fix::apply_haproxy(group)
             ),
         }
     }

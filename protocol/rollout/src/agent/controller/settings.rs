@@ -7,6 +7,7 @@
 
 use crate::agent::report::{ServiceCondition, SettingsReport};
 use crate::agent::service::{InstanceProcess, ServiceEvent};
+use crate::fix::Fix;
 use crate::slot::Slot;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_base::mutant::{self, Mutant};
@@ -58,8 +59,8 @@ impl ServiceController {
                 "waiting for the secrets of the group, which another of its servers or the holder of the recovery key passes on".to_owned()
             }
             VariableAccess::Denied => format!(
-                "without the secrets of the group, because no command or token has named it for this server: baton server allow SERVER --group {}",
-                self.group
+                "without the secrets of the group, because no command or token has named it for this server: {}",
+                Fix::admit("SERVER", &self.group)
             ),
         };
         Some(ServiceCondition::Unready { reason })

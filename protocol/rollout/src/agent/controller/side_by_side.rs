@@ -5,6 +5,7 @@
 //! afterward. A permit is the leader's permission for the replacement.
 
 use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::fix::Fix;
 use crate::slot::SideBySide;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
@@ -133,15 +134,16 @@ impl ServiceController {
     fn missing_balancer_message(&self) -> String {
         let group = &self.group;
         let local_nginx_hint = format!(
-            "let each server have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER"
+            "let each server have its own nginx: {}",
+            Fix::create_group(group).option("--behind", "ADDRESS_OF_THE_BALANCER")
         );
         match self.is_checked_as_whole {
             true => format!(
                 "its balancer checks the whole server, and so cannot send the users to its second_port. For two slots, {local_nginx_hint}"
             ),
             false => format!(
-                "no balancer is known that would send the users to its second_port. On HAProxy's server, run: baton lb haproxy \
-                 -g {group} --apply /etc/haproxy/haproxy.cfg. For nginx: baton lb nginx. For other balancers, {local_nginx_hint}"
+                "no balancer is known that would send the users to its second_port. On HAProxy's server, run: {}. For nginx: baton lb nginx. For other balancers, {local_nginx_hint}",
+                Fix::apply_haproxy(group)
             ),
         }
     }

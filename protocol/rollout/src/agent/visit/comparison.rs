@@ -2,7 +2,7 @@
 //! that of the old one. Only a change for the worse fails a release.
 
 use super::{ResourceKind, VisitResponse, VisitResult, VisitedResource};
-use crate::monitor::problems::UsualStatus;
+use crate::monitor::problem_tracker::UsualStatus;
 use baton_spec::intended::IntendedResponses;
 
 /// Problems that one visit has found.

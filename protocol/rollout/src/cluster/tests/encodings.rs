@@ -151,9 +151,9 @@ fn command_and_state_encodings_match_golden_file() {
     );
     for verdict in [
         RolloutVerdict::Advance,
-        RolloutVerdict::Block { hold: None, reason: "no".into() },
+        RolloutVerdict::Block { hold: None, fixes: Vec::new(), reason: "no".into() },
         RolloutVerdict::Unblock,
-        RolloutVerdict::Pause { hold: None, reason: "no".into() },
+        RolloutVerdict::Pause { hold: None, fixes: Vec::new(), reason: "no".into() },
         RolloutVerdict::Rollback { reason: "no".into() },
     ] {
         let decision = Decision { verdict: Some(verdict), ..mesh.decision() };

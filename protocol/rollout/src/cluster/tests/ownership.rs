@@ -71,7 +71,11 @@ fn deployed_with(permissions: &[Permission]) -> (TestCluster, Signer) {
 }
 
 fn approval() -> RolloutVerdict {
-    RolloutVerdict::Pause { hold: None, reason: format!("stage 1{AWAITS_APPROVAL}") }
+    RolloutVerdict::Pause {
+        hold: None,
+        fixes: Vec::new(),
+        reason: format!("stage 1{AWAITS_APPROVAL}"),
+    }
 }
 
 fn refused(reason: &KeyRejection) -> Result<(), CommandRejection> {
@@ -112,6 +116,7 @@ fn deploy_key_cannot_skip_a_soak_gate_pause_or_rollback() {
     let no_approval = refused(&KeyRejection::NotAwaitingApproval(id, mesh.group.clone()));
     assert_eq!(mesh.steer_by_key(&signer, RolloutOperation::Promote), no_approval);
     mesh.apply_verdict(RolloutVerdict::Pause {
+        fixes: Vec::new(),
         hold: None,
         reason: format!("the gate failed: it{AWAITS_APPROVAL}"),
     });

@@ -61,7 +61,8 @@ fn repeated_deployment_overrules_neither_an_admin_nor_the_error_guard() {
         has_failed: true,
         ..RolloutObservations::default()
     };
-    let verdict = Some(RolloutVerdict::Pause { hold: None, reason: "errors".to_owned() });
+    let verdict =
+        Some(RolloutVerdict::Pause { hold: None, fixes: Vec::new(), reason: "errors".to_owned() });
     mesh.submit_ok(
         1,
         ClusterCommand::Decide(Decision { verdict, observations: findings, ..mesh.decision() }),

@@ -9,6 +9,7 @@ use super::{DisruptionBudget, RolloutEvaluation};
 use crate::agent::report::ServiceCondition;
 use crate::cluster::cap::{CapError, CapRule};
 use crate::cluster::permit::Permit;
+use crate::fix::{Explanation, Fix, explain};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::level::Level;
@@ -23,12 +24,16 @@ const DESCRIPTION_BYTES_MAX: usize = 400;
 impl<'a> RolloutEvaluation<'a> {
     /// Returns why no member of `behind` gets a permit for `target`; `None` if the rollout only
     /// waits for a server that makes progress.
-    pub(super) fn blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
+    pub(super) fn blocker(
+        self,
+        behind: &BTreeSet<NodeId>,
+        target: ReleaseId,
+    ) -> Option<Explanation> {
         // The cap does not block the installation on new members.
         if let Err(error) = self.cluster.cap_rule(self.group, true)
             && !behind.is_empty()
         {
-            return Some(self.hotfix_advice(behind).unwrap_or_else(|| error.to_string()));
+            return Some(self.hotfix_advice(behind).unwrap_or_else(|| explain(error)));
         }
         let needs_restart = |node: &NodeId| {
             let report = self.reports.fresh_report(self.now, self.cluster, *node);
@@ -45,53 +50,50 @@ impl<'a> RolloutEvaluation<'a> {
         if matches!(self.cluster.cap_rule(self.group, true), Ok(CapRule::FileSwitchOnly))
             && behind.iter().any(needs_restart)
         {
-            return Some(CapError::SingleServer.to_string());
+            return Some(explain(CapError::SingleServer));
         }
         if let Some(node) = self.awaited_upgrade() {
-            return Some(format!(
-                "{} is {}",
-                self.node_name(node),
-                self.cluster.describe_maintenance(node)?
-            ));
+            return Some(
+                format!("{} is {}", self.node_name(node), self.cluster.describe_maintenance(node)?)
+                    .into(),
+            );
         }
         if self.is_any_server_progressing() {
             return None;
         }
         let reason = self
             .lost_holder_blocker()
-            .or_else(|| self.slow_disk_blocker(behind, target))
+            .or_else(|| self.slow_disk_blocker(behind, target).map(explain))
             .or_else(|| self.hotfix_advice(behind))
             .or_else(|| self.task_blocker())
-            .or_else(|| self.other_group_task_blocker())
+            .or_else(|| self.other_group_task_blocker().map(explain))
             .or_else(|| {
                 self.reports.blocking_balancer(self.now, self.cluster, (self.name, self.group))
             })
             .or_else(|| self.balancer_blocker())
-            .or_else(|| self.connection_blocker())
-            .or_else(|| self.cluster.blue_green_blocker(self.name, self.group))
+            .or_else(|| self.connection_blocker().map(explain))
+            .or_else(|| self.cluster.blue_green_blocker(self.name, self.group).map(explain))
             .or_else(|| self.last_server_blocker(behind))
             .or_else(|| {
-                Some(
-                    self.zone_blocker_prefix(behind).unwrap_or_default()
-                        + &self.unavailable_servers_blocker()?,
-                )
+                let prefix = explain(self.zone_blocker_prefix(behind).unwrap_or_default());
+                Some(prefix.append(self.unavailable_servers_blocker()?))
             })
             .or_else(|| self.traffic_share_blocker(behind))
-            .or_else(|| self.missing_preparation())
+            .or_else(|| self.missing_preparation().map(explain))
             .or_else(|| {
                 self.prepared_members()
                     .filter(|_| self.rollout.is_preparing())
                     .find_map(|node| self.green_blocker(node))
             })
             .or_else(|| self.incomplete_switch(target))
-            .or_else(|| self.other_group_cap_blocker(behind))
+            .or_else(|| self.other_group_cap_blocker(behind).map(explain))
             .unwrap_or_else(|| self.not_staged_blocker(behind, target));
         Some(reason)
     }
 
     /// Advises how to allow the downtime that the group's last server needs, if that server is
     /// still to be updated.
-    fn hotfix_advice(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+    fn hotfix_advice(self, behind: &BTreeSet<NodeId>) -> Option<Explanation> {
         let Self { cluster, name, group, rollout, .. } = self;
         let needs_consent = !group.has_downtime_consent(cluster.level())
             && !group.is_rolling_back()
@@ -103,15 +105,13 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Names a server of the group that other members hear, and the leader does not. Downtime is no
     /// remedy for that.
-    pub(super) fn missing_link_blocker(self) -> Option<String> {
+    pub(super) fn missing_link_blocker(self) -> Option<Explanation> {
         let node = self.group.counted_members().find(|node| {
             self.is_unreachable(*node)
                 && !self.reports.is_silent_for_all(self.now, self.cluster, *node)
         })?;
-        Some(format!(
-            "{} runs, but has no connection to the leader: baton doctor",
-            self.node_name(node)
-        ))
+        let reason = format!("{} runs, but has no connection to the leader", self.node_name(node));
+        Some(explain(reason).suggest(": ", Fix::doctor()))
     }
 
     /// Whether a holder of this rollout is in a step with its own deadline.
@@ -222,7 +222,7 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    fn lost_holder_blocker(self) -> Option<String> {
+    fn lost_holder_blocker(self) -> Option<Explanation> {
         let is_removed = |node: NodeId| self.cluster.removed().contains_key(&node);
         let is_lost =
             |permit: &&Permit| is_removed(permit.node) || self.is_unreachable(permit.node);
@@ -234,24 +234,21 @@ impl<'a> RolloutEvaluation<'a> {
             Some(task) => format!("powered off, so that its task {} has ended", task.name),
             None => "powered off or out of the balancer".to_owned(),
         };
-        Some(format!(
-            "{} holds permit {} and {holder_state} if it is {fenced_state}: baton rollout override {} \
-             --fenced --reason WHY{}",
-            self.node_name(permit.node),
-            permit.id,
-            permit.id,
-            self.wider_cap_advice().unwrap_or_default()
-        ))
+        let (holder, id) = (self.node_name(permit.node), permit.id);
+        let reason =
+            format!("{holder} holds permit {id} and {holder_state} if it is {fenced_state}");
+        let reason = explain(reason).suggest(": ", Fix::override_permit(id));
+        Some(reason.append(self.wider_cap_advice().unwrap_or_default()))
     }
 
     /// Describes the first server that a balancer could not follow. An unreachable server is
     /// skipped: it has no agent-check, and is reported as unreachable instead.
-    fn balancer_blocker(self) -> Option<String> {
+    fn balancer_blocker(self) -> Option<Explanation> {
         let blocker = |node| self.reports.balancer_blocker(self.now, self.cluster, self.name, node);
         self.group.counted_members().filter(|node| !self.is_unreachable(*node)).find_map(blocker)
     }
 
-    fn unavailable_servers_blocker(self) -> Option<String> {
+    fn unavailable_servers_blocker(self) -> Option<Explanation> {
         let unavailable = self.reports.unavailable(self.now, self.cluster, self.name, self.group);
         let new_members =
             self.new_members().filter(|node| self.reports.last_report(*node).is_some());
@@ -274,10 +271,9 @@ impl<'a> RolloutEvaluation<'a> {
             && self.group.counted_members().next().is_none()
             && self.cluster.level() >= Level::FOURTH
         {
-            return Some(format!(
-                "{summary}; mend it, or deploy a correction. For the cause, there: {}",
-                self.log_hint()
-            ));
+            let reason =
+                format!("{summary}; mend it, or deploy a correction. For the cause, there: ");
+            return Some(explain(reason).append(self.log_hint()));
         }
         let first_server = unhealthy
             .first()
@@ -289,15 +285,12 @@ impl<'a> RolloutEvaluation<'a> {
             .and_then(|_| self.wider_cap_advice())
             .unwrap_or_default();
         if !self.group.can_do_without(first_server) {
-            return Some(match self.is_unreachable(first_server) {
-                true => format!(
-                    "{summary}; it is the only server of {name}, so bring it back{cap_advice}"
-                ),
-                false => format!(
-                    "{summary}; it is the only server of {name}, so mend it. For the cause, there: {}{cap_advice}",
-                    self.log_hint()
-                ),
-            });
+            let reason = explain(format!("{summary}; it is the only server of {name}, so "));
+            let reason = match self.is_unreachable(first_server) {
+                true => reason.append("bring it back"),
+                false => reason.append("mend it. For the cause, there: ").append(self.log_hint()),
+            };
+            return Some(reason.append(cap_advice));
         }
         let will_become_absent = self.is_unreachable(first_server)
             && self.group.counts(first_server)
@@ -313,10 +306,8 @@ impl<'a> RolloutEvaluation<'a> {
             ),
             None => "mend it, or take it out of the count".to_owned(),
         };
-        Some(format!(
-            "{summary}; {advice}: baton server quarantine {} -g {name}{cap_advice}",
-            self.node_name(first_server)
-        ))
+        let quarantine = Fix::quarantine(self.node_name(first_server), name);
+        Some(explain(format!("{summary}; {advice}")).suggest(": ", quarantine).append(cap_advice))
     }
 
     /// Returns the start of a reason if a server must stay in service because it is the last one in
@@ -348,7 +339,7 @@ impl<'a> RolloutEvaluation<'a> {
         join_truncated(behind.iter().filter_map(|node| describe_full_groups(*node)).collect())
     }
 
-    fn not_staged_blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> String {
+    fn not_staged_blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Explanation {
         let describe_missing = |node: &NodeId| {
             let report = self.reports.fresh_report(self.now, self.cluster, *node)?;
             if report.staged.contains(&target) {
@@ -370,12 +361,11 @@ impl<'a> RolloutEvaluation<'a> {
             || {
                 let names =
                     join_truncated(behind.iter().map(|node| self.node_name(*node)).collect());
-                format!(
-                    "no recent report from {}. For the cause: baton doctor",
-                    names.as_deref().unwrap_or("the servers that are still to be updated")
-                )
+                let names = names.as_deref().unwrap_or("the servers that are still to be updated");
+                explain(format!("no recent report from {names}"))
+                    .suggest(". For the cause: ", Fix::doctor())
             },
-            |nodes| format!("the release is not whole yet on {nodes}"),
+            |nodes| explain(format!("the release is not whole yet on {nodes}")),
         )
     }
 

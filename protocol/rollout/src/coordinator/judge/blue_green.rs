@@ -9,6 +9,7 @@ use crate::agent::balancer::InstanceTraffic;
 use crate::agent::report::ServiceCondition;
 use crate::cluster::blue_green::SwitchStep;
 use crate::cluster::command::{Decision, RolloutVerdict};
+use crate::fix::{Explanation, Fix, explain};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
@@ -123,29 +124,35 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Returns why `node` cannot be switched to green now.
-    pub(super) fn green_blocker(self, node: NodeId) -> Option<String> {
+    pub(super) fn green_blocker(self, node: NodeId) -> Option<Explanation> {
         let Self { now, cluster, reports: health_reports, name, .. } = self;
         let green = self.service(node).and_then(|it| it.spare_on(self.rollout.release));
         if !green.is_some_and(ServiceCondition::is_available) {
             let state =
                 green.map_or_else(|| "not known to run".to_owned(), ServiceCondition::describe);
-            return Some(format!(
-                "green on {} is {}",
-                self.node_name(node),
-                text::shorten(&state, SERVICE_OUTPUT_BYTES_MAX)
-            ));
+            return Some(
+                format!(
+                    "green on {} is {}",
+                    self.node_name(node),
+                    text::shorten(&state, SERVICE_OUTPUT_BYTES_MAX)
+                )
+                .into(),
+            );
         }
         if cluster.is_in_maintenance(node) || health_reports.is_duplicated(now, node) {
-            return Some(format!(
-                "{} is {}",
-                self.node_name(node),
-                health_reports.describe_unavailability(now, cluster, name, node)
-            ));
+            return Some(
+                format!(
+                    "{} is {}",
+                    self.node_name(node),
+                    health_reports.describe_unavailability(now, cluster, name, node)
+                )
+                .into(),
+            );
         }
         health_reports
             .blocking_balancer(now, cluster, (name, self.group))
             .or_else(|| health_reports.balancer_blocker(now, cluster, name, node))
-            .or_else(|| health_reports.unreachable_spare(now, cluster, name, node))
+            .or_else(|| health_reports.unreachable_spare(now, cluster, name, node).map(explain))
     }
 
     /// Whether the balancers send to every proven instance of `target`, so that the second step of
@@ -169,7 +176,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Describes a server that the log has switched to `target`, but whose traffic has not fully
     /// moved yet.
-    pub(super) fn incomplete_switch(self, target: ReleaseId) -> Option<String> {
+    pub(super) fn incomplete_switch(self, target: ReleaseId) -> Option<Explanation> {
         let has_completed_switch = |node| {
             let Some(service) = self.service(node) else { return false };
             let update = self.reports.effective_traffic(self.now, self.cluster, self.name, node);
@@ -196,10 +203,7 @@ impl<'a> RolloutEvaluation<'a> {
             }
             None => "its previous instance is still in use".to_owned(),
         };
-        Some(format!(
-            "{} has not completed the switch: {reason}. There, see: baton logs -g {}",
-            self.node_name(node),
-            self.name
-        ))
+        let reason = format!("{} has not completed the switch: {reason}", self.node_name(node));
+        Some(explain(reason).suggest(". There, see: ", Fix::logs(self.name)))
     }
 }

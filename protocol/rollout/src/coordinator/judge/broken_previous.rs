@@ -11,7 +11,7 @@ use crate::cluster::rollout::HoldReason;
 use crate::coordinator::request_errors::comparison::ReleaseComparison;
 use crate::coordinator::request_errors::history::{Second, second};
 use crate::coordinator::request_errors::sequential_test::is_material_difference;
-use crate::fix::Fix;
+use crate::fix::{Fix, explain};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
@@ -119,12 +119,9 @@ impl RolloutEvaluation<'_> {
             previous.broken?,
             previous.new_requests,
         );
-        Some(HoldReason::Other.pause_with(
-            reason,
-            vec![
-                Fix::resume(self.name).hint(format!("to keep {new_version}")),
-                Fix::roll_back(self.name).hint("to go back, after you have undone the task's work"),
-            ],
-        ))
+        Some(HoldReason::Other.pause(explain(reason).with_fixes([
+            Fix::resume(self.name).hint(format!("to keep {new_version}")),
+            Fix::roll_back(self.name).hint("to go back, after you have undone the task's work"),
+        ])))
     }
 }

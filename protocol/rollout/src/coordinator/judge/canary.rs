@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::cluster::command::Decision;
+use crate::fix::Explanation;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 
@@ -31,7 +32,7 @@ impl RolloutEvaluation<'_> {
     }
 
     /// Returns why the release cannot get its share of the traffic, or does not get it yet.
-    pub(super) fn traffic_share_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+    pub(super) fn traffic_share_blocker(self, behind: &BTreeSet<NodeId>) -> Option<Explanation> {
         let Self { now, cluster, reports: health_reports, name, group, rollout } = self;
         let stage = group.active_canary_stage().filter(|_| !behind.is_empty())?;
         let blocker = health_reports.traffic_share_blocker(now, cluster, name, group);

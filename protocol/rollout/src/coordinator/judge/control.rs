@@ -9,6 +9,7 @@ use crate::cluster::permit::Permit;
 use crate::cluster::policy::OnFailure;
 use crate::cluster::rollout::HoldReason;
 use crate::coordinator::request_errors::history::second;
+use crate::fix::{Fix, explain};
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -91,13 +92,13 @@ impl<'a> RolloutEvaluation<'a> {
     /// that still serve must not roll back to it.
     pub(super) fn failed_control(self) -> Option<RolloutVerdict> {
         let permit = self.control_permit()?;
-        Some(HoldReason::Other.pause(format!(
-            "requests have failed, so {} went back to {} for a comparison, and is not ready there: {}\nDeploy a correction. To go on with {}: baton rollout resume -g {}",
+        let reason = explain(format!(
+            "requests have failed, so {} went back to {} for a comparison, and is not ready there: {}\nDeploy a correction. To go on with {}",
             self.node_name(permit.node),
             self.cluster.version_of(self.rollout.previous?),
             text::shorten(permit.failure()?, SERVICE_OUTPUT_BYTES_MAX),
             self.cluster.version_of(self.rollout.release),
-            self.name
-        )))
+        ));
+        Some(HoldReason::Other.pause(reason.suggest(": ", Fix::resume(self.name))))
     }
 }

@@ -20,6 +20,7 @@ use crate::coordinator::request_errors::history::{RequestHistory, Second, second
 use crate::coordinator::request_errors::hold::{HoldStatus, HoldTimers};
 use crate::coordinator::request_errors::sequential_test::Certainty;
 use crate::coordinator::routes::judgment::StreakAssessment;
+use crate::fix::{Fix, explain};
 use baton_base::id::ReleaseId;
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -273,9 +274,9 @@ impl RolloutEvaluation<'_> {
             )));
         }
         let message = is_expired.then(|| self.describe_failures(progress))??;
-        let reason = format!(
-            "{message}. To go back: baton rollback -g {name}. If the release is not the cause: baton rollout resume -g {name}"
-        );
+        let reason = explain(message)
+            .suggest(". To go back: ", Fix::roll_back(name))
+            .suggest(". If the release is not the cause: ", Fix::resume(name));
         Some(HoldReason::Other.pause(reason))
     }
 

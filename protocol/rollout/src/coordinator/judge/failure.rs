@@ -12,6 +12,7 @@ use crate::cluster::group::MemberState;
 use crate::cluster::health::log_hint;
 use crate::cluster::policy::OnFailure;
 use crate::cluster::rollout::HoldReason;
+use crate::fix::{Fix, explain};
 use baton_base::id::{LogIndex, NodeId, ReleaseId};
 use baton_base::text;
 
@@ -68,20 +69,14 @@ impl RolloutEvaluation<'_> {
             return RolloutVerdict::Rollback { reason };
         }
         let name = self.name;
-        let rollback_hint = self
-            .rollout
-            .previous
-            .map(|previous| match self.group.is_requested_rollback() {
+        let roll_back =
+            self.rollout.previous.map(|previous| match self.group.is_requested_rollback() {
                 // Without a version, the command would only follow this rollback.
-                true => format!(
-                    ". To go back: baton rollback -g {name} --to {}",
-                    self.cluster.version_of(previous)
-                ),
-                false => format!(". To go back: baton rollback -g {name}"),
-            })
-            .unwrap_or_default();
-        HoldReason::Other
-            .pause(format!("{reason}\nTo try again: baton rollout resume -g {name}{rollback_hint}"))
+                true => Fix::roll_back_to(name, self.cluster.version_of(previous)),
+                false => Fix::roll_back(name),
+            });
+        let reason = explain(reason).suggest("\nTo try again: ", Fix::resume(name));
+        HoldReason::Other.pause(reason.with_fixes(roll_back.map(|fix| fix.hint("to go back"))))
     }
 
     /// Returns the servers that had proved ready on a new release and are failing their probe, each

@@ -9,6 +9,7 @@ use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
 use crate::agent::gates::{GateReading, GateResult};
 use crate::cluster::command::RolloutVerdict;
 use crate::cluster::rollout::HoldReason;
+use crate::fix::{Explanation, Fix, explain};
 use crate::legacy_text::AWAITS_APPROVAL;
 use baton_base::id::{GateName, NodeName, Round};
 use baton_base::limits::GATE_TIMEOUT_MAX;
@@ -42,10 +43,8 @@ impl<'a> RolloutEvaluation<'a> {
         let finding = text::shorten(finding, SERVICE_OUTPUT_BYTES_MAX);
         let reason = format!("the gate {gate} failed, as {server} has measured: {finding}");
         Some(match self.roll_back_or_pause(reason) {
-            RolloutVerdict::Pause { reason, hold } => RolloutVerdict::Pause {
-                reason: format!("{reason}\n{}", self.next_commands()),
-                hold,
-            },
+            RolloutVerdict::Pause { reason: text, fixes, .. } => HoldReason::Other
+                .pause(Explanation { text, fixes }.append("\n").append(self.next_commands())),
             verdict => verdict,
         })
     }
@@ -79,7 +78,8 @@ impl<'a> RolloutEvaluation<'a> {
                 true => "green".to_owned(),
                 false => format!("stage {}", self.rollout.stage + 1),
             };
-            let reason = format!("{subject}{AWAITS_APPROVAL} {}", self.next_commands());
+            let reason =
+                explain(format!("{subject}{AWAITS_APPROVAL} ")).append(self.next_commands());
             return Some(HoldReason::Approval.pause(reason));
         }
         Some(verdict_if_passed)
@@ -87,11 +87,10 @@ impl<'a> RolloutEvaluation<'a> {
 
     fn pause_without_result(self, gate: &GateName, cause: &str) -> RolloutVerdict {
         let cause = text::shorten(cause, SERVICE_OUTPUT_BYTES_MAX);
-        let reason = format!(
-            "the gate {gate} has no result: {cause}\nTo measure it again: baton rollout resume -g {}. {}",
-            self.name,
-            self.next_commands()
-        );
+        let reason = explain(format!("the gate {gate} has no result: {cause}"))
+            .suggest("\nTo measure it again: ", Fix::resume(self.name))
+            .append(". ")
+            .append(self.next_commands());
         HoldReason::Other.pause(reason)
     }
 
@@ -134,15 +133,14 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Lists the commands for an admin who must decide about the next stage.
-    fn next_commands(self) -> String {
+    fn next_commands(self) -> Explanation {
         let action = if self.rollout.is_preparing() {
             "switch all servers to green"
         } else {
             "go on with the next stage"
         };
-        format!(
-            "To {action}: baton rollout promote -g {name}. To go back: baton rollback -g {name}",
-            name = self.name
-        )
+        explain(format!("To {action}"))
+            .suggest(": ", Fix::promote(self.name))
+            .suggest(". To go back: ", Fix::roll_back(self.name))
     }
 }

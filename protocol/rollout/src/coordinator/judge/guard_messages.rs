@@ -8,6 +8,7 @@ use crate::coordinator::request_errors::comparison::ComparisonResult;
 use crate::coordinator::request_errors::history::second;
 use crate::coordinator::request_errors::hold::SUSPICION_TIMEOUT_SECONDS;
 use crate::coordinator::request_errors::sequential_test::Certainty;
+use crate::fix::Fix;
 use baton_base::level::Level;
 
 impl RolloutEvaluation<'_> {
@@ -21,13 +22,18 @@ impl RolloutEvaluation<'_> {
             Certainty::Alike if progress.guard.catches_up_until.is_some() => {
                 Some(format!("a new leader first counts them for {CATCH_UP_DURATION:?}"))
             }
-            Certainty::Alike if result.has_stalled_requests => Some(format!("unusually many requests wait for an answer of {}", self.new_version())),
-            Certainty::Alike => Some("one server has gone back for a comparison, and does no better so far".to_owned()),
+            Certainty::Alike if result.has_stalled_requests => Some(format!(
+                "unusually many requests wait for an answer of {}",
+                self.new_version()
+            )),
+            Certainty::Alike => Some(
+                "one server has gone back for a comparison, and does no better so far".to_owned(),
+            ),
             Certainty::Doubtful => self.describe_failures(progress),
             Certainty::Suspect | Certainty::Worse => Some(format!(
-                "{}. baton decides within {SUSPICION_TIMEOUT_SECONDS} s. To go back now: baton rollback -g {}",
+                "{}. baton decides within {SUSPICION_TIMEOUT_SECONDS} s. To go back now: {}",
                 self.describe_failures(progress)?,
-                self.name
+                Fix::roll_back(self.name)
             )),
         })?
     }

@@ -59,6 +59,7 @@ use crate::cluster::rollout::{HoldReason, Rollout, RolloutPhase};
 use crate::cluster::settings::consistency::Inconsistency;
 use crate::coordinator::health_reports::HealthReports;
 use crate::coordinator::maintenance::unreachable_voters;
+use crate::fix::Explanation;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
@@ -95,11 +96,13 @@ impl<'a> RolloutEvaluation<'a> {
             *verdict = self.keep_better_release(progress, verdict.clone());
             decision.observations = self.observations(progress, decision.verdict.as_ref());
         }
-        if let Some(RolloutVerdict::Block { hold, .. } | RolloutVerdict::Pause { hold, .. }) =
-            &mut decision.verdict
+        if let Some(
+            RolloutVerdict::Block { hold, fixes, .. } | RolloutVerdict::Pause { hold, fixes, .. },
+        ) = &mut decision.verdict
         {
-            // A mesh below the sixth feature level cannot store the hold reason.
+            // Lower levels cannot store these fields.
             hold.take_if(|_| self.cluster.level() < Level::SIXTH);
+            fixes.retain(|_| self.cluster.level() >= Level::SEVENTH);
         }
         Some(decision)
     }
@@ -240,14 +243,14 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Tells the admin where to find the output that explains a failure of the release.
-    fn log_hint(self) -> String {
+    fn log_hint(self) -> Explanation {
         let services = || self.group.present_members().filter_map(|node| self.service(node));
         // No web server is known to read these files. The output of hooks goes to the daemon's log.
         if self.group.has_activation()
             || self.cluster.is_plain(self.rollout.release)
             || services().any(|it| it.files.has_no_process && it.has_hooks)
         {
-            return "journalctl -u baton".to_owned();
+            return "journalctl -u baton".into();
         }
         log_hint(self.name, services().any(|it| it.files.has_no_process))
     }
@@ -630,7 +633,9 @@ impl<'a> RolloutEvaluation<'a> {
             return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
         };
         match &self.rollout.phase {
-            RolloutPhase::Blocked { reason: reported_reason, .. } if *reported_reason == reason => {
+            RolloutPhase::Blocked { reason: reported_reason, .. }
+                if *reported_reason == reason.text =>
+            {
                 None
             }
             _ if progress.may_report_blocker(self.now, self.is_blocked()) => {

@@ -12,6 +12,7 @@ use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::ServiceCondition;
 use crate::cluster::command::{Decision, RolloutVerdict};
 use crate::cluster::rollout::HoldReason;
+use crate::fix::{Explanation, Fix, explain};
 use crate::legacy_text::INCOMPLETE;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
@@ -52,12 +53,11 @@ impl RolloutEvaluation<'_> {
             permit_failure.or_else(|| self.find_dead_spare(progress, target))
         {
             let failure = text::shorten(&failure, SERVICE_OUTPUT_BYTES_MAX);
-            let reason = format!(
-                "{INCOMPLETE}: {} is not ready on the release before either: {failure}\nMend it, then continue the rollback with: \
-                 baton rollout resume -g {}",
-                self.node_name(node),
-                self.name
-            );
+            let node = self.node_name(node);
+            let reason = explain(format!(
+                "{INCOMPLETE}: {node} is not ready on the release before either: {failure}"
+            ))
+            .suggest("\nMend it, then continue the rollback with: ", Fix::resume(self.name));
             return Some(self.decision_with(HoldReason::IncompleteRollback.pause(reason)));
         }
         let behind = self.awaited_members(target);
@@ -116,28 +116,27 @@ impl RolloutEvaluation<'_> {
     }
 
     /// Describes the last serving server, if the rollback can only finish by taking it down.
-    pub(super) fn last_server_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+    pub(super) fn last_server_blocker(self, behind: &BTreeSet<NodeId>) -> Option<Explanation> {
         let (rollback, name) = (self.cluster.rollback_rule(self.group)?, self.name);
         let unavailable = self.reports.unavailable(self.now, self.cluster, name, self.group);
         let node = behind.iter().find(|node| {
             !unavailable.contains(node) && rollback.is_indispensable(&unavailable, **node)
         })?;
-        Some(self.missing_link_blocker().unwrap_or_else(|| format!(
-            "{} is the last server that serves, and all requests would fail during its restart. To go on: baton rollback -g {name} --allow-downtime",
-            self.node_name(*node)
-        )))
+        let reason = explain(self.node_name(*node))
+            .append(
+                " is the last server that serves, and all requests would fail during its restart",
+            )
+            .suggest(". To go on: ", Fix::roll_back(name).flag("--allow-downtime"));
+        Some(self.missing_link_blocker().unwrap_or(reason))
     }
 
     /// Suggests the command that raises the cap, so that the other servers can roll back despite
     /// the open permits.
-    pub(super) fn wider_cap_advice(self) -> Option<String> {
+    pub(super) fn wider_cap_advice(self) -> Option<Explanation> {
         self.cluster.rollback_rule(self.group)?;
         let holders = self.cluster.disrupted(self.name, self.group);
         self.awaited_members(self.rollout.target()?).difference(&holders).next()?;
-        Some(format!(
-            ". To let the others go back meanwhile: baton rollback -g {} --max-unavailable {}",
-            self.name,
-            holders.len() + 1
-        ))
+        let fix = Fix::roll_back(self.name).option("--max-unavailable", holders.len() + 1);
+        Some(explain("").suggest(". To let the others go back meanwhile: ", fix))
     }
 }

@@ -4,6 +4,7 @@
 use super::RolloutEvaluation;
 use crate::cluster::cap::{CapRule, has_room};
 use crate::cluster::command::Decision;
+use crate::fix::{Explanation, Fix, explain};
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 use baton_spec::task::TaskTime;
@@ -32,7 +33,7 @@ impl RolloutEvaluation<'_> {
     }
 
     /// Describes an unreachable server that blocks a task which must run on every server.
-    pub(super) fn task_blocker(self) -> Option<String> {
+    pub(super) fn task_blocker(self) -> Option<Explanation> {
         let task = self
             .rollout
             .due_task()
@@ -41,16 +42,14 @@ impl RolloutEvaluation<'_> {
             self.cluster.task_servers(self.name).filter(|node| !task.progress.done.contains(node));
         let unreachable_node = remaining_servers.find(|node| self.is_unreachable(*node))?;
         let node = self.node_name(unreachable_node);
-        let alternative = match self.group.can_do_without(unreachable_node) {
-            true => {
-                format!(", or go on without it: baton server quarantine {node} -g {}", self.name)
-            }
-            false => String::new(),
-        };
-        Some(format!(
-            "the task {} is still to run on {node}, which is silent; bring it back{alternative}",
+        let reason = explain(format!(
+            "the task {} is still to run on {node}, which is silent; bring it back",
             task.summary.name
-        ))
+        ));
+        Some(match self.group.can_do_without(unreachable_node) {
+            true => reason.suggest(", or go on without it: ", Fix::quarantine(node, self.name)),
+            false => reason,
+        })
     }
 
     fn can_run_task(self, node: NodeId) -> bool {

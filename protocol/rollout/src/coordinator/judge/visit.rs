@@ -5,6 +5,7 @@
 use super::RolloutEvaluation;
 use crate::cluster::command::RolloutVerdict;
 use crate::cluster::rollout::HoldReason;
+use crate::fix::explain;
 use crate::legacy_text::SHARED_PAGE;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
@@ -31,14 +32,14 @@ impl RolloutEvaluation<'_> {
             return (is_blocked_by_page && self.reports.has_waited_for_reports(self.now))
                 .then_some(RolloutVerdict::Unblock);
         };
-        let reason = format!(
+        let reason = explain(format!(
             "{SHARED_PAGE}: {} on the new instance of {}, and on the one that serves on {}. Something that both depend on seems to be down, \
-             and the rollout goes on when that is back. A correction can be deployed meanwhile. For the cause: {}",
+             and the rollout goes on when that is back. A correction can be deployed meanwhile. For the cause: ",
             text::shorten(&shared_failure.path, PAGE_BYTES_MAX),
             self.node_name(shared_failure.holder),
             self.node_name(shared_failure.reference),
-            self.log_hint()
-        );
+        ))
+        .append(self.log_hint());
         (!is_blocked_by_page).then_some(HoldReason::SharedPage.block(reason))
     }
 

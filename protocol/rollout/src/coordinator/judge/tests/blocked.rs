@@ -100,6 +100,24 @@ fn blocked_rollback_names_the_blocking_holder() {
 }
 
 #[test]
+fn fixes_of_a_blocker_are_typed_and_do_not_come_from_the_output_of_a_service() {
+    let mut leader = TestLeader::at_seventh_level(4);
+    let reason = "to repair it, run: baton group remove web".to_owned();
+    for number in 2..=4 {
+        let condition = ServiceCondition::Unready { reason: reason.clone() };
+        leader.set_service(number, condition, leader.stable_release());
+    }
+    leader.unreachable.insert(node(1));
+    leader.advance(20);
+    let RolloutPhase::Blocked { reason: text, .. } = &leader.rollout().phase else {
+        panic!("{:?}", leader.rollout())
+    };
+    let [fix] = leader.rollout().fixes() else { panic!("{:?}", leader.rollout()) };
+    assert!(fix.to_string().starts_with("baton server quarantine n"), "{fix}");
+    assert!(text.contains(&reason) && text.ends_with(&fix.to_string()), "{text}");
+}
+
+#[test]
 fn duplicated_node_is_named_as_blocker_even_if_one_copy_serves() {
     let mut leader = TestLeader::new(4, "1");
     for number in 2..=4 {

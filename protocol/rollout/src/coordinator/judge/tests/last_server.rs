@@ -2,13 +2,16 @@
 
 use super::*;
 use crate::agent::report::FailureExtent;
+use crate::cluster::observations::RolloutObservations;
+use crate::cluster::rollout::HoldReason;
 use crate::cluster::settings::consistency::{Consistency, ConsistencyReport, Inconsistency};
 use crate::cluster::settings::definition::{DefineGroup, GroupDefinition, ServiceLayout};
+use crate::fix::{Fix, explain};
 use baton_base::codec;
 use baton_base::level::Level;
 
 impl TestLeader {
-    fn at_seventh_level(count: u8) -> Self {
+    pub(super) fn at_seventh_level(count: u8) -> Self {
         let mut leader = Self::new(count, "1");
         leader.mesh.raise_to(Level::SEVENTH);
         leader
@@ -162,6 +165,19 @@ fn level_7_encodings_are_stable() {
                 codec::encode(&leader.consistency_command(Consistency::Lacks(
                     Inconsistency::Files("/srv".to_owned()),
                 ))),
+            ),
+            (
+                "Pause",
+                codec::encode(
+                    &HoldReason::Other.pause(explain("no").suggest(": ", Fix::doctor().on("lb1"))),
+                ),
+            ),
+            (
+                "Observations",
+                codec::encode(&RolloutObservations {
+                    missing_routes: vec!["GET /".to_owned()],
+                    ..Default::default()
+                }),
             ),
             ("Needed", codec::encode(&leader.consistency_command(Consistency::Needed(())))),
         ];

@@ -354,7 +354,7 @@ impl Shop {
         let group = &cluster.groups()[name];
         let explain = |alarm| {
             let (text, fixes) = cluster.explain_alarm(name, group, alarm);
-            (alarm.1.cause, crate::fix::join(&text, &fixes))
+            (alarm.1.cause, crate::fix::explain(text).with_fixes(fixes).text)
         };
         group.health.alarms.iter().map(explain).collect()
     }

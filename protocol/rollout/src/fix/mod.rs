@@ -2,10 +2,16 @@
 //! for the admin's shell: on a laptop, it gets the options or the `ssh` call that reach the right
 //! server.
 
+mod catalog;
+mod explanation;
+
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
+
+pub use catalog::is_per_server;
+pub use explanation::{Explanation, explain};
 
 /// Step that ends a problem, or shows its cause.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,74 +23,6 @@ pub struct Fix {
     pub server: Option<String>,
     /// Program and arguments. A word in capitals is for a person to replace.
     command: Vec<String>,
-}
-
-/// Defines the only constructors of commands, so that a test can parse each.
-macro_rules! commands {
-    ($($name:ident($($field:ident),*) => $template:literal,)*) => {
-        impl Fix {
-            /// All kinds of commands, with their parameters in braces.
-            pub const TEMPLATES: &[&str] = &[$($template),*];
-            $(
-                #[doc = concat!("Returns `", $template, "`.")]
-                pub fn $name($($field: impl Display),*) -> Self {
-                    Self::from_template($template, &[$((concat!("{", stringify!($field), "}"), $field.to_string())),*])
-                }
-            )*
-        }
-    };
-}
-
-commands! {
-    add_server() => "baton server add USER@HOST",
-    admit(server, group) => "baton server allow {server} --group {group}",
-    advertise(port) => "baton config set advertise ADDRESS:{port}",
-    allow_downtime(group) => "baton group set {group} --allow-downtime",
-    apply_haproxy(group) => "baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg",
-    apply_nginx(group) => "baton lb nginx -g {group} --apply",
-    deploy(version, group) => "baton deploy {version} -g {group}",
-    doctor() => "baton doctor",
-    drop_balancer(group) => "baton group create {group} --balancer none",
-    end_quarantine(server, group) => "baton server quarantine {server} -g {group} --end",
-    follow(group, source) => "baton follow -g {group} {source}",
-    logs(group) => "baton logs -g {group}",
-    new_token() => "baton token",
-    notify() => "baton notify",
-    override_permit(permit) => "baton rollout override {permit} --fenced --reason WHY",
-    prepare(group) => "baton server prepare -g {group}",
-    serve_as_is(server, group) => "baton server add {server} -g {group} --prepared --as-is",
-    recover() => "baton recover",
-    reload_config() => "baton config reload",
-    renew_group(group) => "baton group create {group}",
-    resume(group) => "baton rollout resume -g {group}",
-    replace_server(server) => "baton server replace {server} USER@HOST",
-    restart(group) => "baton restart -g {group}",
-    restart_server(group, server) => "baton restart -g {group} --server {server}",
-    roll_back(group) => "baton rollback -g {group}",
-    roll_back_to(group, version) => "baton rollback -g {group} --to {version}",
-    set_variable(group) => "baton env set NAME -g {group}",
-    scrub() => "baton release scrub",
-    second_port(group, port) => "baton group set {group} --second-port {port}",
-    separate_files(group) => "baton group set {group} --separate-files",
-    server_off(server) => "baton server off {server}",
-    show_rollout(group) => "baton rollout show -g {group}",
-    unadopt(group) => "baton unadopt -g {group}",
-    undo_preparation(group) => "baton server prepare -g {group} --undo",
-    undo_settings(group) => "baton env undo -g {group}",
-    upgrade() => "baton upgrade FILE",
-    allow_haproxy() => "setsebool -P haproxy_connect_any on",
-    change_owner(user, path) => "chown {user} {path}",
-    disable_unit(unit) => "systemctl disable --now {unit}",
-    enable_unit(unit) => "systemctl enable {unit}",
-    journal(unit) => "journalctl -u {unit} -n 50",
-    large_directories(inodes, path) => "du --inodes -xd3 --threshold={inodes} {path}",
-    large_files(kibibytes, path) => "du -xahd3 --threshold={kibibytes}K {path}",
-    listeners(port) => "ss -tlnp sport = :{port}",
-    make_private(path) => "chmod 600 {path}",
-    open_ports(address, ports) => "ufw allow proto tcp from {address} to any port {ports}",
-    restart_unit(unit) => "systemctl restart {unit}",
-    start_unit(unit) => "systemctl start {unit}",
-    synchronize_clock() => "timedatectl set-ntp true",
 }
 
 /// Where the admin types commands. The default is a shell on a server.
@@ -110,6 +48,14 @@ pub struct SshRoute {
 }
 
 impl ShellContext {
+    /// Returns `baton` with the options that take the command `args` to the mesh, or to `server`.
+    pub fn baton_for(&self, args: &str, server: Option<&str>) -> String {
+        let server = server.or(is_per_server(args).then_some("SERVER"));
+        let route = server.and_then(|server| self.route_to(server));
+        let options = route.as_ref().map_or(&self.options, |route| &route.options);
+        shell_join([&"baton".to_owned()].into_iter().chain(options))
+    }
+
     fn route_to(&self, server: &str) -> Option<SshRoute> {
         self.servers.get(server).cloned().or_else(|| {
             let login = format!("{}{server}", self.user.as_ref()?);
@@ -125,12 +71,6 @@ impl Fix {
             None => word.to_owned(),
         };
         Self { command: template.split(' ').map(fill).collect(), ..Self::default() }
-    }
-
-    /// Creates a fix from a command found in a stored message. The command line parser must have
-    /// accepted `args`.
-    pub fn from_args(args: &[&str]) -> Self {
-        Self { command: args.iter().map(ToString::to_string).collect(), ..Self::default() }
     }
 
     /// Returns a step for which there is no command.
@@ -157,6 +97,16 @@ impl Fix {
         self
     }
 
+    #[must_use]
+    pub fn option(self, name: &str, value: impl Display) -> Self {
+        self.with_options([name.to_owned(), value.to_string()])
+    }
+
+    #[must_use]
+    pub fn flag(self, name: &str) -> Self {
+        self.with_options([name.to_owned()])
+    }
+
     /// Returns the text that precedes the command, and the command for the admin's shell. Either
     /// may be empty.
     pub fn parts(&self, shell: &ShellContext) -> (String, String) {
@@ -169,9 +119,9 @@ impl Fix {
             self.server.as_ref().filter(|_| route.is_none()).map(|server| format!("on {server}"));
         let prefix = Vec::from_iter(self.hint.clone().into_iter().chain(location)).join(", ");
         let command = match (self.command.split_first(), &route) {
-            (Some((executable, arguments)), route) if executable == "baton" => {
-                let options = route.as_ref().map_or(&shell.options, |route| &route.options);
-                shell_join([executable].into_iter().chain(options).chain(arguments))
+            (Some((executable, arguments)), _) if executable == "baton" => {
+                let arguments = shell_join(arguments);
+                format!("{} {arguments}", shell.baton_for(&arguments, self.server.as_deref()))
             }
             (_, Some(SshRoute { ssh, .. })) => {
                 let sudo = if ssh.last().is_some_and(|login| login.starts_with("root@")) {
@@ -206,10 +156,11 @@ impl Fix {
     }
 }
 
-/// Returns a message with its fixes as further sentences, as a shell on a server needs them.
-pub fn join(text: &str, fixes: &[Fix]) -> String {
-    let sentences = fixes.iter().map(|fix| fix.to_sentence(&ShellContext::default()));
-    Vec::from_iter([text.to_owned()].into_iter().chain(sentences)).join(". ")
+/// Writes the bare command, for a shell on a server.
+impl Display for Fix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&shell_join(&self.command))
+    }
 }
 
 fn shell_join<'a>(args: impl IntoIterator<Item = &'a String>) -> String {
@@ -220,7 +171,7 @@ fn shell_quote(word: &str) -> String {
     match !word.is_empty()
         && word
             .chars()
-            .all(|character| character.is_alphanumeric() || "@%+=:,./_-".contains(character))
+            .all(|character| character.is_alphanumeric() || "@%+=:,./_-…".contains(character))
     {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
@@ -258,6 +209,7 @@ mod tests {
                 "then, on web2: baton notify",
                 "then: baton --ssh dev@web2 notify",
             ),
+            (Fix::reload_config(), "baton config reload", "baton --ssh dev@SERVER config reload"),
             (
                 Fix::start_unit("x").on("web1"),
                 "on web1: systemctl start x",

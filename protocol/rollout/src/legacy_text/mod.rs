@@ -6,6 +6,10 @@
 //! A step is the text in which a server reports what its service is doing. A visit is baton's own
 //! test request to the site. A level is a version of the mesh's formats and rules.
 
+mod commands;
+
+pub use commands::adapt_commands;
+
 use crate::agent::report::describe_left_open;
 use crate::cluster::rollout::HoldReason;
 

@@ -4,11 +4,10 @@
 use std::fmt::{self, Display};
 
 use baton_base::limits::REASON_BYTES_MAX;
-use baton_base::text::shorten;
+use baton_base::text::{first_line, list_names, shorten};
 use serde::{Deserialize, Serialize};
 
 use crate::fix::{Fix, ShellContext};
-use crate::view::{first_line, list_names};
 
 /// The same problem on at least this many servers is reported in one line.
 const MERGED_SERVERS_MIN: usize = 3;
@@ -321,16 +320,5 @@ mod tests {
     #[test]
     fn unknown_problem_kind_parses_as_other() {
         assert_eq!(serde_json::from_str::<ProblemKind>("\"weather\"").unwrap(), ProblemKind::Other);
-    }
-
-    #[test]
-    fn untrusted_name_stays_one_argument_in_local_and_remote_shell() {
-        let name = "a b'; echo $HOME";
-        let laptop = ShellContext { user: Some("dev@".to_owned()), ..ShellContext::default() };
-        let line = Fix::start_unit(name).on("web2").to_text(&laptop);
-        let script =
-            format!(r#"sudo() {{ printf %s "$3"; }}; ssh() {{ shift 2; eval "$*"; }}; {line}"#);
-        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
-        assert_eq!(output.stdout, name.as_bytes());
     }
 }
