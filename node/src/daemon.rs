@@ -80,6 +80,7 @@ async fn run_node(mut config: Config, load_config: ConfigLoader) -> Result<(), D
     serve_web_and_metrics(&api_state, monitoring).await?;
     tokio::task::spawn_blocking(baton_source::checkouts::delete_abandoned);
     server_list::start(handle.clone(), socket.clone())?;
+    crate::haproxy_cookies::start(&handle);
     crate::domains::start(handle.clone())?;
     let api = serve_api(socket, api_state);
     if let Some(address) = remote_listen {

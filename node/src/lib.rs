@@ -6,6 +6,7 @@ mod disk_reserve;
 mod domains;
 pub mod driver;
 mod gates;
+mod haproxy_cookies;
 mod http;
 pub mod join;
 mod legacy_sites;

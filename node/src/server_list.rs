@@ -117,17 +117,23 @@ impl ServerListUpdater {
             let ports = allowed_ports(state.cluster(), state.id(), &name, (&list, &ports));
             let is_shared = group.shared_watchers().any(|it| it != state.id());
             let maintenance = group.maintenance().map(|suspension| suspension.id);
-            state.agent().has_current_log().then_some((members, ports, is_shared, maintenance))
+            let settings = (is_shared, maintenance, group.has_affinity());
+            state.agent().has_current_log().then_some((members, ports, settings))
         });
-        let Some((mut members, ports, is_shared, maintenance)) = members.await.flatten() else {
+        let Some((mut members, ports, (is_shared, maintenance, has_affinity))) =
+            members.await.flatten()
+        else {
             return Ok(());
         };
         // Only nginx's hashing depends on the address.
         let is_shared = is_shared && self.balancer == BalancerKind::Nginx;
-        if (is_shared, maintenance) != (upstream.is_shared, upstream.maintenance) {
+        if (is_shared, maintenance, has_affinity)
+            != (upstream.is_shared, upstream.maintenance, upstream.has_affinity)
+        {
             let _lock = managed_upstream::lock(data_dir).map_err(|error| error.to_string())?;
             let stored = load()?.map(|current| {
-                ManagedUpstream { is_shared, maintenance, ..current }.store(data_dir, &group)
+                ManagedUpstream { is_shared, maintenance, has_affinity, ..current }
+                    .store(data_dir, &group)
             });
             return stored.unwrap_or(Ok(())).map_err(|error| error.to_string());
         }

@@ -1,7 +1,7 @@
 //! Simulated visitors who keep cookies and record which version served them.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,10 +21,17 @@ impl User {
     /// Sends one request to a port of this host, and returns the version that answers. Panics if
     /// the request fails.
     pub fn visit(&mut self, frontend: u16) -> String {
+        self.visit_at((Ipv4Addr::LOCALHOST, frontend).into())
+    }
+
+    /// Like [`Self::visit`], for any address.
+    pub fn visit_at(&mut self, frontend: SocketAddr) -> String {
         let response = self.request(frontend).expect("a user gets an answer");
         assert!(response.starts_with("HTTP/1.1 200"), "a user gets {response:?}");
         let (head, version) = response.split_once("\r\n\r\n").unwrap();
-        if let Some(cookie) = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")) {
+        let mut headers = head.lines().filter_map(|line| line.split_once(": "));
+        if let Some((_, cookie)) = headers.find(|(name, _)| name.eq_ignore_ascii_case("set-cookie"))
+        {
             cookie.split(';').next().unwrap().clone_into(&mut self.cookie);
         }
         self.versions.push(version.to_owned());
@@ -32,8 +39,8 @@ impl User {
         version.to_owned()
     }
 
-    fn request(&self, frontend: u16) -> io::Result<String> {
-        let mut stream = TcpStream::connect(("127.0.0.1", frontend))?;
+    fn request(&self, frontend: SocketAddr) -> io::Result<String> {
+        let mut stream = TcpStream::connect(frontend)?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let cookie = &self.cookie;
         let request = format!(
@@ -60,6 +67,11 @@ pub fn share_of(version: &str, users: &mut [User], frontend: u16) -> f64 {
 
 /// Lets the users visit one after another until `action` finishes.
 pub fn visit_during(users: &mut [User], frontend: u16, action: impl FnOnce() + Send) {
+    visit_at_during(users, (Ipv4Addr::LOCALHOST, frontend).into(), action);
+}
+
+/// Like [`visit_during`], for any address.
+pub fn visit_at_during(users: &mut [User], frontend: SocketAddr, action: impl FnOnce() + Send) {
     crate::priority::raise();
     std::thread::scope(|scope| {
         let (action, begun) = (scope.spawn(action), Instant::now());
@@ -67,7 +79,7 @@ pub fn visit_during(users: &mut [User], frontend: u16, action: impl FnOnce() + S
             if action.is_finished() || begun.elapsed() > VISITS_TIMEOUT {
                 break;
             }
-            users[at].visit(frontend);
+            users[at].visit_at(frontend);
             std::thread::sleep(VISIT_INTERVAL);
         }
     });

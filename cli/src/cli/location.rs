@@ -261,6 +261,7 @@ mod tests {
             ("{port}", "8001"),
             ("{permit}", "p26.0"),
             ("{source}", "github:acme/shop#main"),
+            ("new {name}", "new NAME --all-groups"),
             ("{option}", "--group=web"),
             ("{kind}", "freeze"),
             ("{host}", "dev@web1"),

@@ -198,7 +198,8 @@ pub fn run() -> ExitCode {
 }
 
 fn report_failure(failed: CommandError) -> ExitCode {
-    eprint_line(&format!("baton: {}", failed.message));
+    // A message may quote a report of the daemon, such as the blocker in a plan.
+    eprint_line(&format!("baton: {}", baton_api::shell::adapt(&failed.message, &[])));
     failed.exit.into()
 }
 

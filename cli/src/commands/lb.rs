@@ -39,10 +39,10 @@ pub struct NginxArguments {
     /// Upstream to take over [default: the one that has the group's servers, or else a new one].
     #[arg(long)]
     upstream: Option<String>,
-    /// Set no cookie during a canary. Each request may then reach either version.
+    /// Set no cookie while two releases serve. Each request may then reach either version.
     #[arg(long)]
     no_cookie: bool,
-    /// Also add includes to your own sites: the log for the error guard, the cookie for canaries, and the page for maintenance.
+    /// Also add includes to your own sites: the log for the error guard, the cookie, and the page for maintenance.
     #[arg(long)]
     sites: bool,
     /// Write the files. nginx tests them before they are kept, and then loads them.
@@ -66,7 +66,7 @@ pub struct HaproxyArguments {
     /// [ready], or the backend has `proto h2` already].
     #[arg(long)]
     http2: bool,
-    /// Set no cookie in a group with canaries. Each request may then reach either version.
+    /// Set no cookie while two releases serve. Each request may then reach either version.
     #[arg(long)]
     no_cookie: bool,
     /// Show how this configuration file would change, without changing it.

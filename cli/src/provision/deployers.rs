@@ -13,10 +13,10 @@ use crate::ssh::setup::server::replace_key;
 use crate::ssh::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{OutputFormat, confirm_offer};
 
-fn hint_text(sole_deployer: &str, candidate_name: &str, login: &str) -> String {
+fn hint_text(sole_deployer: &str, candidate_name: &str, use_key: &str) -> String {
     format!(
         "only {sole_deployer} has a key to deploy. So that {candidate_name} can deploy while {sole_deployer} is down: {} | \
-         baton --ssh {login} key use",
+         {use_key}",
         suggest(Fix::new_key(candidate_name).flag("--all-services").flag("--all-groups"))
     )
 }
@@ -26,9 +26,13 @@ fn hint_text(sole_deployer: &str, candidate_name: &str, login: &str) -> String {
 pub async fn status_hint(globals: &GlobalOptions) -> Option<StatusMessage> {
     let deployers = globals.client().deployers().await.ok()?;
     let candidate_name = deployers.without_key.first()?;
+    let use_key = match baton_api::shell::context().user {
+        Some(_) => suggest(Fix::use_key().on(candidate_name)),
+        None => format!("baton --ssh {candidate_name} key use"),
+    };
     Some(StatusMessage {
         level: MessageLevel::Advice,
-        text: hint_text(deployers.sole_deployer()?, candidate_name, candidate_name),
+        text: hint_text(deployers.sole_deployer()?, candidate_name, &use_key),
     })
 }
 
@@ -77,7 +81,7 @@ pub async fn grant_key_or_hint(
         return Ok(());
     };
     if !is_agreed || new_servers.first().is_some_and(|first| first.name != *name) {
-        globals.print_progress(|| hint_text(sole_deployer, name, &server.host));
+        globals.print_progress(|| hint_text(sole_deployer, name, &format!("baton --ssh {} key use", server.host)));
         return Ok(());
     }
     replace_key(mesh, server, Rights::all()).await?;

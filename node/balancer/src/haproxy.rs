@@ -239,7 +239,7 @@ impl HaProxyClient {
     }
 
     /// Sends a command, with a timeout.
-    async fn query(&self, command: &str) -> Result<String, String> {
+    pub(super) async fn query(&self, command: &str) -> Result<String, String> {
         let socket = self.socket.display();
         match timeout(COMMAND_TIMEOUT, self.send_command(command)).await {
             Err(_) => Err(format!("{socket} did not answer within {COMMAND_TIMEOUT:?}")),

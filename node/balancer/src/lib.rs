@@ -10,13 +10,16 @@
 //! for nginx. [`domains`] manages the TLS certificates of the nginx sites that baton writes.
 
 pub mod address_probe;
+mod agent_query;
 mod backlog;
 pub mod binary;
 mod connections;
+mod cookie;
 pub mod domains;
 pub mod haproxy;
 pub mod haproxy_checks;
 pub mod haproxy_config;
+pub mod haproxy_cookie;
 mod haproxy_latency;
 pub mod haproxy_processes;
 mod haproxy_stats;

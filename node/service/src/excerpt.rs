@@ -59,14 +59,19 @@ pub fn summarize(report: &str) -> String {
     }
 }
 
-/// Returns the error that occurs most often, with its count. Digits are ignored, because times and ids
-/// differ from line to line. Of equally frequent errors, the latest wins.
+/// Returns the error that occurs most often among the last ones, with its count. Digits are ignored,
+/// because times and ids differ from line to line. Of equally frequent errors, the latest wins.
 pub fn most_frequent_error(lines: &[String]) -> Option<(&str, usize)> {
+    // A quiet service still has the errors of an earlier incident in its last lines.
+    const ERRORS_MAX: usize = 20;
+    // systemd reports each crash in several lines of its own, which name no cause.
+    let is_from_systemd = |line: &str| line.contains(".service: ") || line.starts_with("Failed to start ");
     let shape = |line: &str| line.replace(|sign: char| sign.is_ascii_digit(), "");
     let errors = lines.iter().flat_map(|it| it.lines());
-    let errors = Vec::from_iter(errors.filter(|it| {
-        !it.starts_with([' ', '\t']) && !BOILERPLATE.contains(it) && mentions_failure(it)
+    let mut errors = Vec::from_iter(errors.filter(|it| {
+        !it.starts_with([' ', '\t']) && !BOILERPLATE.contains(it) && !is_from_systemd(it) && mentions_failure(it)
     }));
+    errors.drain(..errors.len().saturating_sub(ERRORS_MAX));
     let shapes = Vec::from_iter(errors.iter().map(|it| shape(it)));
     let counts = shapes.iter().map(|shape| shapes.iter().filter(|it| *it == shape).count());
     errors.into_iter().zip(counts).max_by_key(|(_, count)| *count)
@@ -120,6 +125,8 @@ mod tests {
             most_frequent_error(&lines.map(String::from)),
             Some(("10:02 error: no column price", 2))
         );
+        let incidents = ["Error: old\n".repeat(50), "Error: new\nweb.service: Failed\nweb.service: Failed\n".repeat(11)];
+        assert_eq!(most_frequent_error(&incidents), Some(("Error: new", 11)));
         assert_eq!(most_frequent_error(&["GET / 200".to_owned()]), None);
     }
 

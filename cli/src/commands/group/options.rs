@@ -65,6 +65,9 @@ pub struct DocumentOptions {
     /// Let nginx on the balancers serve the group without a domain: by HTTP, for each name that no other site has [default: true if neither nginx nor HAProxy runs on the group's first balancers].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     pub default_server: Option<bool>,
+    /// Keep each user on one server by a cookie, for a service that has its sessions in memory.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    pub affinity: Option<bool>,
     #[command(flatten)]
     pub external_balancer: ExternalBalancerOptions,
     /// How long nginx waits for the service during a request, or none for the default of 1h.
@@ -211,6 +214,7 @@ impl DocumentOptions {
         let site = &mut document.site;
         site.default_server =
             self.default_server.unwrap_or(site.default_server && can_be_default_server);
+        site.affinity = self.affinity.unwrap_or(site.affinity);
         site.request_timeout =
             self.request_timeout.as_ref().map_or(site.request_timeout, |time| time.0);
         site.max_upload = self.max_upload.as_ref().map_or(site.max_upload, |size| size.0);

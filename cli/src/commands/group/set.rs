@@ -302,7 +302,7 @@ async fn print_policy(
     {
         let apply_command = suggest(Fix::apply_haproxy(group));
         globals.print_progress(|| {
-            format!("next, to keep each user on one version, on HAProxy's server: {apply_command} (nginx needs no such step)")
+            format!("next, so that the weights survive a restart, on HAProxy's server: {apply_command} (nginx needs no such step)")
         });
     }
     Ok(Exit::Done)

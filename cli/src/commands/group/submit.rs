@@ -294,8 +294,8 @@ impl GroupChange {
                 suggest(Fix::set_group(group).option("--domain", "DOMAIN"))
             ));
         }
-        if before.site != after.site
-            && after.site != Default::default()
+        if before.site.provisioned() != after.site.provisioned()
+            && after.site.provisioned() != Default::default()
             && (!has_site || (!after.has_balancer_site() && !after.balancers.is_empty()))
         {
             eprint_line(&format!(

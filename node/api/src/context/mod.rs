@@ -29,7 +29,7 @@ impl ClientContext {
     /// Prints a progress line, unless the output is JSON.
     pub fn print_progress(&self, text: impl FnOnce() -> String) {
         if self.console.is_human_readable() {
-            self.console.print(&text());
+            self.console.print(&crate::shell::adapt(&text(), &[]));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Preserves the lines and options that an admin has added to a generated backend, when baton
 //! rewrites that backend.
 
-use super::canary::MARKER;
+use super::cookie::MARKER;
 use super::health_check::belongs_to_check;
 use super::syntax::{split_comment, words};
 use baton_api::view::BalancerView;

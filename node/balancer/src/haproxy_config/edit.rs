@@ -13,7 +13,7 @@ use super::custom_backend::{self, UnsupportedLine};
 use super::files::{SurroundingFiles, normalize_line_endings};
 use super::health_check::{HealthCheck, sets_check_kind};
 use super::server_lines::{BackendParser, BackendSection, GroupRelation, HostResolver, ServerLine};
-use super::{backend, canary, markers, references, settings, syntax};
+use super::{backend, cookie, markers, references, settings, syntax};
 use baton_api::view::BalancerView;
 use baton_files::text_file::to_display_text;
 
@@ -30,7 +30,7 @@ pub struct HaProxyRequest {
     /// Whether a generated backend speaks HTTP/2 to its servers, even if their release has no gRPC
     /// probe.
     pub http2: bool,
-    /// Whether a group with canaries gets no cookie.
+    /// Whether users get no cookie.
     pub no_cookie: bool,
     /// Command that makes HAProxy load its configuration; `None` if the backend is only shown.
     pub reload: Option<String>,
@@ -95,7 +95,7 @@ impl BackendEdit<'_> {
             None => edited.text = self.with_generated_backend(&edited.text)?,
         }
         edited.text =
-            canary::update_lines(&edited.text, &edited.backend, self.view, !self.request.no_cookie);
+            cookie::update_lines(&edited.text, &edited.backend, self.view, !self.request.no_cookie);
         let (extra_names, warnings) = self
             .with_parsed(&edited.text, |config| self.find_extra_backends(config, &edited.backend));
         edited.warnings.extend(warnings);

@@ -36,6 +36,7 @@ pub(super) async fn hand_over(
         server_options: Vec::new(),
         hash_weights: Vec::new(),
         is_shared: false,
+        has_affinity: false,
         site: None,
         file: haproxy.file.clone(),
         backend: edited.backend.clone(),

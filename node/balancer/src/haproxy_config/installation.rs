@@ -141,7 +141,7 @@ impl HaProxyInstallation {
             .iter()
             .any(|fetch| stderr.contains(&format!("unknown fetch method '{fetch}")));
         let advice = if is_too_old_for_cookie {
-            "\nThe cookie of a canary needs HAProxy 2.3: repeat this with --no-cookie"
+            "\nbaton's cookie needs HAProxy 2.3: repeat this with --no-cookie"
         } else {
             ""
         };

@@ -33,6 +33,9 @@ pub struct ManagedUpstream {
     /// Whether the group has other balancers, too.
     #[serde(default)]
     pub is_shared: bool,
+    /// Whether the group keeps each user on one server, as last seen.
+    #[serde(default)]
+    pub has_affinity: bool,
     /// Index of the Raft log entry that identifies the group's current maintenance, as last seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<baton_base::id::LogIndex>,
@@ -46,7 +49,7 @@ pub struct ManagedUpstream {
     /// Extra backends, which are drained together with the main one.
     #[serde(rename = "further")]
     pub extra_backends: Vec<String>,
-    /// Whether the users of a canary get no cookie.
+    /// Whether users get no cookie.
     pub no_cookie: bool,
     /// Command that makes HAProxy load the file.
     pub reload: String,

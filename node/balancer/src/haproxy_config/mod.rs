@@ -11,7 +11,7 @@
 mod additions;
 mod apply;
 mod backend;
-mod canary;
+pub(crate) mod cookie;
 mod custom_backend;
 mod edit;
 pub mod files;
@@ -57,7 +57,7 @@ pub async fn render_backend(
     let (name, view) = (request.backend_name(), request.fetch_view(context, None).await?);
     let check = HealthCheck { httpchk: request.httpchk.as_deref(), ..HealthCheck::default() };
     let backend = backend::render(name, &view, &check).map_err(CommandError::refused)?;
-    Ok(canary::update_lines(&backend, name, &view, !request.no_cookie).trim_end().to_owned())
+    Ok(cookie::update_lines(&backend, name, &view, !request.no_cookie).trim_end().to_owned())
 }
 
 /// Returns how [`apply`] would change a configuration file.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::canary::MARKER;
+use super::cookie::MARKER;
 use super::server_lines::BackendSection;
 use super::syntax::{backend_name, keyword, split_comment, starts_section, with_word_at, words};
 

@@ -10,6 +10,7 @@ use baton_rollout::agent::server_list::ServerList;
 
 use super::binary::{self, NginxBinary};
 use super::controller::test_or_regenerate;
+use super::cookie::{Binding, CookieNeed};
 use super::files::{
     GroupFiles, GroupPaths, first_agent_address, generated_upstream_name, parse_servers,
 };
@@ -40,7 +41,7 @@ pub struct NginxRequest {
     pub group: GroupName,
     /// Existing upstream to take over.
     pub upstream: Option<String>,
-    /// Whether the users of a canary get no cookie.
+    /// Whether users get no cookie.
     pub no_cookie: bool,
     /// Whether to add missing includes to the admin's own sites.
     pub edits_sites: bool,
@@ -132,7 +133,7 @@ pub async fn apply(
 
     let (config, default_log) = (&syntax::parse(&texts), nginx_binary.default_log());
     let (layout, list) = (&GroupLayout::from_config(config, &paths, default_log), &record.list);
-    let has_cookie = !request.no_cookie && nginx_binary.can_set_cookies();
+    let has_cookie = !request.no_cookie;
     let lookup = &resolver_with_nodes(&context.client.nodes().await?);
     let linter =
         ConfigLinter { config, paths: &paths, layout, list, lookup, default_log, has_cookie };
@@ -214,6 +215,7 @@ impl PlannedChange {
         let old_record = ManagedUpstream::load(&context.data_dir, group).ok().flatten();
         let is_shared =
             old_record.as_ref().is_some_and(|it| it.is_shared) || (view.watched && !view.read_here);
+        let has_affinity = old_record.as_ref().is_some_and(|managed| managed.has_affinity);
         let maintenance = old_record.as_ref().and_then(|managed| managed.maintenance);
         let site = old_record.as_ref().and_then(|it| it.site.clone());
         let site = match grant {
@@ -248,13 +250,17 @@ impl PlannedChange {
             hash_weights: shares,
             warnings,
         } = takeover;
+        let cookie_need = match request.no_cookie {
+            true => CookieNeed::None,
+            false => CookieNeed::None.next(has_affinity, &states.serving()),
+        };
         let generated = GroupFiles {
             group,
             upstream: &backend,
             server_options: &server_options,
             hash_weights: &shares,
             in_maintenance: maintenance.is_some(),
-            has_cookie: !request.no_cookie && binary.can_set_cookies(),
+            binding: Binding::choose(cookie_need, &layout, binary.has_userid()),
             layout: &layout,
             servers: &states.for_disk(&on_disk),
             site: site.as_ref(),
@@ -267,7 +273,7 @@ impl PlannedChange {
                 overlay(texts.clone(), [generated.render_all(), custom_files.clone()].concat());
             let (config, default_log) = (&syntax::parse(&new_texts), binary.default_log());
             let (layout, has_cookie) =
-                (&GroupLayout::from_config(config, &paths, default_log), generated.has_cookie);
+                (&GroupLayout::from_config(config, &paths, default_log), !request.no_cookie);
             let linter = ConfigLinter {
                 config,
                 paths: &paths,
@@ -295,6 +301,7 @@ impl PlannedChange {
             server_options,
             hash_weights: shares,
             is_shared,
+            has_affinity,
             site,
             file,
             backend,

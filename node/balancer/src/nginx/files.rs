@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
@@ -11,6 +11,7 @@ use baton_rollout::cluster::canary::Weight;
 use baton_rollout::external_balancer::ExternalBalancer;
 use baton_rollout::slot::{ServerName, Slot};
 
+use super::cookie::Binding;
 use super::layout::GroupLayout;
 use super::site_template::{FileSources, SiteTemplate};
 use super::syntax::Directive;
@@ -69,7 +70,7 @@ pub(super) struct GroupPaths {
     pub(super) proxy: PathBuf,
     /// File with only baton's `access_log`, for a block that has its own log.
     pub(super) log_include: PathBuf,
-    /// File with only the cookie for canaries.
+    /// File with only the cookie.
     pub(super) cookie: PathBuf,
     /// File that closes a location during a maintenance, and is empty otherwise.
     pub(super) maintenance: PathBuf,
@@ -181,8 +182,7 @@ pub(super) struct GroupFiles<'a> {
     pub(super) upstream: &'a str,
     pub(super) server_options: &'a [String],
     pub(super) hash_weights: &'a [(NodeName, u32)],
-    /// Whether a cookie may keep each user on one version.
-    pub(super) has_cookie: bool,
+    pub(super) binding: Binding,
     pub(super) in_maintenance: bool,
     pub(super) layout: &'a GroupLayout,
     pub(super) servers: &'a UpstreamServers,
@@ -201,7 +201,7 @@ impl GroupFiles<'_> {
             (paths.servers, self.render_servers()),
             (paths.http, self.render_http()),
             (paths.log_include, format!("{MANAGED_HEADER}{}", self.access_log_line())),
-            (paths.cookie, format!("{MANAGED_HEADER}{}", self.cookie_lines())),
+            (paths.cookie.clone(), format!("{MANAGED_HEADER}{}", self.cookie_lines(&paths.cookie))),
             (paths.maintenance, format!("{MANAGED_HEADER}{}", self.maintenance_lines())),
             (paths.location, self.render_location() + &self.location_log_lines()),
         ];
@@ -237,7 +237,8 @@ impl GroupFiles<'_> {
     }
 
     fn render_proxy(&self) -> Option<String> {
-        Some(format!("{MANAGED_HEADER}{}{}", self.template()?.proxy_lines(), self.cookie_lines()))
+        let cookie_lines = self.cookie_lines(&GroupPaths::for_group(self.group).proxy);
+        Some(format!("{MANAGED_HEADER}{}{cookie_lines}", self.template()?.proxy_lines()))
     }
 
     fn maintenance_lines(&self) -> &'static str {
@@ -252,23 +253,12 @@ impl GroupFiles<'_> {
         variable_prefix(self.group)
     }
 
-    /// Returns whether there is a canary, and a cookie can keep its users on it.
-    fn is_sticky(&self) -> bool {
-        let has_canary =
-            self.servers.values().any(|(_, weight)| weight.is_some_and(|it| it < Weight::FULL));
-        has_canary && self.has_cookie && self.layout.method.is_none() && !self.layout.rejects_cookie
-    }
-
     /// Renders the server list.
     ///
     /// nginx's own failure counting is off, because one request that fails on each server would
-    /// take all of them out for 10 s. The hash is consistent, so that users only move towards a
-    /// canary whose weight grows.
+    /// take all of them out for 10 s.
     pub(super) fn render_servers(&self) -> String {
-        let mut text = MANAGED_HEADER.to_owned();
-        if self.is_sticky() {
-            text += "hash $uid_got$uid_set consistent;\n";
-        }
+        let mut text = MANAGED_HEADER.to_owned() + &self.binding.upstream_line(self.group);
         let counts_failures = self.server_options.iter().any(|it| it.starts_with("max_fails="));
         let options = self
             .server_options
@@ -312,13 +302,9 @@ impl GroupFiles<'_> {
         format!("access_log {} {} if=$upstream_addr;\n", log.display(), self.prefix())
     }
 
-    /// Uses `userid` to set the cookie, because an `add_header` would disable the headers that the
-    /// site adds.
-    fn cookie_lines(&self) -> String {
-        match self.is_sticky() {
-            true => format!("userid on;\nuserid_name baton-{};\nuserid_path /;\n", self.group),
-            false => String::new(),
-        }
+    fn cookie_lines(&self, include: &Path) -> String {
+        let inherited = self.layout.inherited_headers.as_ref().and_then(|it| it.get(include));
+        self.binding.include_lines(self.group, inherited.map_or("", String::as_str))
     }
 
     /// Renders the file for the `http` block.
@@ -340,6 +326,7 @@ impl GroupFiles<'_> {
              map $http_upgrade ${prefix}_upgrade {{ default ''; {protocols} upgrade; }}\n\
              map $http_host ${prefix}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );
+        text += &self.binding.http_lines(self.group, self.servers);
         text.extend(
             self.external_balancer()
                 .map(|external| external_balancer::http_lines(&prefix, external)),
@@ -399,7 +386,8 @@ impl GroupFiles<'_> {
         format!(
             "{MANAGED_HEADER}proxy_pass http://{upstream};\nproxy_http_version 1.1;\nproxy_connect_timeout 5s;\n{}{}",
             String::from_iter(HEADERS.iter().map(header).chain(dropped_headers)),
-            self.cookie_lines() + self.maintenance_lines()
+            self.cookie_lines(&GroupPaths::for_group(self.group).location)
+                + self.maintenance_lines()
         )
     }
 

@@ -23,6 +23,7 @@ use baton_rollout::slot::ServerName;
 
 use super::access_log::AccessLogReader;
 use super::binary::{self, NginxBinary};
+use super::cookie::{Binding, CookieNeed};
 use super::files::{GroupFiles, GroupPaths, UpstreamServers, first_agent_address, parse_servers};
 use super::layout::GroupLayout;
 use super::lint::ConfigLinter;
@@ -57,6 +58,7 @@ pub(super) struct NginxGroup {
     /// those that nginx loaded last.
     file_sources: FileSources,
     loaded_file_sources: FileSources,
+    cookie_need: CookieNeed,
     layout: GroupLayout,
     snippets: CustomDirectives,
     pub(super) warnings: Vec<BalancerConfigWarning>,
@@ -99,6 +101,7 @@ impl NginxGroup {
             servers_on_disk: on_disk,
             file_sources: FileSources::new(),
             loaded_file_sources: FileSources::new(),
+            cookie_need: CookieNeed::None,
             layout: GroupLayout::default(),
             snippets: CustomDirectives::default(),
             warnings: Vec::new(),
@@ -132,6 +135,10 @@ impl NginxGroup {
             self.is_drained = (self.is_drained
                 || self.states.0.values().any(|(_, state)| state.is_draining()))
                 && self.states.desired().values().all(|(_, weight)| weight.is_none());
+            self.cookie_need = match managed.no_cookie {
+                true => CookieNeed::None,
+                false => self.cookie_need.next(managed.has_affinity, &self.states.serving()),
+            };
         }
         self.file_sources =
             if self.uses_site_template() { self.states.file_sources() } else { FileSources::new() };
@@ -193,10 +200,17 @@ impl NginxGroup {
             (GroupLayout::from_config(config, paths, default_log), self.read_snippets());
         let (layout, lookup) = (&self.layout, &resolver());
         let warnings = |ManagedUpstream { list, no_cookie, .. }: &ManagedUpstream| {
-            let has_cookie = !no_cookie && binary.can_set_cookies();
+            let has_cookie = !no_cookie;
             ConfigLinter { config, paths, layout, list, lookup, default_log, has_cookie }.warnings()
         };
         self.warnings = self.managed.as_ref().map(warnings).unwrap_or_default();
+        if let Some(managed) = self.managed.as_ref().ok().filter(|it| it.has_affinity) {
+            self.warnings.extend(super::cookie::affinity_warning(
+                &self.name,
+                managed.no_cookie,
+                layout,
+            ));
+        }
     }
 
     pub(super) fn site(&self) -> Option<BalancerSite> {
@@ -222,7 +236,7 @@ impl NginxGroup {
             server_options: &managed.server_options,
             hash_weights: &managed.hash_weights,
             in_maintenance: managed.maintenance.is_some(),
-            has_cookie: !managed.no_cookie && binary.can_set_cookies(),
+            binding: Binding::choose(self.cookie_need, layout, binary.has_userid()),
             layout,
             servers,
             site: managed.site.as_ref(),

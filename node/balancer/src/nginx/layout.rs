@@ -1,6 +1,9 @@
 //! Analyzes how an nginx configuration uses one group: its upstream, and the blocks that send
 //! requests to it.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use super::blocks::Block;
 use super::files::{GroupPaths, is_managed};
 use super::log_placement::LogPlacement;
@@ -17,9 +20,13 @@ pub(super) struct GroupLayout {
     pub(super) upstream: Option<String>,
     /// Method by which that upstream chooses servers, if it names one.
     pub(super) method: Option<String>,
-    /// Whether nginx would reject the cookie for canaries: the upstream has a `backup` server, or a
-    /// block would set the cookie twice.
+    /// Whether nginx would reject the cookie: the upstream has a `backup` server, or a block would
+    /// set the cookie twice.
     pub(super) rejects_cookie: bool,
+    /// Whether the upstream has servers besides those that baton lists.
+    pub(super) has_other_servers: bool,
+    /// See [`cookie::inherited_headers`](super::cookie::inherited_headers).
+    pub(super) inherited_headers: Option<BTreeMap<PathBuf, String>>,
     pub(super) logging: LogPlacement,
     /// Whether any block sends requests to the upstream.
     pub(super) is_used: bool,
@@ -51,6 +58,10 @@ impl GroupLayout {
                 || Block::all(config)
                     .iter()
                     .any(|block| duplicate_cookie(block.directive, paths).is_some()),
+            has_other_servers: upstream.is_some_and(|it| {
+                it.children_named("server").any(|line| line.file != paths.servers)
+            }),
+            inherited_headers: super::cookie::inherited_headers(config, paths, &blocks),
             is_used: !blocks.is_empty(),
             can_close: blocks.iter().all(|block| paths.closes_in_maintenance(block)),
             is_logged: blocks.iter().any(|it| logging.covers(it, paths)),

@@ -348,8 +348,7 @@ impl<'a> ConfigLinter<'a> {
     /// Warns about directives that the includes for the log and the cookie duplicate or override.
     fn check_small_includes(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
         if let Some(duplicate) = layout::duplicate_cookie(block.directive, self.paths) {
-            let problem =
-                format!("baton's cookie for canaries would double {duplicate}, so no site gets it");
+            let problem = format!("baton's cookie would double {duplicate}, so no site gets it");
             return Some(warning(ConfigImpact::NoCookie, problem, format!("remove {duplicate}")));
         }
         let line = block.directive.find_include(&self.paths.log_include)?;
@@ -445,7 +444,7 @@ impl<'a> ConfigLinter<'a> {
         (cause.to_string(), fix)
     }
 
-    /// Warns about a block that sends users to the group without the cookie for canaries.
+    /// Warns about a block that sends users to the group without the cookie.
     fn check_cookie(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
         let has_cookie = |ancestor: &Directive<'_>| {
             self.paths.is_included_by(ancestor) || ancestor.includes(&self.paths.cookie)
@@ -456,7 +455,8 @@ impl<'a> ConfigLinter<'a> {
             .pass_directive()
             .filter(|_| is_cookie_possible && !block.self_and_ancestors().any(has_cookie))?
             .directive;
-        let problem = format!("during a canary, the users of {line} see both versions");
+        let problem =
+            format!("the users of {line} get no cookie, and see both versions during a rollout");
         Some(warning(
             ConfigImpact::NoCookie,
             problem,

@@ -11,6 +11,7 @@ mod access_log;
 mod apply;
 mod blocks;
 mod controller;
+mod cookie;
 mod error_log;
 mod external_balancer;
 mod files;

@@ -2,35 +2,25 @@
 //! HAProxy does both itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, ReleaseId};
-use baton_rollout::agent::balancer::AgentCheckState;
+use baton_base::id::GroupName;
+use baton_rollout::agent::cookie::ServingInstance;
 use baton_rollout::agent::server_list::ServerList;
 use baton_rollout::agent::upstream_selection::{
-    AgentCheckResponse, RELEASE_QUERY_SUFFIX, UpstreamState, fallback_servers, file_sources,
-    weights,
+    UpstreamState, fallback_servers, file_sources, weights,
 };
 use baton_rollout::cluster::canary::Weight;
 use baton_rollout::slot::ServerName;
 use futures::StreamExt as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::files::UpstreamServers;
 use super::site_template::FileSources;
+use crate::agent_query::{CONCURRENT_PROBES_MAX, PROBE_TIMEOUT, query_agent};
 use baton_host::clock;
-
-/// Time for an agent to respond, and for a service to accept a connection.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-
-const RESPONSE_BYTES_MAX: u64 = 256;
-
-const CONCURRENT_PROBES_MAX: usize = 128;
 
 /// Probed state of each server of one group, with the address that nginx should use.
 #[derive(Default)]
@@ -85,7 +75,7 @@ impl UpstreamStates {
                 .map_or((None, UpstreamState::new(slot)), |(at, state)| (Some(at), state));
             addresses.sort_by_key(|it| Some(*it) != previous_address);
             let fallback_address = addresses.first().copied().unwrap_or(SocketAddr::new(ip, port));
-            // The hash for canaries depends on the address, so all balancers must use the same one.
+            // The cookie's hash depends on the address, so all balancers must use the same one.
             if is_shared {
                 addresses.sort_by_key(|it| it.ip() != ip);
             }
@@ -110,6 +100,15 @@ impl UpstreamStates {
             .iter()
             .map(|(name, (at, _))| (name.clone(), (*at, weights.get(name).copied())))
             .collect_map()
+    }
+
+    /// Returns the instances that should get users.
+    pub(super) fn serving(&self) -> Vec<ServingInstance> {
+        let weights = weights(self.0.iter().map(|(name, (_, state))| (name, state)));
+        let instance = |(name, (_, state)): (_, &(_, UpstreamState))| {
+            Some(ServingInstance { release: state.release(), weight: *weights.get(&name)? })
+        };
+        self.0.iter().filter_map(instance).collect()
     }
 
     /// Returns the instances that nginx may ask for a static file that another release lacks.
@@ -155,46 +154,4 @@ async fn first_reachable(addresses: &[SocketAddr]) -> Option<SocketAddr> {
         }
     }
     None
-}
-
-/// Returns the state of an instance, and its release if the agent reports it.
-async fn query_agent(
-    agent: Option<SocketAddr>,
-    instance: &str,
-) -> (AgentCheckResponse, Option<ReleaseId>) {
-    let Some(agent) = agent else {
-        return (AgentCheckResponse::Unknown(AgentCheckState::Missing), None);
-    };
-    let query = async |suffix: &str| {
-        let started = Instant::now();
-        let (mut stream, mut response) = (TcpStream::connect(agent).await?, String::new());
-        stream.write_all(format!("{instance}{suffix}\n").as_bytes()).await?;
-        // If this daemon stalled before sending the instance name, the agent may have responded
-        // without it, about another instance.
-        if started.elapsed() > PROBE_TIMEOUT {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.map(|_| response)
-    };
-    let mut result = timeout(PROBE_TIMEOUT, query(RELEASE_QUERY_SUFFIX)).await;
-    // An agent of baton 0.5 does not respond to a query with the suffix, so ask again without it.
-    if matches!(&result, Ok(Ok(response)) if response.is_empty()) {
-        result = timeout(PROBE_TIMEOUT, query("")).await;
-    }
-    let Ok(Ok(response)) = result else {
-        return (AgentCheckResponse::Unknown(AgentCheckState::Unreachable), None);
-    };
-    let (state, release) = response.split_once('\n').unwrap_or((&response, ""));
-    (parse_state(state), release.trim_end().parse().ok())
-}
-
-fn parse_state(response: &str) -> AgentCheckResponse {
-    let percent = response
-        .strip_prefix("up ")
-        .and_then(|rest| rest.trim_end().strip_suffix('%')?.parse().ok());
-    match percent {
-        Some(percent) => AgentCheckResponse::Up(Weight(percent).min(Weight::FULL)),
-        None if response.starts_with("down") => AgentCheckResponse::Down,
-        None => AgentCheckResponse::Unknown(AgentCheckState::Works),
-    }
 }

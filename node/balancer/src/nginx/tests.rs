@@ -247,7 +247,7 @@ fn server_list_round_trips_through_its_file() {
             upstream: "x",
             server_options: &[],
             hash_weights: &[],
-            has_cookie: true,
+            binding: super::cookie::Binding::None,
             in_maintenance: false,
             layout,
             servers: &servers,
@@ -257,6 +257,27 @@ fn server_list_round_trips_through_its_file() {
             file_sources: &Default::default(),
         };
         assert_eq!(parse_servers(&files.render_servers()), servers);
+    }
+}
+
+#[test]
+fn cookie_changes_no_header_of_a_site() {
+    let repeated = |site: &str| {
+        let site = format!("upstream x {{ include baton/web.servers; }} {site}");
+        layout(&site).inherited_headers.map(|headers| String::from_iter(headers.into_values()))
+    };
+    for (site, expected) in [
+        ("server { location / { BATON } }", Some("")),
+        ("server { add_header A 'b c'; location / { BATON } }", Some("add_header A 'b c';\n")),
+        ("server { add_header A b; location / { add_header C d; BATON } }", Some("")),
+        ("server { add_header A b; location / { BATON } } server { location / { BATON } }", None),
+        ("server { add_header_inherit merge; location / { BATON } }", None),
+        (
+            "server { include baton/web.cookie; location / { add_header A b; proxy_pass http://x; } }",
+            None,
+        ),
+    ] {
+        assert_eq!(repeated(site).as_deref(), expected, "{site}");
     }
 }
 

@@ -57,8 +57,8 @@ impl NginxBinary {
         self.option(&format!("--with-{name}")).is_some()
     }
 
-    /// Returns whether nginx has the `userid` module, which sets the cookie for canaries.
-    pub fn can_set_cookies(&self) -> bool {
+    /// Returns whether nginx has the `userid` module.
+    pub fn has_userid(&self) -> bool {
         self.option("--without-http_userid_module").is_none()
     }
 

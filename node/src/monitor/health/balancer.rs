@@ -9,6 +9,7 @@ use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
 use baton_rollout::agent::server_list::ServerList;
 use baton_rollout::slot::{ServerName, Slot};
 
+use baton_api::fix::Fix;
 use baton_api::health::{BalancerFault, BalancerProblem, BalancerWarning};
 use baton_balancer::haproxy_checks::HealthSnapshot;
 use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
@@ -23,6 +24,7 @@ const REQUIRED_WEIGHT: u32 = 100;
 pub(super) async fn problems(
     haproxy: &HaProxyClient,
     groups: &BTreeMap<GroupName, BTreeSet<ServerName>>,
+    affinity_groups: &BTreeSet<GroupName>,
     mut samples: BTreeMap<GroupName, BalancerReading>,
     config: &Config,
 ) -> Vec<BalancerProblem> {
@@ -36,6 +38,16 @@ pub(super) async fn problems(
             let (status, weights) = haproxy.inspect(group).await;
             let mut faults = find_faults(members, &status, &weights);
             add_addresses(haproxy, group, &mut faults).await;
+            let lacks_cookie = affinity_groups.contains(group)
+                && matches!(&status, BalancerStatus::Seen(servers) if !servers.values().any(|it| it.sticky))
+                && haproxy.unbound_servers(group).await.is_none();
+            faults.extend(lacks_cookie.then(|| BalancerFault::NotFollowed {
+                problem: format!("{group} has affinity, but its backend lacks baton's cookie"),
+                fix: format!(
+                    "with `mode http` and `balance roundrobin`: {}",
+                    Fix::apply_haproxy(group)
+                ),
+            }));
             (BalancerKind::Haproxy, faults)
         };
         let upstream = ManagedUpstream::load(&config.data_dir, group).ok().flatten();

@@ -86,6 +86,7 @@ pub(crate) struct SelfCheck {
     samples: BTreeMap<GroupName, BalancerReading>,
     /// Groups whose service runs in a systemd unit that an admin wrote.
     adopted_groups: Vec<GroupName>,
+    affinity_groups: BTreeSet<GroupName>,
     /// Members of the groups whose balancer this node polls.
     balanced_servers: BTreeMap<GroupName, BTreeSet<ServerName>>,
 }
@@ -173,6 +174,9 @@ impl SelfCheck {
             targets: targets
                 .map(|(id, member)| DialTarget::new(*id, member, connected.contains(id)))
                 .collect(),
+            affinity_groups: (cluster.groups().iter().filter(|(_, group)| group.has_affinity()))
+                .map(|(name, _)| name.clone())
+                .collect_set(),
             all_groups: cluster.groups().keys().cloned().collect(),
             adopted_groups: adopted.map(|(name, _)| name.clone()).collect(),
             samples: node.agent().report(now).balancers,
@@ -191,7 +195,13 @@ impl SelfCheck {
         let dials = join_all(self.targets.iter().map(DialTarget::dial));
         let (dial_results, balancer_problems) = tokio::join!(
             dials,
-            balancer::problems(&self.haproxy, &self.balanced_servers, self.samples, &self.config)
+            balancer::problems(
+                &self.haproxy,
+                &self.balanced_servers,
+                &self.affinity_groups,
+                self.samples,
+                &self.config
+            )
         );
         let disk = rustix::fs::statvfs(&self.config.data_dir).ok();
         // A unit stays adopted if an admin only deletes it from `node.toml`.

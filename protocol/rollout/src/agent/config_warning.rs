@@ -32,7 +32,7 @@ pub enum ConfigImpact {
     /// The error guard, which compares the failure rates of two releases, does not see some
     /// requests.
     Uncounted,
-    /// The users of a canary see both versions.
+    /// Users get no cookie, and see both versions.
     NoCookie,
     /// baton's setting overrides a setting of the site.
     Overridden,
@@ -53,6 +53,7 @@ impl ConfigImpact {
 impl BalancerConfigWarning {
     pub fn concerns(&self, group: &Group) -> bool {
         self.impact.matters(group.stable.map(|_| !group.can_switch_files), group.policy.strategy)
+            || (self.impact == ConfigImpact::NoCookie && group.has_affinity())
     }
 }
 

@@ -28,6 +28,7 @@ pub mod balancer;
 pub mod certificate;
 pub mod config_warning;
 pub mod controller;
+pub mod cookie;
 pub mod desired_state;
 pub mod gates;
 mod handshake;

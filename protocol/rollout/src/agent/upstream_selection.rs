@@ -114,6 +114,10 @@ impl UpstreamState {
         };
     }
 
+    pub fn release(&self) -> Option<ReleaseId> {
+        self.release
+    }
+
     fn still_serves_files(&self, now: Instant) -> bool {
         matches!(self.served_at, Some((at, Activity::Draining)) if now.since(at) < FILES_LINGER_DURATION)
             && !self.fails_check()

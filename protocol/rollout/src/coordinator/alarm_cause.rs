@@ -4,7 +4,7 @@
 //! has. That a deployment came first is not enough: a database can fail at any time.
 
 use super::alarms::AlarmCheck;
-use super::request_errors::history::{REPLACED_SETTINGS, second};
+use super::request_errors::history::{HISTORY_SECONDS, REPLACED_SETTINGS, second};
 use super::request_errors::sequential_test::is_material_difference;
 use super::routes::history::RoutePast;
 use crate::agent::request_counts::RequestCount;
@@ -15,6 +15,10 @@ use baton_base::id::{LogIndex, NodeId, ReleaseId};
 
 /// Successes on a route after which its later failures are not the release's.
 const PROVING_SUCCESSES_MIN: u32 = 5;
+
+/// Seconds after a rollback, and successes in them, that clear the tasks which it has not undone.
+const PROVING_SECONDS: u64 = 20;
+const PROVING_REQUESTS_MIN: u64 = 20;
 
 /// Highest share of failed requests with which a release has served well.
 const FAILURE_RATE_MAX: f64 = 0.1;
@@ -69,7 +73,7 @@ impl AlarmCheck<'_> {
             RolloutPhase::Done => self.cause_after(rollout, evidence, alarm.map(|it| it.index)),
             _ if rollout.observations.broken_previous.is_some() => AlarmCause::Task(None),
             RolloutPhase::RolledBack { .. }
-                if rollout.describe_begun_tasks().is_some() && is_recent =>
+                if rollout.describe_begun_tasks().is_some() && is_recent && !self.did_well_after(rollout) =>
             {
                 AlarmCause::Task(None)
             }
@@ -111,6 +115,7 @@ impl AlarmCheck<'_> {
         let better_release =
             change.previous.filter(|_| self.has_previous_served_well(change, evidence));
         let goes_past_task = self.group.is_rollback(change)
+            && !change.is_restart
             && self.cluster.describe_tasks_since(self.group, change.release).is_some();
         match better_release {
             _ if goes_past_task => AlarmCause::Task(better_release),
@@ -131,7 +136,7 @@ impl AlarmCheck<'_> {
         match self.route_past(evidence, change.release) {
             _ if evidence.kind == AlarmKind::CrashLoop => false,
             // After a rollback, the record includes the release's earlier time in service.
-            _ if self.group.is_rollback(change) && !change.is_restart => false,
+            _ if self.group.is_rollback(change) && !change.is_restart => self.did_well_after(change),
             RoutePast::Served { count, .. } => count >= PROVING_SUCCESSES_MIN,
             RoutePast::NotServed => false,
             RoutePast::Unknown => change.observations.error_record.is_some_and(|record| {
@@ -139,6 +144,25 @@ impl AlarmCheck<'_> {
                     && !is_material_difference(record.release, record.before_rollout)
             }),
         }
+    }
+
+    /// Whether the release that a finished rollout has left in service did clearly better right
+    /// afterwards than it does now. A task that has broken it does so at once.
+    fn did_well_after(self, rollout: &Rollout) -> bool {
+        let (Some(history), Some(release), Some(ended_at)) =
+            (self.reports.requests(self.name), rollout.target(), rollout.ended_at)
+        else {
+            return false;
+        };
+        let age = self.wall_time.0.saturating_sub(ended_at.0).min(HISTORY_SECONDS);
+        let since = |seconds_ago: u64| {
+            history.total_after_warmup((release, 0), 0, second(self.now).saturating_sub(seconds_ago))
+        };
+        let (all, later) = (since(age), since(age.saturating_sub(PROVING_SECONDS)));
+        let first = RequestCount::new(all.served - later.served, all.failed - later.failed);
+        first.served >= PROVING_REQUESTS_MIN
+            && first.failure_rate() <= FAILURE_RATE_MAX
+            && is_material_difference(later, first)
     }
 
     fn has_previous_served_well(self, change: &Rollout, evidence: &AlarmEvidence) -> bool {

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod conformance;
+mod cookies;
 mod nginx;
 mod sites;
 

@@ -374,6 +374,12 @@ impl ClusterState {
             )));
         }
         definition.check_default_server().map_err(CommandRejection::InvalidState)?;
+        if definition.site.affinity && definition.external_balancer.is_some() {
+            return Err(CommandRejection::InvalidState(
+                "affinity is for nginx and HAProxy. Behind a cloud's balancer, turn on its sticky sessions"
+                    .to_owned(),
+            ));
+        }
         definition.site.check().map_err(CommandRejection::InvalidState)
     }
 
