@@ -33,6 +33,9 @@ inputs:
   wait:
     description: Set this to false to end the step as soon as the rollout has started.
     default: 'true'
+  queue:
+    description: Set this to true to wait for other deployments of the group, in order, instead of ending with the result conflict.
+    default: 'false'
   approval:
     description: At an awaited approval, "fail" fails the job, and "pause" lets it succeed. "promote" deploys nothing, and gives that approval.
     default: fail
@@ -75,6 +78,7 @@ runs:
         BATON_SERVICE: ${{ inputs.service }}
         BATON_TIMEOUT: ${{ inputs.timeout }}
         BATON_WAIT: ${{ inputs.wait }}
+        BATON_QUEUE: ${{ inputs.queue }}
         BATON_PROGRAM: ${{ inputs.program }}
         BATON_SHA256: ${{ inputs.sha256 }}
         ACTION_REPOSITORY: ${{ github.action_repository }}

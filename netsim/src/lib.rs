@@ -88,6 +88,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
         Mutant::WatchSkipped => return scenario!("release-crashes-under-watch.toml"),
         Mutant::RefusalsIgnored => return scenario!("site-vanishes.toml"),
         Mutant::ShutdownBlamed => return scenario!("holders-shut-down.toml"),
+        Mutant::BrokenNewServerServes => return scenario!("broken-new-server.toml"),
         Mutant::VisitIgnored => return scenario!("front-page-fails.toml"),
         Mutant::SharedPageBlamed => return scenario!("front-page-fails-everywhere.toml"),
         Mutant::RoutesIgnored => return scenario!("one-route-fails.toml"),
@@ -149,7 +150,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
 }
 
 /// Deliberate bugs that the simulator must catch.
-pub const MUTANTS: [Mutant; 114] = [
+pub const MUTANTS: [Mutant; 115] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -251,6 +252,7 @@ pub const MUTANTS: [Mutant; 114] = [
     Mutant::StaleSettingsStay,
     Mutant::SecretForAnyMember,
     Mutant::UnequalServerStarts,
+    Mutant::BrokenNewServerServes,
     Mutant::PortMovedInUse,
     Mutant::LeavesUndrained,
     Mutant::OnceAfterSilence,

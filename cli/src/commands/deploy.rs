@@ -6,7 +6,7 @@ use std::time::Duration;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::input::Input;
-use baton_deploy::{DeployOptions, job, plan};
+use baton_deploy::{DeployOptions, going_back, job, plan};
 use baton_rollout::cluster::command::RolloutDirection;
 use baton_service::adopted::changes;
 use baton_source::asset::AssetOptions;
@@ -78,7 +78,7 @@ pub struct Arguments {
     /// Go on without dead servers, and restart the last serving one although all requests fail meanwhile. It holds for this deployment only, also if that is under way. Not with --remote.
     #[arg(long)]
     allow_downtime: bool,
-    /// If another rollout is under way, wait for its end instead of ending with exit code 5. --timeout limits this wait, and then the rollout.
+    /// If another rollout is under way, wait for its end instead of ending with exit code 5. Waiting deployments keep their order. --timeout limits this wait, and then the rollout.
     #[arg(long)]
     queue: bool,
     /// Exit without waiting for the end of the rollout.
@@ -180,16 +180,16 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
     before_hangup(job::detach)?;
     let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
+    let (group, Arguments { no_wait, timeout, .. }) = (&request.group, arguments);
+    if let Input::Release(version) = &input
+        && let Some(rollout) = going_back::rollout_back_to(&context, group, version).await?
+    {
+        // Here a rollback is the requested result, not a failure.
+        let exit = follow(&context, globals.output, group, rollout, no_wait, timeout).await?;
+        return Ok(if exit == Exit::RolledBack { Exit::Done } else { exit });
+    }
     let started_rollout = baton_deploy::deploy(&context, &input, &request).await?;
-    follow(
-        &context,
-        globals.output,
-        &request.group,
-        started_rollout,
-        arguments.no_wait,
-        arguments.timeout,
-    )
-    .await
+    follow(&context, globals.output, group, started_rollout, no_wait, timeout).await
 }
 
 pub async fn run_plan(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {

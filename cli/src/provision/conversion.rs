@@ -2,15 +2,20 @@
 //! writes, while the server is out of service under a maintenance permit. If the service does not
 //! become ready, it returns to its previous units.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
+use baton_api::settings::SettingsEffects;
 use baton_api::shell::suggest;
 use baton_api::view::MaintenanceState;
 use baton_base::id::GroupName;
 use baton_host::daemon;
-use baton_provision::conversion::{ConversionProposal, ConversionTarget, ServiceConverter};
+use baton_provision::conversion::{
+    ConversionProposal, ConversionTarget, ServiceConverter, hand_port_to_group,
+};
+use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::maintenance::WorkState;
 use baton_source::definition::current_spec;
 
@@ -19,6 +24,7 @@ use crate::maintenance::permit::{report_with_retry, resume_or_take_permit};
 use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;
+use crate::ssh::steps::{MeshHandle, SetupStep};
 use crate::terminal::signals::Signals;
 
 /// Time for the daemon and the balancers, on top of the readiness deadline and the group's
@@ -121,6 +127,63 @@ pub async fn convert_local(
         exit: Exit::Paused,
         message: format!("{server} is not back in service: {}", failure.unwrap_or_default()),
     })
+}
+
+/// Writes the servers, balancers, port and paths of a converted group into its document, and takes
+/// the port out of each server's `node.toml`. Returns whether anything has changed.
+///
+/// The paths stay in `node.toml`, too, because only that file can grant them in the admin's
+/// directory.
+pub async fn move_layout_to_group(
+    mesh: &MeshHandle,
+    group: &GroupName,
+    servers: &[MeshHandle],
+) -> Result<bool, CommandError> {
+    let effects: SettingsEffects = mesh.run_step(SetupStep::Effects(group.clone())).await?;
+    let Some(layout) = effects.adopted else { return Ok(false) };
+    let view: DocumentView = mesh.run_step(SetupStep::Document(group.clone())).await?;
+    let mut document = view.document.clone();
+    layout.fill_in(&mut document);
+    let (hands_port_over, mut has_changed) =
+        (layout.port.is_some() && layout.port == document.port, false);
+    if document != view.document {
+        let request = DocumentRequest {
+            dry_run: false,
+            ..DocumentRequest::preview(document, view.generation)
+        };
+        mesh.run_step::<ChangePreview>(SetupStep::Preview(Box::new(request))).await?;
+        has_changed = true;
+    }
+    for server in servers.iter().filter(|_| hands_port_over) {
+        has_changed |= server.run_step::<bool>(SetupStep::HandPortOver(group.clone())).await?;
+    }
+    Ok(has_changed)
+}
+
+/// Does the part of [`move_layout_to_group`] on this server.
+pub async fn hand_port_over(
+    globals: &GlobalOptions,
+    group: &GroupName,
+) -> Result<bool, CommandError> {
+    let deadline = Instant::now() + READY_TIMEOUT_MARGIN;
+    loop {
+        match hand_port_to_group(group).map_err(CommandError::error)? {
+            Some(false) => return Ok(false),
+            Some(true) => {
+                let context = globals.client_context();
+                tokio::task::block_in_place(|| daemon::restart(&context))?;
+                return daemon::await_admission(&context).await.map(|_| true);
+            }
+            None if Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(200)).await
+            }
+            None => {
+                return Err(CommandError::error(format!(
+                    "the daemon has not got the port of {group}"
+                )));
+            }
+        }
+    }
 }
 
 /// Returns `true` if the leader does not respond, because the service may then be ready.

@@ -81,7 +81,9 @@ pub async fn grant_key_or_hint(
         return Ok(());
     };
     if !is_agreed || new_servers.first().is_some_and(|first| first.name != *name) {
-        globals.print_progress(|| hint_text(sole_deployer, name, &format!("baton --ssh {} key use", server.host)));
+        globals.print_progress(|| {
+            hint_text(sole_deployer, name, &format!("baton --ssh {} key use", server.host))
+        });
         return Ok(());
     }
     replace_key(mesh, server, Rights::all()).await?;

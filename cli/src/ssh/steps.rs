@@ -158,6 +158,8 @@ pub enum SetupStep {
     ProposeConversion(GroupName, ConversionTarget),
     /// Converts this server's units as proposed, under a permit.
     Convert(GroupName, ConversionTarget, Box<ConversionProposal>),
+    /// Takes the port of a converted service out of `node.toml`.
+    HandPortOver(GroupName),
     /// Returns the local setup of each reachable server.
     LocalSetups,
     /// Returns the TCP ports that are listening on this server.
@@ -219,6 +221,9 @@ impl SetupStep {
                 crate::provision::conversion::convert_local(globals, &group, target, &confirmed)
                     .await
                     .map(|()| Value::Null)?
+            }
+            Self::HandPortOver(group) => {
+                json!(crate::provision::conversion::hand_port_over(globals, &group).await?)
             }
             Self::Complete => json!(wait_until_converged(globals, &[]).await?),
             Self::CompleteWithout(unreachable_servers) => {

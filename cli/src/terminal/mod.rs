@@ -11,7 +11,7 @@ use std::sync::Arc;
 use baton_api::context::{Console, ProgressIndicator, RolloutReporter};
 use indicatif::ProgressBar;
 
-use crate::terminal::output::{OutputFormat, confirm_default_yes, eprint_line, print_line};
+use crate::terminal::output::{OutputFormat, confirm_default_yes, eprint_line};
 use crate::terminal::progress::bar;
 use crate::views::rollout::RolloutPrinter;
 
@@ -20,11 +20,11 @@ pub struct TerminalConsole(pub OutputFormat);
 
 impl Console for TerminalConsole {
     fn is_human_readable(&self) -> bool {
-        self.0 == OutputFormat::Text
+        self.0.progress() == OutputFormat::Text
     }
 
     fn print(&self, line: &str) {
-        print_line(line);
+        self.0.print_progress(line);
     }
 
     fn warn(&self, line: &str) {

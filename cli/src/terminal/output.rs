@@ -23,7 +23,22 @@ pub enum OutputFormat {
     Json,
 }
 
+/// With the value `text`, a command with JSON output prints its progress as text on standard error.
+/// It is a variable, because the CI integrations also run versions that would refuse an option.
+const PROGRESS_VARIABLE: &str = "BATON_PROGRESS";
+
 impl OutputFormat {
+    /// Returns the format of the lines that come before the result.
+    pub fn progress(self) -> Self {
+        let wants_text = std::env::var_os(PROGRESS_VARIABLE).is_some_and(|value| value == "text");
+        if wants_text { Self::Text } else { self }
+    }
+
+    /// Prints a line in the format of [`Self::progress`].
+    pub fn print_progress(self, line: &str) {
+        if self.progress() == self { print_line(line) } else { eprint_line(line) }
+    }
+
     /// Returns the option that selects this format in another `baton` command.
     pub fn as_flag(self) -> &'static str {
         match self {

@@ -100,7 +100,7 @@ impl RolloutPrinter {
         let has_trouble = versions.any(|version| {
             version.restarts > 0 || version.requests.is_some_and(|count| count.failed > 0)
         });
-        let pause = if has_trouble || self.format == OutputFormat::Json {
+        let pause = if has_trouble || self.format.progress() == OutputFormat::Json {
             TRAFFIC_INTERVAL
         } else {
             IDLE_REPORT_DELAY * 4
@@ -120,7 +120,7 @@ impl RolloutPrinter {
             .flat_map(|node| node.notes.iter().map(move |note| (node, first_line(note))))
         {
             // The first server with a note is printed at once, and the others together at the end.
-            let is_due = self.format == OutputFormat::Json
+            let is_due = self.format.progress() == OutputFormat::Json
                 || view.over
                 || view.phase == RolloutState::Paused
                 || self.printed_notes.insert(note.to_owned());
@@ -211,7 +211,7 @@ impl RolloutReporter for RolloutPrinter {
             bar.set_position((view.arrived + view.prepared) as u64);
             bar.set_message(single_line(&headline(view)).into_owned());
         } else {
-            let is_text = self.format == OutputFormat::Text;
+            let is_text = self.format.progress() == OutputFormat::Text;
             let events_of = |view: &RolloutView| {
                 if is_text {
                     [rollout_events(view), failures(view)].concat()
@@ -243,8 +243,8 @@ impl RolloutReporter for RolloutPrinter {
             }
             let side_events = [staged, warnings, self.new_gate_results(view)].concat();
             for event in side_events.into_iter().chain(new_lines) {
-                match self.format {
-                    OutputFormat::Text => print_line(&event),
+                match self.format.progress() {
+                    OutputFormat::Text => self.format.print_progress(&event),
                     OutputFormat::Json => print_line(&json!({"event": event}).to_string()),
                 }
             }
@@ -256,19 +256,22 @@ impl RolloutReporter for RolloutPrinter {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }
-        match self.format {
-            OutputFormat::Json => print_line(&serde_json::to_string(view).unwrap_or_default()),
-            OutputFormat::Text => {
-                if let Some(transfer) = view.transfer.filter(|_| view.phase == RolloutState::Done) {
-                    // With its list of files, a release may take more than its own size.
-                    let total = (transfer.bytes_sent < transfer.bytes_total)
-                        .then(|| format!(" of {}", format_bytes(transfer.bytes_total)));
-                    let (sent, total) =
-                        (format_bytes(transfer.bytes_sent), total.unwrap_or_default());
-                    print_line(&format!("sent {sent}{total} between the servers"));
-                }
-                print_line(&final_report(view));
+        let is_done = view.phase == RolloutState::Done;
+        // Beside JSON, whoever reads the result reports a failure.
+        if self.format == OutputFormat::Text
+            || (is_done && self.format.progress() == OutputFormat::Text)
+        {
+            if let Some(transfer) = view.transfer.filter(|_| is_done) {
+                // With its list of files, a release may take more than its own size.
+                let total = (transfer.bytes_sent < transfer.bytes_total)
+                    .then(|| format!(" of {}", format_bytes(transfer.bytes_total)));
+                let (sent, total) = (format_bytes(transfer.bytes_sent), total.unwrap_or_default());
+                self.format.print_progress(&format!("sent {sent}{total} between the servers"));
             }
+            self.format.print_progress(&final_report(view));
+        }
+        if self.format == OutputFormat::Json {
+            print_line(&serde_json::to_string(view).unwrap_or_default());
         }
     }
 }
@@ -545,7 +548,7 @@ pub async fn follow(
     no_wait: bool,
     timeout: Duration,
 ) -> CommandResult {
-    if format != OutputFormat::Json {
+    if format.progress() == OutputFormat::Text {
         warn_if_in_maintenance(context, group).await;
     }
     if !no_wait {

@@ -224,8 +224,9 @@ module BatonMesh
 
   # Release that a group runs.
   class Release
-    def initialize(group)
+    def initialize(group, queue: false)
       @name = group
+      @queues = queue
       @group = BatonMesh.group(group) || {}
       return unless @group['rollout']
 
@@ -251,6 +252,8 @@ module BatonMesh
       # The source may hold newer files by now. Going back must use the release that the servers have.
       known = sequences(service || @group['service'])
       return go_back(version, options) if earlier?(version, known)
+
+      options << '--queue' if @queues
       return BatonMesh.call('deploy', *options, '--', version) if [source, project].none? || known.key?(version)
 
       options << "--service=#{service}" if service

@@ -10,6 +10,7 @@ property :project, String, desired_state: false
 property :source, String, desired_state: false
 property :service, String, desired_state: false
 property :timeout, String, default: '30m', desired_state: false
+property :queue, [true, false], default: false, desired_state: false
 
 load_current_value do |desired|
   running = BatonMesh::Release.new(desired.group).version
@@ -19,7 +20,7 @@ end
 
 action :deploy do
   converge_if_changed :version do
-    release = BatonMesh::Release.new(new_resource.group)
+    release = BatonMesh::Release.new(new_resource.group, queue: new_resource.queue)
     release.deploy(new_resource.version,
                    project: new_resource.project, source: new_resource.source, service: new_resource.service, timeout: new_resource.timeout)
   end

@@ -8,7 +8,7 @@ void call(Map options) {
     Map variables = [
         remote: 'BATON_REMOTE', group: 'BATON_GROUP', directory: 'BATON_DIRECTORY', version: 'BATON_VERSION',
         service: 'BATON_SERVICE', timeout: 'BATON_TIMEOUT', wait: 'BATON_WAIT', program: 'BATON_PROGRAM',
-        sha256: 'BATON_SHA256', project: 'BATON_PROJECT', approval: 'BATON_APPROVAL',
+        sha256: 'BATON_SHA256', project: 'BATON_PROJECT', approval: 'BATON_APPROVAL', queue: 'BATON_QUEUE',
     ]
     String output = "${pwd(tmp: true)}/baton-${options.group}.env"
     List settings = ["BATON_OUTPUT=${output}"]

@@ -31,7 +31,10 @@ const DISCONNECT_DELAY_MAX: Duration = Duration::from_millis(200);
 impl World {
     /// Starts a daemon. The founder's first start founds the mesh.
     pub(crate) fn start(&mut self, host: Host) {
-        let may_start = self.hosts[host].effects.is_over(TimedEffect::Down, self.now);
+        let has_release =
+            self.checker.newest_state().groups().values().any(|group| group.stable.is_some());
+        let may_start = self.hosts[host].effects.is_over(TimedEffect::Down, self.now)
+            && (has_release || self.shape.broken_new_server != Some(host));
         if !may_start || self.hosts[host].daemon.is_some() || self.hosts[host].is_lost {
             return;
         }

@@ -157,6 +157,7 @@ impl World {
     pub(super) fn front_page(&self, host: Host, slot: Slot) -> VisitResponse {
         let (burst_permille, burst_until) = self.conditions.burst;
         let is_down = self.now < self.conditions.database_down_until
+            || self.shape.broken_new_server == Some(host)
             || (self.now < burst_until
                 && burst_permille == 1_000
                 && self.load().is_none_or(|load| load.breaks == BrokenPart::Everything));

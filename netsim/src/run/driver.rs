@@ -269,8 +269,8 @@ impl RunDriver {
         let desired_voters = if self.shape.hosts >= 7 { 5 } else { 3.min(self.shape.hosts) };
         let voters = cluster.voters();
         let are_voters_settled = voters.voters.len() >= desired_voters && !voters.is_joint();
-        let have_all_joined =
-            cluster.members().len() >= self.shape.hosts && group_size >= self.shape.server_count();
+        let have_all_joined = cluster.members().len() >= self.shape.first_host_count()
+            && group_size >= self.shape.server_count();
         if !have_all_joined || !are_voters_settled {
             return;
         }

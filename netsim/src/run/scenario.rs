@@ -44,6 +44,8 @@ pub struct Scenario {
     upgrades: bool,
     /// Host that runs a balancer with the defaults of HAProxy.
     balancer: Option<Host>,
+    /// Host that joins after the first rollout, and whose front page always fails.
+    broken_new_server: Option<Host>,
     /// Requests that reach this balancer.
     pub(crate) users: Option<UserLoad>,
     /// Time for which a rollout is watched after its last server.
@@ -255,6 +257,7 @@ impl Scenario {
         for (key, host) in followers
             .chain(streams)
             .chain([("origin", self.seed_host), ("balancer", self.balancer)])
+            .chain([("broken_new_server", self.broken_new_server)])
         {
             if let Some(host) = host.filter(|host| *host >= self.hosts) {
                 return Err(ScenarioError::NoHost(key, host, self.hosts));
@@ -297,6 +300,7 @@ impl Scenario {
         let base_shape = MeshShape {
             job_timeout,
             hosts_with_stream: self.streams.clone(),
+            broken_new_server: self.broken_new_server,
             ..MeshShape::calm(self.hosts)
         };
         MeshShape {

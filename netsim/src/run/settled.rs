@@ -63,6 +63,9 @@ impl RunDriver {
                         || !self.back_from_quarantine.contains(&host));
                 if self.shape.is_witness(host) {
                     None
+                } else if self.shape.broken_new_server == Some(host) {
+                    let is_running = machine.service.release().is_some();
+                    (!is_running).then(|| format!("host {host} has not started any release"))
                 } else {
                     server_mismatch(cluster, host, machine, expects_stable)
                 }

@@ -70,6 +70,8 @@ pub(crate) struct MeshShape {
     /// Hosts on which a client keeps a connection for as long as the process lives, as with a
     /// WebSocket.
     pub(crate) hosts_with_stream: Vec<usize>,
+    /// Host that joins after the first rollout, and whose front page always fails.
+    pub(crate) broken_new_server: Option<Host>,
     /// How each host runs its second slot. Empty if no host has one.
     pub(crate) side_by_side: Vec<Option<SideBySide>>,
     /// Whether releases have static files.
@@ -107,6 +109,7 @@ impl MeshShape {
             balancer: None,
             has_hooks: false,
             hosts_with_stream: Vec::new(),
+            broken_new_server: None,
             side_by_side: Vec::new(),
             has_assets: false,
             has_site: false,
@@ -153,6 +156,7 @@ impl MeshShape {
             balancer: None,
             has_hooks: false,
             hosts_with_stream: Vec::new(),
+            broken_new_server: None,
             side_by_side: Vec::new(),
             has_assets: false,
             has_site: false,
@@ -261,8 +265,14 @@ impl MeshShape {
         self.balancer.as_ref().is_some_and(|balancer| balancer.host == host)
     }
 
+    /// Returns the number of hosts that join before the first rollout.
+    pub(crate) fn first_host_count(&self) -> usize {
+        self.hosts - usize::from(self.broken_new_server.is_some())
+    }
+
+    /// Returns the number of servers among these hosts.
     pub(crate) fn server_count(&self) -> usize {
-        self.hosts - usize::from(self.has_witness)
+        self.first_host_count() - usize::from(self.has_witness)
     }
 }
 

@@ -260,6 +260,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::StaleSettingsStay
         | Mutant::SecretForAnyMember
         | Mutant::UnequalServerStarts
+        | Mutant::BrokenNewServerServes
         | Mutant::PortMovedInUse
         | Mutant::LeavesUndrained
         | Mutant::OnceAfterSilence

@@ -4,6 +4,7 @@
 use baton_base::id::{GroupName, RolloutId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
+use baton_rollout::cluster::policy::Policy;
 use baton_rollout::monitor::observer::MemberOutage;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +27,9 @@ pub enum LeaderQuery {
     Servers,
     /// Unreachable members, each as a [`MemberOutage`].
     Silent,
+    /// Sentences that say what a deployment under this policy would wait for. `has_balancers` says
+    /// whether the group is to have any.
+    PolicyBlockers { group: GroupName, policy: Box<Policy>, has_balancers: bool },
 }
 
 impl LeaderQuery {
@@ -40,6 +44,15 @@ impl LeaderQuery {
                 serde_json::to_vec(&(view::status(node, now), view::servers(node, now)))
             }
             Self::Silent => serde_json::to_vec(&Self::unreachable_members(node, now)?),
+            Self::PolicyBlockers { group, policy, has_balancers } => {
+                serde_json::to_vec(&node.coordinator()?.reports().policy_blockers(
+                    now,
+                    node.cluster(),
+                    &group,
+                    *policy,
+                    has_balancers,
+                ))
+            }
             Self::Plan(group, planned) => {
                 serde_json::to_vec(&view::plan(node, now, &group, &planned, false).ok()?)
             }

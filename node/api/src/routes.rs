@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::signed_command::ExternallySignedCommand;
+use baton_rollout::coordinator::deploy_queue::QueueTicket;
 use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -172,6 +173,8 @@ routes! {
     GET "/v1/seeds" seeds() -> Vec<SeedProgress>;
     "Let a group fetch a release before its first rollout"
     POST "/v1/groups/{group}/prefetch" prefetch(group) with PrefetchRequest -> Accepted;
+    "Join, stay in or leave the queue of deployments; the response is the number of those ahead, or null without a leader that has a queue"
+    POST "/v1/groups/{group}/queue" queue(group) with QueueTicket -> Option<usize>;
     "Change a policy"
     POST "/v1/groups/{group}" set_group(group) with GroupRequest -> Accepted;
     "Remove a group, and stop its service"

@@ -10,6 +10,7 @@ use baton_release::build::EarlierBuild;
 use baton_release::header::Header;
 use baton_release::trust::release;
 use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::settings::definition::{BuildLocation, GroupDomains, GroupKind};
@@ -187,6 +188,36 @@ pub struct SettingsEffects {
     /// Paths of `persist` at which the group's only server has data on its own disk, unless separate files are intended.
     #[serde(default)]
     pub local_data: Vec<String>,
+    /// Values of an adopted or converted group, if its servers have answered.
+    #[serde(default)]
+    pub adopted: Option<AdoptedLayout>,
+}
+
+/// Values that all servers of an adopted or converted group have in their `node.toml`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct AdoptedLayout {
+    /// Servers of the group.
+    pub servers: BTreeSet<NodeName>,
+    /// Servers whose balancer baton reads.
+    pub balancers: BTreeSet<NodeName>,
+    /// Port of the service.
+    pub port: Option<u16>,
+    /// Port of the second slot.
+    pub second_port: Option<u16>,
+    /// Paths that outlast a release.
+    pub persist: BTreeSet<String>,
+}
+
+impl AdoptedLayout {
+    /// Adds these values to those that the document has.
+    pub fn fill_in(&self, document: &mut GroupDocument) {
+        document.servers.extend(self.servers.iter().cloned());
+        document.balancers.extend(self.balancers.iter().cloned());
+        document.port = document.port.or(self.port);
+        document.second_port = document.second_port.or(self.second_port);
+        document.persist.extend(self.persist.iter().cloned());
+    }
 }
 
 /// Environment variable of a group.

@@ -97,7 +97,7 @@ fn check_draft(
     let is_expected = verified_release.is_ok_and(|TrustedRelease { header, .. }| {
         let service_matches =
             expected_release.service.as_ref().is_none_or(|service| *service == header.service);
-        let version_matches = header.version.as_str() == expected_release.version
+        let version_matches = header.version.is_named_by(&expected_release.version)
             || id.to_string() == expected_release.version;
         service_matches && version_matches
     });

@@ -52,7 +52,7 @@ impl Input {
             && !argument.contains('/')
             && !Path::new(argument).exists()
         {
-            return Ok(Self::Release(argument.to_owned()));
+            return Ok(Self::Release(argument.trim().to_owned()));
         }
         FileInput::parse(argument, asset, image, runs_build).map(Self::Files)
     }

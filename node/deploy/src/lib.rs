@@ -10,7 +10,7 @@
 //! - `checks` finds what would fail in a release. `omissions` warns of files that the service will
 //!   not see.
 //! - `release_lock` waits for other builds, `queue` waits for other rollouts, and
-//!   `repeated_command` recognizes a repeated command.
+//!   `repeated_command` recognizes a repeated command. [`going_back`] declines a canary.
 //! - [`build`] runs the `[build]` of a source. [`job`] runs it on the right server, in a process
 //!   that outlives the command.
 //! - [`remote`] uploads finished files from a machine outside the mesh, which has [`signed`] them
@@ -22,6 +22,7 @@ mod checks;
 pub mod commands;
 mod exposure;
 pub mod follow;
+pub mod going_back;
 pub mod input;
 pub mod job;
 mod omissions;
@@ -46,11 +47,12 @@ use serde::{Deserialize, Serialize};
 use crate::build::BuildTarget;
 use crate::commands::SelectedRelease;
 use crate::input::{FileInput, Input};
+use crate::queue::QueuePlace;
 use crate::release::ReleaseMaker;
 use crate::repeated_command::DeployPreflight;
 use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::CommandError;
-use baton_api::request::{Accepted, DeployRequest, RestartRequest};
+use baton_api::request::{Accepted, DeployRequest, RestartRequest, RolloutQuery};
 use baton_service::adopted::changes;
 use baton_source::{ReleaseSource, definition, monorepo};
 use baton_upload::UploadReceiver;
@@ -135,6 +137,45 @@ impl DeployOptions {
 
 /// Makes the release if necessary, and starts its rollout.
 pub async fn deploy(
+    context: &ClientContext,
+    input: &Input,
+    options: &DeployOptions,
+) -> Result<Accepted, CommandError> {
+    let Some(timeout) = options.queue_timeout else {
+        return deploy_now(context, input, options).await;
+    };
+    // Behind newer deployments, a repeated command would bring its release back.
+    if repeats_running_rollout(context, input, options).await {
+        return deploy_now(context, input, options).await;
+    }
+    let mut place = QueuePlace::join(&context.client, &options.group)?;
+    let result = match place.await_turn(context, timeout).await {
+        Ok(time_left) => {
+            let options = DeployOptions { queue_timeout: Some(time_left), ..options.clone() };
+            deploy_now(context, input, &options).await
+        }
+        Err(error) => Err(error),
+    };
+    place.leave().await;
+    result
+}
+
+async fn repeats_running_rollout(
+    context: &ClientContext,
+    input: &Input,
+    options: &DeployOptions,
+) -> bool {
+    let version = match input {
+        Input::Release(name) => Some(name.as_str()),
+        Input::Files(_) | Input::Upload(_) => options.version.as_ref().map(Version::as_str),
+    };
+    let rollout = context.client.rollout(&options.group, &RolloutQuery::default()).await;
+    rollout.ok().zip(version).is_some_and(|(rollout, version)| {
+        !rollout.over && !rollout.back && going_back::is_named(&rollout.version, version)
+    })
+}
+
+async fn deploy_now(
     context: &ClientContext,
     input: &Input,
     options: &DeployOptions,

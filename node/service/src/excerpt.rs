@@ -65,11 +65,15 @@ pub fn most_frequent_error(lines: &[String]) -> Option<(&str, usize)> {
     // A quiet service still has the errors of an earlier incident in its last lines.
     const ERRORS_MAX: usize = 20;
     // systemd reports each crash in several lines of its own, which name no cause.
-    let is_from_systemd = |line: &str| line.contains(".service: ") || line.starts_with("Failed to start ");
+    let is_from_systemd =
+        |line: &str| line.contains(".service: ") || line.starts_with("Failed to start ");
     let shape = |line: &str| line.replace(|sign: char| sign.is_ascii_digit(), "");
     let errors = lines.iter().flat_map(|it| it.lines());
     let mut errors = Vec::from_iter(errors.filter(|it| {
-        !it.starts_with([' ', '\t']) && !BOILERPLATE.contains(it) && !is_from_systemd(it) && mentions_failure(it)
+        !it.starts_with([' ', '\t'])
+            && !BOILERPLATE.contains(it)
+            && !is_from_systemd(it)
+            && mentions_failure(it)
     }));
     errors.drain(..errors.len().saturating_sub(ERRORS_MAX));
     let shapes = Vec::from_iter(errors.iter().map(|it| shape(it)));
@@ -125,7 +129,10 @@ mod tests {
             most_frequent_error(&lines.map(String::from)),
             Some(("10:02 error: no column price", 2))
         );
-        let incidents = ["Error: old\n".repeat(50), "Error: new\nweb.service: Failed\nweb.service: Failed\n".repeat(11)];
+        let incidents = [
+            "Error: old\n".repeat(50),
+            "Error: new\nweb.service: Failed\nweb.service: Failed\n".repeat(11),
+        ];
         assert_eq!(most_frequent_error(&incidents), Some(("Error: new", 11)));
         assert_eq!(most_frequent_error(&["GET / 200".to_owned()]), None);
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_rollout::coordinator::deploy_queue::QueueTicket;
 use baton_rollout::monitor::claims::NotificationClaim;
 use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::health::DialTargets;
 use super::preflight::{databases, definition, requirements, shared_storage};
 use super::{build_inputs, service_logs, site_check};
-use crate::driver::NodeHandle;
+use crate::driver::{LEADER_QUERY_TIMEOUT, NodeHandle};
 use baton_api::LeaderQuery;
 use baton_balancer::remote_setup::BalancerSetupRequest;
 
@@ -46,6 +47,10 @@ pub(crate) enum NodeQuery {
     Databases(databases::DatabasesQuery),
     BalancerSetup(BalancerSetupRequest),
     Marker(site_check::MarkerQuery),
+    Queue {
+        queue_of: GroupName,
+        ticket: QueueTicket,
+    },
     /// An encoded call about a build job.
     #[serde(skip)]
     Build(Vec<u8>),
@@ -121,6 +126,13 @@ impl NodeHandle {
         timeout: Duration,
     ) -> Option<T> {
         serde_json::from_slice(&self.query_node(node, query.encode(), timeout).await?).ok()
+    }
+
+    /// Like [`Self::ask`], for the leader.
+    pub(crate) async fn ask_leader<T: DeserializeOwned>(&self, query: &NodeQuery) -> Option<T> {
+        let leader =
+            self.inspect(|node, _| if node.is_leader() { Some(node.id()) } else { node.leader() });
+        self.ask(leader.await??, query, LEADER_QUERY_TIMEOUT).await
     }
 
     /// Like [`Self::ask`], for several servers with their names. Those without a response have no entry.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use baton_base::id::NodeId;
+use baton_rollout::coordinator::deploy_queue::DeployQueue;
 use baton_rollout::monitor::claims::{ClaimResponse, Claims, NotificationClaim};
 use baton_spec::intended::IntendedResponses;
 use futures::future::join_all;
@@ -15,7 +16,7 @@ use super::health::{self, DialTargets, SelfCheck};
 use super::preflight::shared_storage;
 use super::query::{NodeQuery, SurveyQuery};
 use super::{Monitor, MonitorState, build_jobs, deployers, service_logs, site_check};
-use crate::driver::{LEADER_QUERY_TIMEOUT, QueryHandler, QueryReply};
+use crate::driver::{QueryHandler, QueryReply};
 use baton_api::health::{MeshHealth, NodeHealth};
 use baton_api::settings::BalancerSetup;
 use baton_host::config::Config;
@@ -37,6 +38,7 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
         (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
     let (config, query_permits) =
         (Arc::new(config), Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX)));
+    let mut queue = DeployQueue::default();
     let log_read_permits = Arc::new(Semaphore::new(service_logs::CONCURRENT_READS_MAX));
     let storage_check_permits = Arc::new(Semaphore::new(shared_storage::CONCURRENT_CHECKS_MAX));
     let marker_permits = Arc::new(Semaphore::new(site_check::MARKERS_MAX));
@@ -58,9 +60,14 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
             NodeQuery::Survey(SurveyQuery::LastSurvey) if node.is_leader() => {
                 QueryReply::Now(json(&*state.survey.borrow()))
             }
-            NodeQuery::Claim(_) | NodeQuery::Survey(SurveyQuery::LastSurvey) => {
-                QueryReply::Now(Vec::new())
+            NodeQuery::Queue { queue_of, ticket }
+                if node.is_leader() && node.cluster().groups().contains_key(&queue_of) =>
+            {
+                QueryReply::Now(json(&queue.handle(now, queue_of, ticket)))
             }
+            NodeQuery::Claim(_)
+            | NodeQuery::Queue { .. }
+            | NodeQuery::Survey(SurveyQuery::LastSurvey) => QueryReply::Now(Vec::new()),
             NodeQuery::DataPaths => reply_async(&query_permits, async move {
                 json(&baton_service::user_data::locations(&config).await)
             }),
@@ -205,9 +212,6 @@ impl Monitor {
     /// Sends a notification claim to the leader, which may be this node. Returns `None` if no
     /// leader responds in time.
     pub(super) async fn claim(&self, claim: NotificationClaim) -> Option<ClaimResponse> {
-        let leader = self
-            .node
-            .inspect(|node, _| if node.is_leader() { Some(node.id()) } else { node.leader() });
-        self.node.ask(leader.await??, &NodeQuery::Claim(claim), LEADER_QUERY_TIMEOUT).await
+        self.node.ask_leader(&NodeQuery::Claim(claim)).await
     }
 }

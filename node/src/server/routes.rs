@@ -95,6 +95,7 @@ pub(super) fn all() -> ApiRouter {
         })
         .add(routes::fetch(), transfers::fetch)
         .add(routes::prefetch(), transfers::prefetch)
+        .add(routes::queue(), rollouts::queue)
         .add(routes::release_servers(), transfers::servers)
         .add(routes::scrub(), transfers::scrub)
         .add(routes::audit(), async |State(node): NodeExtractor| {

@@ -119,6 +119,21 @@ name!(/// Version of a release, as people write it.
     Version);
 
 impl Version {
+    /// Whether `text` is the start of this version, as git abbreviates the id of a commit.
+    pub fn is_abbreviated_by(&self, text: &str) -> bool {
+        const DIGITS_MIN: usize = 7;
+        let text = text.trim();
+        text.len() >= DIGITS_MIN
+            && self.as_str().starts_with(text)
+            && self.as_str().bytes().all(|digit| digit.is_ascii_hexdigit())
+    }
+
+    /// Whether a user who pastes `text` can mean this version.
+    pub fn is_named_by(&self, text: &str) -> bool {
+        Self::parse_lenient(text).is_ok_and(|version| version == *self)
+            || self.is_abbreviated_by(text)
+    }
+
     /// Parses a version as users and git tags spell it. `+` and `/` become dashes, as in
     /// `v1.2.3+build.5` and `release/2026-12`.
     ///

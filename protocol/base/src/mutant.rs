@@ -219,6 +219,8 @@ pub enum Mutant {
     SecretForAnyMember,
     /// A new server starts although the group's config snippets are missing on it.
     UnequalServerStarts,
+    /// A new server gets users although a page fails only there.
+    BrokenNewServerServes,
     /// A slot changes its port while it gets traffic.
     PortMovedInUse,
     /// A server that was removed from the document stops its service without waiting for its turn

@@ -1,6 +1,7 @@
 //! Deployments by a machine outside the mesh, such as a CI runner.
 
 mod permissions;
+mod pipelines;
 mod uploads;
 
 use std::path::Path;

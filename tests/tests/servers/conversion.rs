@@ -3,7 +3,9 @@
 
 use baton_tests::lab::laptop::LAPTOP;
 
-use crate::documents::{assert_all_were_served, distinct_responses, start, start_users};
+use crate::documents::{
+    assert_all_were_served, distinct_responses, edit_and_apply, start, start_users,
+};
 use crate::groups::run_on_laptop;
 
 const COMMON_UNIT: &str = "[Install]\nWantedBy=multi-user.target\n[Service]\nUser=shop\nWorkingDirectory=/srv/shop\nEnvironmentFile=/etc/shop.env\n";
@@ -22,7 +24,7 @@ const SITE: &str = "upstream shop {\n  server web1:8000;\n  server web2:8000;\n}
 
 #[test]
 fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
-    let Some(lab) = start(&["web1", "web2", "lb1"]) else { return };
+    let Some(lab) = start(&["web1", "web2", "lb1", "web3"]) else { return };
     for server in [&lab["web1"], &lab["web2"]] {
         server.put_file("/etc/systemd/system/shop.service", format!("{COMMON_UNIT}Environment=COLOUR=red\nExecStartPre=/bin/true\nExecStart=/usr/bin/node shop.js ${{COLOUR}}dish\n"));
         server.put_file(
@@ -46,11 +48,18 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     );
     let shown = run_on_laptop(
         &lab,
-        "baton adopt shop.service shop-mail.service -g web --persist uploads --balancer lb1",
+        "baton adopt shop.service shop-mail.service -g web --persist uploads --with dev@web1,dev@web2 --balancer lb1",
         0,
     );
     assert!(["web.count;", "web.cookie;"].iter().all(|include| shown.contains(include)), "{shown}");
     run_on_laptop(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+    let assert_described = || {
+        let document = run_on_laptop(&lab, "baton group show web", 0);
+        let keys =
+            [r#"servers = ["web1", "web2"]"#, r#"balancers = ["lb1"]"#, "port = 8000", "uploads"];
+        assert!(keys.iter().all(|key| document.contains(key)), "{document}");
+    };
+    assert_described();
     let assert_runs = |units: &str| {
         assert_eq!(distinct_responses(&lab, "http://lb1/"), "ok shop hush red reddish kept");
         lab["web2"].wait_for(&format!("[ \"$(ps -o unit= -u shop | sort | xargs)\" = '{units}' ]"));
@@ -68,11 +77,18 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
         "{output}"
     );
     assert_runs("baton-web.service baton-web:worker-mail.service");
+    assert_described();
+    lab["web2"].output("! grep -E '^port *=' /etc/baton/node.toml");
+    let refusal = edit_and_apply(&lab, r#"s/"web2"\]/"web2", "web3"]/"#, "--dry-run", 5);
+    assert!(refusal.contains("baton server add web3 -g web --like web1"), "{refusal}");
+    let script = r#"s/^\[policy\]/&\ngates = ["aproval"]\nstages = [50, 100]/"#;
+    let warning = edit_and_apply(&lab, script, "--dry-run", 0);
+    assert!(warning.contains("Did you mean approval?"), "{warning}");
     run_on_laptop(&lab, "baton deploy --version v2 && baton rollback", 0);
     assert_runs("baton-web.service baton-web:worker-mail.service");
     run_on_laptop(&lab, "baton group convert --back --yes", 0);
     assert_runs("shop-mail.service shop.service");
-    lab["web2"].output("systemctl is-enabled shop");
+    lab["web2"].output("systemctl is-enabled shop && grep -E '^port *=' /etc/baton/node.toml");
     assert_all_were_served(&lab);
 
     run_on_laptop(&lab, "baton group maintenance --reason move && curl -s lb1 | grep 503", 0);

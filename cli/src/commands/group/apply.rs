@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use baton_api::exit::{CommandResult, Exit};
+use baton_api::shell;
 use serde_json::{Value, json};
 
 use super::change::{ApprovalOptions, ChangeProposal, ChangeSource, GroupChange};
@@ -16,7 +17,7 @@ use crate::options::global::GlobalOptions;
 use crate::provision::balancers;
 use crate::provision::settings::{fetch_group, warn_of_effects};
 use crate::ssh::steps::MeshHandle;
-use crate::terminal::output::print_done;
+use crate::terminal::output::{eprint_line, print_done};
 
 /// Give a group the settings of a file, as baton group show prints it. A key that the file leaves out gets its default.
 ///
@@ -55,6 +56,7 @@ pub async fn run(
     if dry_run {
         let status = mesh.status().await?;
         let proposal = change.propose(&mesh, &status).await?;
+        warn(&proposal);
         let missing_balancers = status
             .group(&change.group)
             .map(|view| balancers::missing(view, &proposal.after.balancers))
@@ -78,6 +80,12 @@ pub async fn run(
     change.run(globals, &mesh, async |change, applied| report(globals, change, applied).await).await
 }
 
+fn warn(proposal: &ChangeProposal) {
+    for warning in &proposal.preview.warnings {
+        eprint_line(&format!("warning: {}", shell::adapt(warning, &[])));
+    }
+}
+
 fn result_json(
     ChangeProposal { after, preview, .. }: &ChangeProposal,
     provisions_servers: bool,
@@ -93,6 +101,7 @@ async fn report(
     GroupChange { group, .. }: &GroupChange,
     AppliedChange { proposal, mut lines, .. }: AppliedChange,
 ) -> CommandResult {
+    warn(&proposal);
     let result = result_json(&proposal, !lines.is_empty());
     warn_of_effects(globals, group).await;
     lines.push(format!(

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
-use baton_api::shell::suggest;
+use baton_api::shell::{self, suggest};
 use baton_api::view::{GroupView, MeshStatus};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
@@ -107,6 +107,32 @@ impl GroupChange {
 
     /// Builds the new document, and asks the mesh for a preview of its effects.
     pub async fn propose(
+        &self,
+        mesh: &MeshHandle,
+        status: &MeshStatus,
+    ) -> Result<ChangeProposal, CommandError> {
+        let mut proposal = self.preview(mesh, status).await.map_err(|failed| CommandError {
+            message: self.in_own_terms(&failed.message),
+            ..failed
+        })?;
+        if let Some(refusal) = proposal.preview.unlike_refusal(&self.group) {
+            return Err(CommandError::refused(shell::adapt(&refusal, &refusal.fixes)));
+        }
+        self.reword_warnings(&mut proposal.preview);
+        Ok(proposal)
+    }
+
+    pub fn reword_warnings(&self, preview: &mut ChangePreview) {
+        for warning in &mut preview.warnings {
+            *warning = self.in_own_terms(&baton_api::with_current_names(&*warning));
+        }
+    }
+
+    fn in_own_terms(&self, message: &str) -> String {
+        if self.is_file() { super::file_terms::with_keys(message) } else { message.to_owned() }
+    }
+
+    async fn preview(
         &self,
         mesh: &MeshHandle,
         status: &MeshStatus,

@@ -113,6 +113,7 @@ pub async fn run(
     }
     ConfirmOptions::without_snippets(yes || dry_run).confirmation(None).confirm(&plans)?;
 
+    let all_servers = connections.clone();
     let mut pending_servers =
         queue.remaining.iter().cloned().zip(connections.into_iter().zip(proposals)).collect_map();
     let is_unfinished = |server: &String| {
@@ -124,7 +125,7 @@ pub async fn run(
         !proposal.summary.changes.is_empty() || is_unfinished(server)
     });
     queue.remaining.retain(|server| pending_servers.contains_key(server));
-    let result = json!({"group": group, "changed": !pending_servers.is_empty() || new_project_file.is_some(), "keys": keys});
+    let mut result = json!({"group": group, "changed": !pending_servers.is_empty() || new_project_file.is_some(), "keys": keys});
     if dry_run {
         print_done(globals.output, result, "nothing was changed");
         return Ok(Exit::Done);
@@ -148,6 +149,18 @@ pub async fn run(
     if let Some(text) = &new_project_file {
         baton_files::file::replace(Path::new(SERVICE_FILE), text)
             .map_err(|error| CommandError::error(format!("{SERVICE_FILE}: {error}")))?;
+    }
+    // Version 0.6.0 does not put the port back when it converts back.
+    if !back && status.level.as_ref().is_some_and(|level| Level(level.mesh) >= Level::SEVENTH) {
+        let has_changed =
+            conversion::move_layout_to_group(&mesh, &group, &all_servers).await.map_err(|failed| {
+                let message = format!(
+                    "{group} runs in {units}, but its settings are not in the group yet: {}. Repeat this command",
+                    failed.message
+                );
+                CommandError { message, ..failed }
+            })?;
+        result["changed"] = json!(has_changed || result["changed"] == true);
     }
     let next_step = if new_project_file.is_some() {
         ". Commit baton.toml, and deploy it before you add a second port"

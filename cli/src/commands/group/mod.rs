@@ -11,6 +11,7 @@ mod change;
 mod consent;
 mod convert;
 mod create;
+mod file_terms;
 mod options;
 mod provisioning;
 mod remove;

@@ -26,7 +26,8 @@ pub async fn run(globals: &GlobalOptions, group: Option<GroupName>) -> CommandRe
     let group = GroupOption { group }.resolve(&client).await?;
     let (view, effects) =
         (fetch_group(globals, &group).await?, client.effects(&group).await.unwrap_or_default());
-    let document = client.document(&group).await?.document;
+    let mut document = client.document(&group).await?.document;
+    effects.adopted.iter().for_each(|layout| layout.fill_in(&mut document));
     show(
         globals.output,
         &GroupDetails { view, effects, document },

@@ -15,6 +15,7 @@ use baton_api::view::ServiceState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::policy::PolicyChange;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use tokio::time::sleep;
@@ -204,8 +205,10 @@ impl GroupChange {
         // Preview first: a file may change nothing, and a site can move to a new port only on
         // servers that are provisioned for it.
         let moves_site = after.kind.is_some_and(GroupKind::is_site) && before.port != after.port;
+        let mut warnings = Vec::new();
         if self.is_file() || moves_site {
-            let preview = client.replace_document(group, &request(true)).await?;
+            let mut preview = client.replace_document(group, &request(true)).await?;
+            self.reword_warnings(&mut preview);
             if !preview.creates && preview.differences.is_empty() {
                 return Ok(ChangeProposal { before, after, generation, preview });
             }
@@ -217,8 +220,10 @@ impl GroupChange {
                     suggest(Fix::prepare(group).option("--port", after.port.unwrap_or_default()))
                 )));
             }
+            warnings = preview.warnings;
         }
         let preview = client.replace_document(group, &request(false)).await?;
+        let preview = ChangePreview { warnings, ..preview };
         Ok(ChangeProposal { before, after, generation, preview })
     }
 

@@ -136,7 +136,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         }
     };
     let result = SpreadResult { release, servers };
-    if !context.console.is_human_readable() || !result.servers.is_empty() {
+    if globals.output == crate::terminal::output::OutputFormat::Json || !result.servers.is_empty() {
         show(globals.output, &result, |result| describe(result, wait));
     }
     if let Some(group) = group.filter(|_| error.is_none() && !result.servers.is_empty()) {

@@ -90,7 +90,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         .as_ref()
         .filter(|_| !is_rollback_rollout)
         .unwrap_or(&last_rollout.version);
-    let is_requested_target = to.as_ref().is_none_or(|to| to == target);
+    let is_requested_target =
+        to.as_ref().is_none_or(|to| baton_deploy::going_back::is_named(target, to));
     // If the rollback is under way already, a second command would reverse it and restore the
     // release that the group is leaving.
     let is_under_way = is_requested_target

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use baton_api::context::user_name;
+use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
@@ -18,6 +19,7 @@ use serde_json::json;
 use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
+use crate::options::value::WAIT_TIMEOUT;
 use crate::provision::servers::{self, ProvisionOptions, ProvisionTarget};
 use crate::provision::settings::{await_joined, await_serving, find_group, warn_of_effects};
 use crate::provision::snippets::GroupSnippets;
@@ -48,7 +50,7 @@ pub struct Arguments {
     like: Option<String>,
     #[command(flatten)]
     consent: ProvisionOptions,
-    /// Give the servers users although they lack the group's own lines, or the files of its other servers.
+    /// Give the servers users although they lack the group's own lines, or the files or the adopted setup of its other servers, or fail a page.
     #[arg(long)]
     as_is: bool,
     /// Say that each server of the group is meant to have its own files in the paths of --persist.
@@ -61,11 +63,24 @@ pub struct Arguments {
     /// Port with which a laptop defines a group that only its servers describe.
     #[arg(long, hide = true)]
     model_port: Option<u16>,
+    /// Servers of the group that a laptop has changed by --like, and whose service must restart.
+    #[arg(long, hide = true, value_delimiter = ',')]
+    changed: Vec<NodeName>,
 }
 
 pub async fn run(
     globals: &GlobalOptions,
-    Arguments { hosts, group, like, consent, as_is, separate_files, package, model_port }: Arguments,
+    Arguments {
+        hosts,
+        group,
+        like,
+        consent,
+        as_is,
+        separate_files,
+        package,
+        model_port,
+        mut changed,
+    }: Arguments,
 ) -> CommandResult {
     let mesh = MeshHandle::connect(globals)?;
     let status = mesh.status().await?;
@@ -151,8 +166,13 @@ pub async fn run(
             .await?;
         targets.extend(new_targets);
     }
-    if needs_provisioning {
-        servers::provision(globals, targets, |_| request.clone(), confirmation).await?;
+    let members =
+        targets.iter().filter(|target| target.needs_reload && blueprint.template.is_some());
+    let members = Vec::from_iter(members.filter_map(|target| target.name.parse().ok()));
+    if needs_provisioning
+        && servers::provision(globals, targets, |_| request.clone(), confirmation).await?
+    {
+        changed = members;
     }
     if let MeshHandle::Ssh(server) = &mesh {
         let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
@@ -160,11 +180,19 @@ pub async fn run(
             .map(str::to_owned);
         let flags = [as_is.then_some("--as-is"), separate_files.then_some("--separate-files")];
         let args = args.into_iter().chain(flags.into_iter().flatten().map(str::to_owned));
+        let args = args.chain(changed.iter().map(|server| format!("--changed={server}")));
         return RelayedCommand::new(args.chain(port.map(|it| format!("--model-port={it}"))))
             .run(server)
             .await;
     }
+    if !as_is {
+        check_alike(globals, group, &servers).await?;
+    }
     check_requirements(globals, group, &servers).await?;
+    // A server that has never served restarts by itself.
+    for server in changed.iter().filter(|server| !view.obstacles.contains_key(server.as_str())) {
+        restart(globals, group, server).await?;
+    }
     let request = DefinitionRequest {
         servers: servers.clone(),
         port,
@@ -182,13 +210,50 @@ pub async fn run(
     }
     let message = await_serving(globals, group, &servers).await;
     warn_of_effects(globals, group).await;
-    let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
+    let changed =
+        !changed.is_empty() || servers.iter().any(|it| !settings.servers.contains(it.as_str()));
     print_done(
         globals.output,
         json!({"group": group, "servers": servers, "changed": changed}),
         &message?,
     );
     Ok(Exit::Done)
+}
+
+/// Refuses servers that lack what an adopted service has on the group's other servers.
+async fn check_alike(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    servers: &[NodeName],
+) -> Result<(), CommandError> {
+    let client = globals.client();
+    // An older daemon has no preview, and the addition itself reports any other obstacle.
+    let Ok(DocumentView { mut document, generation, .. }) = client.document(group).await else {
+        return Ok(());
+    };
+    document.servers.extend(servers.iter().cloned());
+    let preview =
+        client.replace_document(group, &DocumentRequest::preview(document, generation)).await;
+    let refusal = preview.ok().and_then(|preview| preview.unlike_refusal(group));
+    refusal.map_or(Ok(()), |refusal| Err(CommandError::refused(refusal)))
+}
+
+async fn restart(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    server: &NodeName,
+) -> Result<(), CommandError> {
+    let context = globals.client_context();
+    globals.print_progress(|| format!("{server} restarts with what it has got"));
+    let rollout = baton_deploy::restart(&context, group, Some(server.clone())).await?.rollout;
+    match baton_deploy::wait::wait_silently(&context, group, rollout, WAIT_TIMEOUT).await? {
+        Exit::Done => Ok(()),
+        exit => {
+            let message =
+                format!("{server} has not restarted: {}", suggest(Fix::show_rollout(group)));
+            Err(CommandError { message, exit })
+        }
+    }
 }
 
 /// Warns that a new server will not have the files that are stored on the group's only server.

@@ -30,6 +30,10 @@ parameters:
     type: boolean
     default: true
     description: Set this to false to end the step as soon as the rollout has started.
+  queue:
+    type: boolean
+    default: false
+    description: Set this to true to wait for other deployments of the group, in order, instead of ending with the result conflict.
   approval:
     type: enum
     enum: [fail, pause, promote]
@@ -75,6 +79,7 @@ steps:
         BATON_SERVICE: << parameters.service >>
         BATON_TIMEOUT: << parameters.timeout >>
         BATON_WAIT: << parameters.wait >>
+        BATON_QUEUE: << parameters.queue >>
         BATON_PROGRAM: << parameters.program >>
         BATON_SHA256: << parameters.sha256 >>
         BATON_OUTPUT: /tmp/baton-<< parameters.group >>.env

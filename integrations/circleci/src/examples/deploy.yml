@@ -17,4 +17,5 @@ usage:
                 only: main
             group: web
             project: .
+            queue: true
             program: 0.7.0

@@ -29,6 +29,10 @@ parameters:
     type: boolean
     default: true
     description: Set this to false to end the step as soon as the rollout has started.
+  queue:
+    type: boolean
+    default: false
+    description: Set this to true to wait for other deployments of the group, in order, instead of ending with the result conflict.
   approval:
     type: enum
     enum: [fail, pause, promote]
@@ -71,6 +75,7 @@ steps:
       service: << parameters.service >>
       timeout: << parameters.timeout >>
       wait: << parameters.wait >>
+      queue: << parameters.queue >>
       program: << parameters.program >>
       sha256: << parameters.sha256 >>
       environment: << parameters.environment >>

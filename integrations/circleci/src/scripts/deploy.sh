@@ -12,6 +12,7 @@
 #   BATON_SERVICE    service, instead of the one in baton.toml
 #   BATON_TIMEOUT    how long to wait for the end of the rollout, such as 30m
 #   BATON_WAIT       false: exit as soon as the rollout has started
+#   BATON_QUEUE      true: wait for other deployments of the group, instead of ending with a conflict
 #   BATON_APPROVAL   fail: an awaited approval fails the job [default]. pause: the job succeeds there.
 #                    promote: deploy nothing, approve the rollout of this version, and go on as with pause
 #   BATON_PROGRAM    version of baton to download, such as 0.5.0, or path or URL of the program, if it is not installed
@@ -27,9 +28,11 @@ newline='
 '
 : "${BATON_REMOTE:=}" "${BATON_KEY:=}" "${BATON_GROUP:=}" "${BATON_DIRECTORY:=}" "${BATON_SERVICE:=}" "${BATON_TIMEOUT:=}"
 : "${BATON_WAIT:=true}" "${BATON_PROGRAM:=}" "${BATON_SHA256:=}" "${BATON_OUTPUT:=/dev/null}" "${BATON_SUMMARY:=/dev/null}"
-: "${BATON_RELEASES:=}" "${BATON_PROJECT:=}" "${BATON_APPROVAL:=fail}"
+: "${BATON_RELEASES:=}" "${BATON_PROJECT:=}" "${BATON_APPROVAL:=fail}" "${BATON_QUEUE:=false}"
 # Names of the commit in GitHub Actions, GitLab, CircleCI and Jenkins.
 : "${BATON_VERSION:=${GITHUB_SHA:-${CI_COMMIT_SHA:-${CIRCLE_SHA1:-${GIT_COMMIT:-}}}}}"
+# A pasted version may have spaces around it.
+BATON_VERSION=$(printf %s "$BATON_VERSION" | sed 's/^[[:space:]]*//; s/[[:space:]]*$//')
 # A line end in these values would add lines of its own to the output file.
 group=${BATON_GROUP%%"$newline"*}
 version=${BATON_VERSION%%"$newline"*}
@@ -163,13 +166,18 @@ case $BATON_WAIT in
   false | 0) BATON_WAIT=false ;;
   *) refuse "wait must be true or false, and not \"$BATON_WAIT\"." ;;
 esac
+case $BATON_QUEUE in
+  true | 1) BATON_QUEUE=true ;;
+  false | 0) BATON_QUEUE=false ;;
+  *) refuse "queue must be true or false, and not \"$BATON_QUEUE\"." ;;
+esac
 find_program
-export BATON_REMOTE BATON_KEY
+export BATON_REMOTE BATON_KEY BATON_PROGRESS=text
 no_directory=
 place=.
 
-# Runs baton in $place, and puts its exit code into $code. On standard output, baton prints one line of JSON for each event, and
-# the result as the last line.
+# Runs baton in $place, and puts its exit code into $code. The last line of its standard output is the result, as JSON. Before
+# version 0.7.0, baton also prints its progress there, as one line of JSON for each event.
 # Usage: run_baton ARGUMENT...
 run_baton() {
   : >"$work/answer"
@@ -198,10 +206,14 @@ deploy() {
   else
     # Jobs that go back to an earlier release may have no directory: the artifacts of its build have expired.
     no_directory="There is no directory \"$BATON_DIRECTORY\", so only a release that the servers have already can be deployed."
-    set -- "$BATON_VERSION"
+    # baton would take the version for a path if that exists, so it runs in an empty directory.
+    place=$work/empty
+    mkdir "$place"
+    set -- "$(printf %s "$BATON_VERSION" | tr / -)"
   fi
   [ -z "$BATON_TIMEOUT" ] || set -- "$@" --timeout "$BATON_TIMEOUT"
   [ "$BATON_WAIT" = true ] || set -- "$@" --no-wait
+  [ "$BATON_QUEUE" = false ] || set -- "$@" --queue
   echo "Deploying $version to $group through $BATON_REMOTE"
   run_baton deploy "$@"
 }
@@ -209,9 +221,17 @@ deploy() {
 # Waits until the group's last rollout ends or pauses. The button of an older pipeline must not approve a newer release.
 await_own_rollout() {
   run_baton rollout show --wait --timeout "${BATON_TIMEOUT:-1h}"
-  case $(field version) in
-    '' | "$version" | "$version"-build[0-9]*) ;;
-    *) finish 5 conflict "$version was not promoted" "The last rollout of $group is that of $(field version)." ;;
+  [ -z "$(field version)" ] || is_own_version "$(field version)" ||
+    finish 5 conflict "$version was not promoted" "The last rollout of $group is that of $(field version)."
+}
+
+# Whether $version names this version: itself, a further build of its commit, or the commit that it abbreviates.
+# Usage: is_own_version VERSION
+is_own_version() {
+  case $1 in
+    "$version" | "$version"-build[0-9]*) ;;
+    "$version"*) [ ${#version} -ge 7 ] && printf '%s\n' "$1" | grep -Eqx '[0-9a-f]+(-build[0-9]+)?' ;;
+    *) return 1 ;;
   esac
 }
 
@@ -226,9 +246,13 @@ promote() {
 
 if [ "$BATON_APPROVAL" = promote ]; then promote; else deploy; fi
 
-# A further build of a commit has a version of its own.
-case $(field version) in "$version"-build[0-9]*) version=$(field version) ;; esac
 previous=$(field previous)
+if is_own_version "$(field version)"; then
+  version=$(field version)
+elif [ "$code" = 0 ] && is_own_version "$previous"; then
+  # The job has taken a canary back.
+  version=$previous
+fi
 reason=$(field reason)
 [ "$(field phase)" != aborted ] || : "${reason:=The rollout was aborted.}"
 servers="$(field arrived) of $(field total) servers"
@@ -242,7 +266,7 @@ choice="On a server, continue with \`baton rollout resume -g $group\`, or go bac
 # Some pauses need another command, which their reason names.
 case $reason in *"baton rollout promote"* | *"baton task"*) choice="Run one of these commands on a server." ;; esac
 if [ "$code" = 4 ] && [ "$BATON_APPROVAL" != fail ] && [ "$(field awaits_approval)" = true ]; then
-  finish 0 awaits-approval "$version awaits an approval on $group" "" "A job with approval: promote gives it. Until then, $group takes no other release."
+  finish 0 awaits-approval "$version awaits an approval on $group" "" "A job with approval: promote gives it, and a job that goes back to ${previous:-the previous version} declines it. Until then, $group takes no other release."
 fi
 case $code in
   0)

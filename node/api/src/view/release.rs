@@ -302,18 +302,19 @@ pub fn local_fetch(local_node: &Node, release: ReleaseId) -> ServerFetch {
     }
 }
 
-/// Finds a release by its version or id.
+/// Finds a release by its version or id, or by the start of a commit that only one version has.
 pub fn find_release(local_node: &Node, group: &GroupName, text: &str) -> Option<ReleaseId> {
     let cluster = local_node.cluster();
     let service = cluster.groups().get(group).and_then(|group| group.service.clone());
     let version = baton_base::id::Version::parse_lenient(text).ok();
-    let matches_text = |id: &ReleaseId, header: &Header| {
-        let is_for_service = service.as_ref().is_none_or(|service| *service == header.service);
-        id.to_string() == text || (is_for_service && Some(&header.version) == version.as_ref())
-    };
-    cluster
-        .releases()
-        .iter()
-        .find(|(id, release)| matches_text(id, &release.header))
-        .map(|(id, _)| *id)
+    let is_for_service =
+        |header: &Header| service.as_ref().is_none_or(|service| *service == header.service);
+    let releases = || cluster.releases().iter().map(|(id, release)| (*id, &release.header));
+    let exact = releases().find(|(id, header)| {
+        id.to_string() == text
+            || (is_for_service(header) && Some(&header.version) == version.as_ref())
+    });
+    let mut abbreviated = releases()
+        .filter(|(_, header)| is_for_service(header) && header.version.is_abbreviated_by(text));
+    exact.or_else(|| abbreviated.next().filter(|_| abbreviated.next().is_none())).map(|(id, _)| id)
 }

@@ -58,6 +58,9 @@ pub struct RolloutView {
     /// Commands that the reason of a pause or a block suggests. Empty below level 7.
     #[serde(default)]
     pub fixes: Vec<crate::fix::Fix>,
+    /// Id of the key that has started the deployment, from level 6 on.
+    #[serde(default)]
+    pub owner: Option<String>,
     /// Whether the rollout was rolling back when it paused.
     pub back: bool,
     /// Whether a person paused the rollout, and not a failure.
@@ -610,6 +613,7 @@ pub fn rollout_summary(
         phase,
         reason,
         fixes: rollout.fixes().to_vec(),
+        owner: rollout.owner.map(|key| key.to_string()),
         back: rollout.is_rolling_back(),
         paused_by_person: matches!(rollout.phase, RolloutPhase::Paused { is_manual: true, .. }),
         over: is_over,

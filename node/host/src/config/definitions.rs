@@ -119,6 +119,7 @@ impl GroupSources {
                 join_non_empty(table.vars.keys().filter(|it| *it != "port").cloned().collect()),
             ),
             ("units", join_non_empty(table.units.clone())),
+            ("converted", table.converted.as_ref().map(display_path)),
             ("directory", table.directory.as_ref().map(display_path)),
             ("persist", join_non_empty(table.persist.iter().map(display_path).collect())),
             ("user", table.user.clone()),

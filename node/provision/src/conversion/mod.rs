@@ -207,6 +207,17 @@ impl ServiceConverter {
                 ("show_release".to_owned(), record.show_release.into()),
             ]),
         }
+        // The admin's unit listens where it always has, whatever port the group gets later.
+        if target == ConversionTarget::Adopted && !port_of(&self.settings).is_empty() {
+            let port =
+                toml::Table::from_iter([("port".to_owned(), port_of(&self.settings).into())]);
+            text = edit::with_missing_keys(
+                &text,
+                group,
+                &format!("[groups.\"{group}\".vars]\n{port}"),
+            )
+            .map_err(|error| error.to_string())?;
+        }
         for key in ["unit", "units", "show_release", "user", "converted"] {
             text = edit::without_key(&text, &format!("groups.{group}.{key}"))
                 .map_err(|error| error.to_string())?
@@ -270,6 +281,28 @@ impl ServiceConverter {
             ConversionTarget::Adopted => delete(&file),
         }
     }
+}
+
+/// Removes the port of a converted service from `node.toml`, if the daemon has the same one from the
+/// group. Returns whether the file has changed, or `None` if the group's port is not that one yet.
+pub fn hand_port_to_group(group: &GroupName) -> Result<Option<bool>, String> {
+    let (_lock, text) = (lock::acquire()?, config_text()?);
+    let config = parse_config(&text)?;
+    let Some(settings) = config.groups.get(group).filter(|settings| settings.converted.is_some())
+    else {
+        return Ok(Some(false));
+    };
+    let group_port = config.sources.definitions.get(group).and_then(|it| it.layout.port);
+    if group_port.is_none_or(|port| port.to_string() != port_of(settings)) {
+        return Ok(None);
+    }
+    let new_text = edit::without_key(&text, &format!("groups.{group}.vars.port"))
+        .map_err(|error| error.to_string())?;
+    let Some(new_text) = new_text else { return Ok(Some(false)) };
+    parse_config(&new_text)?;
+    replace(Path::new(DEFAULT_CONFIG), &new_text)
+        .map_err(|error| format!("{DEFAULT_CONFIG}: {error}"))?;
+    Ok(Some(true))
 }
 
 fn record_path(group: &GroupName) -> PathBuf {

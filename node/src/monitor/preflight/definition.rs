@@ -167,6 +167,8 @@ impl DefinitionPreflightQuery {
                 .collect_set(),
             is_prepared: !provisioning_checks.contains(&false),
             is_adopted: settings.unit.is_adopted(),
+            is_converted: settings.converted.is_some(),
+            lacks_table: !sources.has_node_toml_section(group),
             lacks_balancer_program: balances
                 && baton_balancer::remote_setup::has_no_custom_balancer(group),
             ..ServerPreflight::default()

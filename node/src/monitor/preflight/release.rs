@@ -1,18 +1,18 @@
 //! Preflight query for a release: whether the servers of a group can run it, and which of the
 //! group's settings take effect there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, NodeId, ReleaseId, ServiceName};
+use baton_base::id::{GroupName, NodeId, NodeName, ReleaseId, ServiceName};
 use baton_base::level::Level;
 
 use super::{databases, shared_storage};
 use crate::driver::NodeHandle;
 use crate::monitor::query::NodeQuery;
 use baton_api::fix::Fix;
-use baton_api::settings::SettingsEffects;
+use baton_api::settings::{AdoptedLayout, SettingsEffects};
 use baton_api::shell::suggest;
 use baton_api::text::{list_paths, override_warning};
 use baton_api::view::RolloutPlan;
@@ -30,6 +30,7 @@ struct GroupSnapshot {
     settings: RequestedSettings,
     release: Option<ReleaseId>,
     servers: Vec<(NodeId, String)>,
+    balancers: BTreeSet<NodeName>,
     /// Set if exactly one server is in service, and a second server would need its files.
     only_server: Option<NodeId>,
     /// Service of a plain release, if the log allows one.
@@ -50,6 +51,10 @@ impl GroupSnapshot {
                 .filter(|_| group.counted_members().count() == 1 && group.may_share_storage());
             Some(Self {
                 only_server,
+                balancers: group
+                    .shared_watchers()
+                    .filter_map(|id| cluster.node_name(id).parse().ok())
+                    .collect(),
                 plain_service: cluster
                     .expected_service(&name)
                     .filter(|_| cluster.allows_plain_release(group)),
@@ -193,6 +198,29 @@ pub(crate) async fn fetch_effects(node: &NodeHandle, group: &GroupName) -> Optio
         other_data,
         overriding,
         local_data: local_data.unwrap_or_default(),
+        adopted: adopted_layout(&snapshot, &responses),
+    })
+}
+
+fn adopted_layout(snapshot: &GroupSnapshot, responses: &Responses) -> Option<AdoptedLayout> {
+    let tables =
+        Vec::from_iter(responses.values().filter_map(|it| Some(&it.local_settings.as_ref()?.keys)));
+    let common = |key: &str| {
+        let value = tables.first()?.get(key)?;
+        tables.iter().all(|table| table.get(key) == Some(value)).then_some(value)
+    };
+    let is_adopted =
+        |table: &&BTreeMap<_, _>| ["units", "converted"].iter().any(|key| table.contains_key(*key));
+    (!tables.is_empty() && tables.iter().all(is_adopted)).then(|| AdoptedLayout {
+        servers: snapshot.servers.iter().filter_map(|(_, name)| name.parse().ok()).collect(),
+        balancers: snapshot.balancers.clone(),
+        port: common("port").and_then(|port| port.parse().ok()),
+        second_port: common("second_port").and_then(|port| port.parse().ok()),
+        persist: common("persist")
+            .into_iter()
+            .flat_map(|it| it.split(','))
+            .map(str::to_owned)
+            .collect(),
     })
 }
 

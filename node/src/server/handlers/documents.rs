@@ -10,7 +10,7 @@ use baton_api::fix::Fix;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
-use baton_protocol::node::Operation;
+use baton_protocol::node::{Operation, OperationError};
 use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::event::CommandRejection;
 use baton_rollout::cluster::policy::RolloutStrategy;
@@ -18,6 +18,8 @@ use baton_rollout::cluster::policy::RolloutStrategy;
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
 use crate::monitor::preflight::definition::DefinitionPreflightQuery;
+use crate::monitor::query::NodeQuery;
+use baton_api::LeaderQuery;
 
 /// How long a daemon that has just started may take to catch up with the log.
 const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -99,11 +101,22 @@ pub(crate) async fn replace(
     }
     .send_to(&node, servers, retry_timeout)
     .await;
-    let preview =
+    let (name, policy) = (replacement.group.clone(), replacement.policy.clone());
+    let has_balancers = !replacement.definition.balancers.is_empty();
+    let mut preview =
         inspect(&node, move |node_state, _| node_state.cluster().preview(&replacement, &responses))
             .await?
             .0
             .map_err(to_api_error)?;
+    if dry_run {
+        // Only the leader knows the gates and the balancers.
+        let query =
+            LeaderQuery::PolicyBlockers { group: name, policy: Box::new(policy), has_balancers };
+        let blockers = node.ask_leader::<Vec<String>>(&NodeQuery::Leader(query)).await;
+        preview.warnings.extend(blockers.unwrap_or_default());
+    } else if let Some(refusal) = preview.unlike_refusal(&name) {
+        return Err(OperationError::Refused(refusal).into());
+    }
     for command in if dry_run { Vec::new() } else { commands } {
         let Json(_) = submit(&node, Operation::EditGroup(Box::new(command))).await?;
     }

@@ -1,5 +1,6 @@
 //! Handlers that start, show and control rollouts.
 
+use crate::monitor::query::NodeQuery;
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::id::{GroupName, PermitId, RolloutId};
@@ -9,6 +10,7 @@ use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::repeated_command::RepeatAction;
 use baton_rollout::cluster::rollback::RollbackLimits;
+use baton_rollout::coordinator::deploy_queue::QueueTicket;
 
 use super::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
@@ -93,6 +95,14 @@ pub(crate) async fn settle_task(
     let (group, task) = (parse_param(&group)?, parse_param(&task)?);
     let TaskRequest { is_done, person } = body;
     submit(&node, Operation::SettleTask { group, task, is_done, person }).await
+}
+
+pub(crate) async fn queue(
+    State(node): NodeExtractor,
+    Path(group): Path<String>,
+    Body(ticket): Body<QueueTicket>,
+) -> Reply<Option<usize>> {
+    Ok(Json(node.ask_leader(&NodeQuery::Queue { queue_of: parse_param(&group)?, ticket }).await))
 }
 
 pub(crate) async fn deploy(

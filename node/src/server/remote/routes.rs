@@ -9,6 +9,7 @@ use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::credential::Credential;
 use baton_protocol::node::Operation;
 use baton_rollout::cluster::signed_command::ExternallySignedCommand;
+use baton_rollout::coordinator::deploy_queue::QueueTicket;
 
 use super::key_locks::KeyLocks;
 use super::{legacy_upload, permission_handlers, upload};
@@ -58,6 +59,7 @@ pub(super) fn all() -> RecordingRouter<NodeHandle> {
         .add(routes::order_from_outside(), submit_signed)
         .add(routes::rollout(), rollout)
         .add(routes::sites(), sites)
+        .add(routes::queue(), queue)
         .add(routes::past_rollouts(), permission_handlers::past_rollouts)
         .add(routes::draft_steering(), permission_handlers::draft_rollout_command)
         .add(routes::log_sources(), permission_handlers::log_sources)
@@ -218,4 +220,14 @@ async fn sites(
 ) -> Reply<Vec<SiteView>> {
     check_group(&node, client, &parse_param(&group)?).await?;
     rollouts::sites(State(node), Path(group)).await
+}
+
+async fn queue(
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
+    Path(group): Path<String>,
+    ticket: Body<QueueTicket>,
+) -> Reply<Option<usize>> {
+    check_group(&node, client, &parse_param(&group)?).await?;
+    rollouts::queue(State(node), Path(group), ticket).await
 }

@@ -154,6 +154,7 @@ impl DesiredState {
             is_rollback: cluster.uses_rollback_rule(group),
             shares_failures: cluster.level() >= Level::FOURTH && group.members.len() > 1,
             is_last_server: is_last_server(cluster, group, node),
+            is_joining: cluster.is_joining(group, node),
             attempt: group.active_rollout().map(|active| (active.id, active.resume_count)),
             held_permit: permit_and_step.map(|(permit, step)| held_permit(group, permit, step)),
             is_watched: group.is_watched(),

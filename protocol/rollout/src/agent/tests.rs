@@ -85,6 +85,7 @@ fn desired(groups: &[GroupName]) -> Input {
         is_rollback: false,
         shares_failures: false,
         is_last_server: false,
+        is_joining: false,
         visit_rule: Default::default(),
         site: None,
     };
@@ -218,6 +219,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         is_rollback: false,
         shares_failures: false,
         is_last_server: false,
+        is_joining: false,
         visit_rule: Default::default(),
         site: None,
     };

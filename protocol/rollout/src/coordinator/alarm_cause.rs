@@ -73,7 +73,9 @@ impl AlarmCheck<'_> {
             RolloutPhase::Done => self.cause_after(rollout, evidence, alarm.map(|it| it.index)),
             _ if rollout.observations.broken_previous.is_some() => AlarmCause::Task(None),
             RolloutPhase::RolledBack { .. }
-                if rollout.describe_begun_tasks().is_some() && is_recent && !self.did_well_after(rollout) =>
+                if rollout.describe_begun_tasks().is_some()
+                    && is_recent
+                    && !self.did_well_after(rollout) =>
             {
                 AlarmCause::Task(None)
             }
@@ -136,7 +138,9 @@ impl AlarmCheck<'_> {
         match self.route_past(evidence, change.release) {
             _ if evidence.kind == AlarmKind::CrashLoop => false,
             // After a rollback, the record includes the release's earlier time in service.
-            _ if self.group.is_rollback(change) && !change.is_restart => self.did_well_after(change),
+            _ if self.group.is_rollback(change) && !change.is_restart => {
+                self.did_well_after(change)
+            }
             RoutePast::Served { count, .. } => count >= PROVING_SUCCESSES_MIN,
             RoutePast::NotServed => false,
             RoutePast::Unknown => change.observations.error_record.is_some_and(|record| {
@@ -156,7 +160,11 @@ impl AlarmCheck<'_> {
         };
         let age = self.wall_time.0.saturating_sub(ended_at.0).min(HISTORY_SECONDS);
         let since = |seconds_ago: u64| {
-            history.total_after_warmup((release, 0), 0, second(self.now).saturating_sub(seconds_ago))
+            history.total_after_warmup(
+                (release, 0),
+                0,
+                second(self.now).saturating_sub(seconds_ago),
+            )
         };
         let (all, later) = (since(age), since(age.saturating_sub(PROVING_SECONDS)));
         let first = RequestCount::new(all.served - later.served, all.failed - later.failed);

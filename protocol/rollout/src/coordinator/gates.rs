@@ -7,11 +7,41 @@ use std::collections::BTreeMap;
 use super::health_reports::HealthReports;
 use crate::agent::gates::GateReading;
 use crate::cluster::ClusterState;
+use crate::cluster::policy::Policy;
 use crate::cluster::roster::Member;
 use baton_base::id::{GateName, GroupName, NodeId, NodeName};
+use baton_base::text::nearest;
 use baton_base::time::Instant;
 
 impl HealthReports {
+    /// Returns what a deployment would be refused for, or wait for, if the group had this policy.
+    /// `has_balancers` says whether the group is to have any, which may not be set up yet.
+    pub fn policy_blockers(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        policy: Policy,
+        has_balancers: bool,
+    ) -> Vec<String> {
+        let gate_blocker = |gate: &GateName| {
+            let reason = self.unmeasurable_reason(now, cluster, name, gate)?;
+            let typo_hint =
+                nearest(gate.as_str(), &["approval"]).map(|it| format!(". Did you mean {it}?"));
+            Some(reason + &typo_hint.unwrap_or_default())
+        };
+        let mut blockers = Vec::from_iter(
+            policy.gates.iter().filter(|it| !it.is_approval()).filter_map(gate_blocker),
+        );
+        let group = cluster.groups().get(name).filter(|group| group.stable.is_some());
+        if let Some(mut group) = group.filter(|it| it.is_watched() || !has_balancers).cloned() {
+            group.policy = policy;
+            blockers
+                .extend(self.traffic_share_blocker(now, cluster, name, &group).map(|it| it.text));
+        }
+        blockers
+    }
+
     /// Returns the latest readings of a gate for a group, each with the name of the server that
     /// measures it.
     ///

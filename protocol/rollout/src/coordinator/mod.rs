@@ -18,6 +18,7 @@
 mod alarm_cause;
 mod alarms;
 pub mod connectivity;
+pub mod deploy_queue;
 pub mod gates;
 pub mod health_reports;
 mod jobs;

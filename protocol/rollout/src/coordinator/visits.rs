@@ -234,11 +234,15 @@ impl VisitChecks {
             let pages = &reports.service(now, cluster, name, permit.node)?.visit.failing_pages;
             (!pages.is_empty()).then_some((permit.node, pages))
         }));
-        self.failing_since.retain(|node, _| holders.iter().any(|(it, _)| it == node));
         self.shared_failure = None;
+        // A reference server answers only one of the two questions at a time.
+        if holders.is_empty() {
+            return self.check_new_servers(now, cluster, reports, (name, group));
+        }
+        self.failing_since.retain(|node, _| holders.iter().any(|(it, _)| it == node));
         // A new leader that has not heard from the other servers yet would conclude that only the
         // holder fails.
-        if holders.is_empty() || !reports.has_waited_for_reports(now) {
+        if !reports.has_waited_for_reports(now) {
             return Vec::new();
         }
         let references = reports.reference_servers(now, cluster, (name, group));
@@ -265,6 +269,52 @@ impl VisitChecks {
                     self.shared_at = Some(now);
                     messages.push((holder, VisitMessage::Shared));
                 }
+            }
+        }
+        messages
+    }
+
+    /// Tells each new server with a broken page whether a server in service does better. If none
+    /// does, or none serves, the new server starts to serve.
+    fn check_new_servers(
+        &mut self,
+        now: Instant,
+        cluster: &ClusterState,
+        reports: &HealthReports,
+        (name, group): (&GroupName, &Group),
+    ) -> Vec<(NodeId, VisitMessage)> {
+        let joining = group.members.keys().filter(|node| cluster.is_joining(group, **node));
+        let failing = Vec::from_iter(joining.filter_map(|node| {
+            let pages = &reports.service(now, cluster, name, *node)?.visit.failing_pages;
+            (!pages.is_empty()).then_some((*node, pages))
+        }));
+        self.failing_since.retain(|node, _| failing.iter().any(|(it, _)| it == node));
+        if failing.is_empty() || !reports.has_waited_for_reports(now) {
+            return Vec::new();
+        }
+        let references = reports.reference_servers(now, cluster, (name, group));
+        let mut messages = Vec::from_iter(
+            references.iter().map(|(it, _)| (*it, VisitMessage::ListBrokenPages(()))),
+        );
+        // A service keeps running without its daemon.
+        let may_serve_unseen =
+            group.counted_members().any(|node| reports.service(now, cluster, name, node).is_none())
+                && group
+                    .counted_members()
+                    .any(|node| reports.receives_traffic(now, cluster, name, node));
+        for (node, pages) in failing {
+            let since = *self.failing_since.entry(node).or_insert(reports.round());
+            let does_better = Vec::from_iter(references.iter().map(|(_, service)| {
+                let (_, broken) =
+                    service.visit.recheck.as_ref().filter(|(round, _)| *round >= since)?;
+                Some(pages.iter().any(|page| !broken.contains(page)))
+            }));
+            let is_open =
+                does_better.contains(&None) || (references.is_empty() && may_serve_unseen);
+            if does_better.contains(&Some(true)) {
+                messages.push((node, VisitMessage::Own));
+            } else if !is_open {
+                messages.push((node, VisitMessage::Shared));
             }
         }
         messages

@@ -53,6 +53,7 @@ commands! {
     apply_haproxy(group) => "baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg",
     apply_nginx(group) => "baton lb nginx -g {group} --apply",
     audit() => "baton audit",
+    config_unset(key) => "baton config unset {key}",
     convert(group) => "baton group convert {group}",
     config_set(key, value) => "baton config set {key} {value}",
     create_group(group) => "baton group create {group}",

@@ -65,7 +65,7 @@ fn create_and_deploy(lab: &Lab, group: &str, options: &str) {
 
 /// Prints the document of `web`, edits it with a script of sed, and applies it.
 #[track_caller]
-fn edit_and_apply(lab: &Lab, script: &str, options: &str, code: i32) -> String {
+pub(crate) fn edit_and_apply(lab: &Lab, script: &str, options: &str, code: i32) -> String {
     run_on_laptop(
         lab,
         &format!(

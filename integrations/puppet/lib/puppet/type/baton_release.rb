@@ -36,6 +36,11 @@ Puppet::Type.newtype(:baton_release) do
     munge { |value| BatonMesh::Policy.duration(value) }
   end
 
+  newparam(:queue) do
+    desc 'Whether to wait for other deployments of the group, instead of failing.'
+    newvalues(:true, :false)
+  end
+
   validate { raise ArgumentError, 'version is missing' unless self[:version] }
 
   autorequire(:baton_member) { ['baton'] }

@@ -39,6 +39,9 @@ pub struct Assignment {
     /// Whether the log knows no other server that could take the users. This server then stays in
     /// the balancers without asking the leader.
     pub is_last_server: bool,
+    /// Whether the node is new in a group whose other servers have users. It then gets none while a
+    /// page fails only here (rule Parity of `docs/safety.md`).
+    pub is_joining: bool,
     /// Rollout in progress, and how often it was resumed.
     pub attempt: Option<(RolloutId, u32)>,
     /// Whether the rollout in progress is a repeated attempt at its release.

@@ -134,6 +134,9 @@ impl ServiceController {
         if let Some(condition) = self.stale_condition() {
             return condition;
         }
+        if let Some(condition) = self.joining_condition() {
+            return condition;
+        }
         let proven_at = self.installed_ready_since().map(|ready_since| {
             match self.active.proven_since == Some(ready_since) {
                 true => ready_since,

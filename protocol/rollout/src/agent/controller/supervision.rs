@@ -57,6 +57,16 @@ impl ServiceController {
 
     pub(super) fn sync_balancers_with_readiness(&mut self, context: ControllerContext<'_>) {
         match &self.active.process {
+            InstanceProcess::Running { ready_since: Some(_), .. } if self.is_held_back() => {
+                let reason = self.active.visits.describe_step();
+                self.instruct_balancer(
+                    context.now,
+                    context.round,
+                    BalancerInstruction::Down { reason },
+                );
+            }
+            // The first visit of a new server takes a moment. An adopted service keeps its users.
+            InstanceProcess::Running { .. } if self.joining_condition().is_some() => {}
             InstanceProcess::Running { ready_since: Some(_), .. } => {
                 self.instruct_balancer(context.now, context.round, BalancerInstruction::Up);
             }
@@ -92,7 +102,7 @@ impl ServiceController {
             self.active.process.release().is_some_and(|release| release != desired_release);
         // A service that works may have users already, as after its adoption. It gets new settings
         // under a permit.
-        let restart_may_help = self.active.process.is_failing()
+        let restart_may_help = (self.active.process.is_failing() || self.is_held_back())
             && (self.has_other_settings(&self.active, desired_release)
                 || (self.assignment.is_retry && self.active.may_be_outdated()));
         let is_installed = self.journal.installed == Some(desired_release)

@@ -19,6 +19,7 @@ use super::output::ServiceAction;
 use super::state::ServiceState;
 use super::{ControllerContext, ServiceController};
 use crate::agent::releases::ReleaseManager;
+use crate::agent::report::ServiceCondition;
 use crate::agent::service::ServiceEvent;
 use crate::agent::visit::comparison::{VisitAssessment, VisitComparison};
 use crate::agent::visit::{
@@ -28,7 +29,7 @@ use crate::agent::visit::{
 use crate::cluster::group::MemberState;
 use crate::legacy_text::FAILING_VISIT;
 use crate::slot::Slot;
-use baton_base::id::{PermitId, RolloutId, Round};
+use baton_base::id::{PermitId, ReleaseId, RolloutId, Round};
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
@@ -81,6 +82,8 @@ enum VisitPurpose {
     Baseline(PermitId),
     NewInstance,
     Recheck(Round),
+    /// Like `Recheck`, for a comparison with a new server.
+    Listing(Round),
 }
 
 /// Visits of one instance.
@@ -188,13 +191,45 @@ impl ServiceController {
     /// Returns the pages to request; `None` if there is no visit, for example because the service
     /// does not speak HTTP.
     fn pages(&self, release_manager: &ReleaseManager) -> Option<Vec<String>> {
-        let permit_release = self.assignment.held_permit.as_ref().map(|it| it.release);
-        let spec = release_manager.service(permit_release.or(self.assignment.target)?)?;
-        let is_enabled = self.assignment.visit_rule != VisitRule::Off;
+        let assignment = &self.assignment;
+        let release = match assignment.held_permit.as_ref() {
+            Some(permit) => permit.release,
+            None if assignment.is_joining => assignment.installable_release?,
+            None => assignment.target?,
+        };
+        self.pages_of(release_manager, release)
+            .filter(|_| assignment.is_joining || assignment.visit_rule != VisitRule::Off)
+    }
+
+    fn pages_of(
+        &self,
+        release_manager: &ReleaseManager,
+        release: ReleaseId,
+    ) -> Option<Vec<String>> {
         let site = self.assignment.site.as_ref();
-        spec.ready
-            .pages_to_visit(BalancerSite::front_page_of(site), site.is_some())
-            .filter(|_| is_enabled)
+        let ready = &release_manager.service(release)?.ready;
+        ready.pages_to_visit(BalancerSite::front_page_of(site), site.is_some())
+    }
+
+    /// Returns the condition of a new server that is ready, but has not passed its visit.
+    pub(super) fn joining_condition(&self) -> Option<ServiceCondition> {
+        let visits = &self.active.visits;
+        match &visits.state {
+            _ if !self.assignment.is_joining || self.active.ready_since().is_none() => None,
+            VisitState::Passed(_) => None,
+            VisitState::Doubted { assessment, scope: FailureScope::LocalSince(_), .. } => {
+                let faults = summarize(&assessment.faults).join("; ");
+                Some(ServiceCondition::Unready {
+                    reason: format!("{faults}, and works on another server"),
+                })
+            }
+            _ => Some(ServiceCondition::Moving { step: visits.describe_step() }),
+        }
+    }
+
+    /// Whether a page fails on this new server, which therefore gets no users.
+    pub(super) fn is_held_back(&self) -> bool {
+        self.assignment.is_joining && matches!(self.active.visits.state, VisitState::Doubted { .. })
     }
 
     fn instance_in(&mut self, slot: Slot) -> &mut Instance {
@@ -295,7 +330,9 @@ impl ServiceController {
         self.visits.last_number = number;
         let timeout = match purpose {
             VisitPurpose::NewInstance => NEW_RESPONSE_TIMEOUT,
-            VisitPurpose::Baseline(_) | VisitPurpose::Recheck(_) => BASELINE_RESPONSE_TIMEOUT,
+            VisitPurpose::Baseline(_) | VisitPurpose::Recheck(_) | VisitPurpose::Listing(_) => {
+                BASELINE_RESPONSE_TIMEOUT
+            }
         };
         let request = VisitRequest { number, pages, site: self.assignment.site.clone(), timeout };
         let action = self.instance_in(slot).action(ServiceAction::Visit(request));
@@ -318,6 +355,10 @@ impl ServiceController {
                 broken_pages.retain(|page| !self.visits.broken_on_arrival.contains(page));
                 self.visits.recheck = Some((round, broken_pages));
                 self.visits.next_recheck_at = context.now.after(RETRY_DELAY);
+            }
+            VisitPurpose::Listing(round) => {
+                self.visits.recheck = Some((round, result.broken_pages()));
+                self.visits.next_recheck_at = context.now.after(SHARED_RETRY_DELAY);
             }
             VisitPurpose::NewInstance if self.new_instance().is_some_and(|it| it.slot == slot) => {
                 self.instance_in(slot).visits.state =
@@ -364,6 +405,12 @@ impl ServiceController {
                 && !intended.is_some_and(|intended| resource.is_intended(intended))
         });
         let mut assessment = comparison.evaluate(&filtered_result);
+        if self.assignment.is_joining
+            && let Some(state) =
+                doubt_about_new_server(context.now, &instance.visits.state, &filtered_result)
+        {
+            return state;
+        }
         if let Some(spec) = instance.spec(context.release_manager)
             && self.assignment.mixes_files
             && spec.assets.is_empty()
@@ -436,6 +483,17 @@ impl ServiceController {
                     self.start_visit(context.now, self.active.slot, pages, purpose);
                 }
             }
+            (VisitMessage::ListBrokenPages(()), _) => {
+                let is_due = self.active.ready_since().is_some()
+                    && context.now >= self.visits.next_recheck_at;
+                let release = self.active.process.release().filter(|_| is_due);
+                if let Some(pages) =
+                    release.and_then(|it| self.pages_of(context.release_manager, it))
+                {
+                    let purpose = VisitPurpose::Listing(context.round);
+                    self.start_visit(context.now, self.active.slot, pages, purpose);
+                }
+            }
             (message @ (VisitMessage::Shared | VisitMessage::Own), Some(slot)) => {
                 if let VisitState::Doubted { scope: blame, .. } =
                     &mut self.instance_in(slot).visits.state
@@ -492,6 +550,29 @@ impl ServiceController {
             is_unreached: new_visits.is_some_and(|it| it.unreachable_reason.is_some()),
         }
     }
+}
+
+/// Returns the state of a new server with a broken page; `None` if it has none, or the other servers
+/// do no better. The server never gives up, because an admin may mend it, and the release is not at
+/// fault.
+fn doubt_about_new_server(
+    now: Instant,
+    before: &VisitState,
+    visit: &VisitResult,
+) -> Option<VisitState> {
+    let scope = match before {
+        VisitState::Doubted { scope, .. } => *scope,
+        _ => FailureScope::Unknown,
+    };
+    let failing_pages = visit.broken_pages();
+    if failing_pages.is_empty() || scope == FailureScope::Shared {
+        return None;
+    }
+    let broken = visit.resources.iter().filter(|resource| failing_pages.contains(&resource.path));
+    let faults = broken.map(ToString::to_string).collect();
+    let assessment = VisitAssessment { faults, failing_pages, ..VisitAssessment::default() };
+    let delay = if scope == FailureScope::Unknown { RETRY_DELAY } else { SHARED_RETRY_DELAY };
+    Some(VisitState::Doubted { assessment, scope, retry_at: now.after(delay) })
 }
 
 /// Returns the first few problems, followed by a count of the rest.

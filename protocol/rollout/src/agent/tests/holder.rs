@@ -173,6 +173,7 @@ impl Holder {
                 is_rollback: false,
                 shares_failures: false,
                 is_last_server: false,
+                is_joining: false,
                 visit_rule: Default::default(),
                 site: None,
             },

@@ -131,6 +131,9 @@ pub enum VisitMessage {
     ServedBySite(#[serde(with = "Variant::<6>")] BTreeSet<String>),
     /// Requests the node on a balancer's machine to visit the real site.
     RealSite(#[serde(with = "Variant::<6>")] SiteVisitRequest),
+    /// A page fails on a new server. Like `LookAgain`, but also outside a rollout, and the result
+    /// includes the pages that have always been broken here.
+    ListBrokenPages(#[serde(with = "Variant::<7>")] ()),
 }
 
 /// Facts from the visits of one service.

@@ -19,6 +19,7 @@ use crate::cluster::group::{Group, Ports};
 use crate::cluster::policy::RolloutStrategy;
 use crate::cluster::settings::definition::GroupKind;
 use crate::domain::Domain;
+use crate::fix::{Explanation, Fix, explain};
 use crate::slot::Slot;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
@@ -37,6 +38,12 @@ pub struct ServerPreflight {
     pub is_prepared: bool,
     /// Whether the service has its own systemd unit, which baton does not stop.
     pub is_adopted: bool,
+    /// Whether the service runs with the user and the variables of a unit that it once had.
+    #[serde(default)]
+    pub is_converted: bool,
+    /// Whether the server's `node.toml` says nothing about the group.
+    #[serde(default)]
+    pub lacks_table: bool,
     /// Whether the server is to be a balancer, and runs no nginx or HAProxy that an admin has set
     /// up.
     #[serde(rename = "is_bare", default)]
@@ -123,6 +130,25 @@ pub struct ChangePreview {
     pub silent: BTreeSet<NodeName>,
     /// Places with data that stay on each server.
     pub data: BTreeMap<NodeName, Vec<String>>,
+    /// Further servers that lack what an adopted or converted service has on each server, each with a server that has it.
+    pub unlike: BTreeMap<NodeName, NodeName>,
+    /// Reasons for which the next deployment would be refused, or wait.
+    pub warnings: Vec<String>,
+}
+
+impl ChangePreview {
+    /// Returns why the servers in `unlike` cannot be added.
+    pub fn unlike_refusal(&self, group: &GroupName) -> Option<Explanation> {
+        let (_, model) = self.unlike.first_key_value()?;
+        let servers = Vec::from_iter(self.unlike.keys().map(NodeName::as_str)).join(",");
+        let problem = explain(format!(
+            "{group} was adopted, and {servers} would lack its user and its variables, which only the servers have"
+        ));
+        let fix = Fix::add_server_to(&servers, group).option("--like", model);
+        Some(problem.suggest(". To copy them: ", fix).append(format!(
+            ". If your tools set the server up, let them write [groups.{group}] into its node.toml"
+        )))
+    }
 }
 
 impl ClusterState {
@@ -184,8 +210,18 @@ impl ClusterState {
                     Some((self.members.get(node)?.name.clone(), preflight.data_paths.clone()))
                 })
                 .collect_map(),
+            unlike: self.unlike_servers(&group, replacement, responses),
             ..ChangePreview::default()
         };
+        if let Some(kind) = new_document.kind.filter(|kind| !kind.is_site())
+            && old_document.kind.is_none()
+            && group.stable.is_some()
+        {
+            preview.warnings.push(format!(
+                "{name} runs no container today. The kind {} prepares its servers for images, and cannot be changed again",
+                kind.name()
+            ));
+        }
         preview.overwrites = !creates
             && !preview.differences.is_empty()
             && replacement.printed_generation.is_some_and(|printed_generation| {
@@ -232,6 +268,29 @@ impl ClusterState {
         check_feasible(&group, [&old_document, &new_document], &in_service_preflights, &preview)
             .map_err(CommandRejection::InvalidState)?;
         Ok(preview)
+    }
+
+    /// Finds the added servers that are bare, if each server in service has an adopted or a
+    /// converted service.
+    fn unlike_servers(
+        &self,
+        group: &Group,
+        replacement: &ReplaceDocument,
+        responses: &BTreeMap<NodeId, ServerPreflight>,
+    ) -> BTreeMap<NodeName, NodeName> {
+        let in_service = || responses.iter().filter(|(node, _)| group.counts(**node));
+        let is_custom = in_service().all(|(_, server)| server.is_adopted || server.is_converted);
+        let Some(model) =
+            self.names_of(in_service().map(|(node, _)| node)).pop_first().filter(|_| is_custom)
+        else {
+            return BTreeMap::new();
+        };
+        let is_bare = |node: &&NodeId| {
+            !group.members.contains_key(node)
+                && responses.get(node).is_some_and(|it| it.lacks_table)
+        };
+        let bare_servers = self.names_of(replacement.definition.servers.iter().filter(is_bare));
+        bare_servers.into_iter().map(|server| (server, model.clone())).collect_map()
     }
 
     fn removals(
@@ -354,7 +413,8 @@ fn check_feasible(
     if changes_port && servers.iter().all(|preflight| preflight.ports.service != new_document.port)
     {
         return Err(format!(
-            "each server of {name} has its port in node.toml, which overrides that of the group. Remove it there first"
+            "each server of {name} has its port in node.toml, which overrides that of the group. Remove it there first: {}",
+            Fix::config_unset(format!("groups.{name}.vars.port"))
         ));
     }
     let is_seamless = |preflight: &ServerPreflight| {

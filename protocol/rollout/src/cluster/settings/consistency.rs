@@ -94,6 +94,19 @@ impl Group {
 }
 
 impl ClusterState {
+    /// Whether `node` is a new server whose pages must do as well as those of the servers in service.
+    pub fn is_joining(&self, group: &Group, node: NodeId) -> bool {
+        self.level >= Level::SEVENTH
+            && group.members.get(&node).is_some_and(|member| member.state == MemberState::New)
+            && group.stable.is_some()
+            && group.counted_members().next().is_some()
+            && group.settings.consistency.get(&node) != Some(&Consistency::Waived)
+            && !group.policy.error_guard_off
+            // A page request would reach the database that an admin is working on.
+            && group.maintenance().is_none()
+            && !mutant::active(Mutant::BrokenNewServerServes)
+    }
+
     /// Returns why `node` may not install the group's release yet. Returns `None` for any server
     /// that has been in service.
     pub fn inconsistency(&self, group: &Group, node: NodeId) -> Option<Inconsistency> {

@@ -371,7 +371,14 @@ impl<'a> RolloutEvaluation<'a> {
                 .cluster
                 .inconsistency(self.group, *node)
                 .is_none_or(|inconsistency| inconsistency == Inconsistency::Comparison);
+            // A server that fails what the others serve says nothing about the release.
+            let is_held_back = self.cluster.is_joining(self.group, *node)
+                && self.service(*node).is_some_and(|service| {
+                    !service.visit.failing_pages.is_empty()
+                        && matches!(service.condition, ServiceCondition::Unready { .. })
+                });
             may_start
+                && !is_held_back
                 && !self.cluster.is_denied_secrets(self.name, *node)
                 && !self.cluster.is_new_without_secrets(self.name, *node)
         })
