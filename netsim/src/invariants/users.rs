@@ -39,7 +39,9 @@ type ForbiddenState = (&'static str, u64, fn(&World, &Group) -> bool);
 const FORBIDDEN_STATES: [ForbiddenState; 16] = [
     ("rule Parity: a new server asks for users although its front page fails", 0, |world, _| {
         let server = world.shape.broken_new_server.map(|host| &world.hosts[host]);
-        server.is_some_and(|it| it.service.agent_response == AgentResponse::Up)
+        server.is_some_and(|it| {
+            it.service.agent_response == AgentResponse::Up && it.service.release().is_some()
+        })
     }),
     (
         "rule No way back: an automatic rollback moves the users to a release that fails clearly more",

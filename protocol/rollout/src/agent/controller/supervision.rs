@@ -65,8 +65,16 @@ impl ServiceController {
                     BalancerInstruction::Down { reason },
                 );
             }
-            // The first visit of a new server takes a moment. An adopted service keeps its users.
-            InstanceProcess::Running { .. } if self.joining_condition().is_some() => {}
+            // Otherwise the balancer would send users as soon as its own check passes. An adopted
+            // service runs already, and keeps its users during its first visit.
+            InstanceProcess::Stopped { reason: None } if self.assignment.is_joining => {
+                let reason = "is new, and has not started yet".to_owned();
+                self.instruct_balancer(
+                    context.now,
+                    context.round,
+                    BalancerInstruction::Down { reason },
+                );
+            }
             InstanceProcess::Running { ready_since: Some(_), .. } => {
                 self.instruct_balancer(context.now, context.round, BalancerInstruction::Up);
             }
