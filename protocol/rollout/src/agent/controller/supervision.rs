@@ -65,6 +65,16 @@ impl ServiceController {
                     BalancerInstruction::Down { reason },
                 );
             }
+            // A hook must not be asked to take out a server that it has never put in.
+            InstanceProcess::Stopped { reason: None }
+                if self.assignment.is_joining
+                    && self.assignment.has_hooks
+                    && !self.assignment.is_watched =>
+            {
+                self.active
+                    .instruction
+                    .take_if(|(instruction, _)| *instruction == BalancerInstruction::Up);
+            }
             // Otherwise the balancer would send users as soon as its own check passes. An adopted
             // service runs already, and keeps its users during its first visit.
             InstanceProcess::Stopped { reason: None } if self.assignment.is_joining => {
