@@ -79,7 +79,7 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     assert_runs("baton-web.service baton-web:worker-mail.service");
     assert_described();
     lab["web2"].output("! grep -E '^port *=' /etc/baton/node.toml");
-    let refusal = edit_and_apply(&lab, r#"s/"web2"\]/"web2", "web3"]/"#, "--dry-run", 5);
+    let refusal = edit_and_apply(&lab, r#"s/"web2"\]/"web2", "web3"]/"#, "--dry-run", 2);
     assert!(refusal.contains("baton server add web3 -g web --like web1"), "{refusal}");
     let script = r#"s/^\[policy\]/&\ngates = ["aproval"]\nstages = [50, 100]/"#;
     let warning = edit_and_apply(&lab, script, "--dry-run", 0);

@@ -42,8 +42,7 @@ fn server_that_fails_what_the_others_serve_gets_no_users_until_it_is_mended() {
     assert!(refusal.contains("/ answers 500"), "{refusal}");
     run_on_laptop(&lab, "baton deploy -g web --version second", 0);
     assert_eq!(distinct_responses(&lab, "http://lb1/"), "ok web1,ok web2");
-    let status = lab["web1"].shell("baton status").stdout;
-    assert!(status.contains("works on another server"), "{status}");
+    lab["web1"].wait_for("baton status | grep 'works on another server'");
 
     lab["web3"].output("touch /etc/shop.conf");
     lab[LAPTOP].wait_for("curl -s lb1 | grep web3");
