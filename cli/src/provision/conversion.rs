@@ -17,6 +17,7 @@ use baton_provision::conversion::{
 };
 use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::maintenance::WorkState;
+use baton_service::adopted::changes::local_config;
 use baton_source::definition::current_spec;
 
 use crate::maintenance::MaintenanceWork;
@@ -102,6 +103,19 @@ pub async fn convert_local(
             failure.take(),
         ) {
             (WaitOutcome::Reached | WaitOutcome::Returned, None) => {
+                // An earlier command may still have run here, and gone back under the same permit.
+                let settings =
+                    local_config(&globals.data_dir).and_then(|mut it| it.groups.remove(group));
+                if settings.is_some_and(|it| it.converted.is_some())
+                    != (target == ConversionTarget::Written)
+                {
+                    let message =
+                        "the service runs in its earlier units again, because it did not get ready";
+                    return Err(CommandError {
+                        exit: Exit::RolledBack,
+                        message: message.to_owned(),
+                    });
+                }
                 return check_workers(globals, group, &server).await;
             }
             (WaitOutcome::Reached | WaitOutcome::Returned, Some(cause)) => {

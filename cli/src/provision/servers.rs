@@ -45,11 +45,14 @@ pub struct ConfirmOptions {
     /// Let --yes also write the group's own lines, directory or activation command from the mesh, if they have this hash. Separate several by commas.
     #[arg(long, value_name = "HASH", value_delimiter = ',')]
     accept_lines: Vec<String>,
+    /// Also print the files that baton generates for the servers.
+    #[arg(long)]
+    show_files: bool,
 }
 
 impl ConfirmOptions {
     pub fn without_snippets(yes: bool) -> Self {
-        Self { yes, accept_lines: Vec::new() }
+        Self { yes, accept_lines: Vec::new(), show_files: false }
     }
 
     /// Returns the initial confirmation state. Snippets that the admin passed to this command count
@@ -63,6 +66,7 @@ impl ConfirmOptions {
         ProvisionConfirmation {
             is_confirmed: self.yes,
             always_prompts: false,
+            shows_files: self.show_files,
             already_shown: BTreeSet::new(),
             accepted_hashes: hashes.collect_set(),
             pinned_generation: None,
@@ -164,6 +168,7 @@ pub struct ProvisionConfirmation {
     is_confirmed: bool,
     /// Whether to prompt even if no server changes, because the command has shown other changes.
     always_prompts: bool,
+    shows_files: bool,
     /// Changes and notes that are already printed.
     already_shown: BTreeSet<String>,
     /// Hashes of the snippets, directories and commands that may be written. Someone with a stolen key
@@ -254,12 +259,19 @@ impl ProvisionConfirmation {
             }
         }
         let is_new = |text: &&String| !self.already_shown.contains(*text);
-        for (PlanSummary { changes, notes, .. }, names) in servers_by_plan {
+        let mut has_hidden_files = false;
+        for (PlanSummary { changes, generated_files, notes, .. }, names) in servers_by_plan {
             let names = names.join(", ");
             let changes = changes
                 .iter()
                 .filter(is_new)
-                .map(|change| format!("\n  {}", change.replace('\n', "\n  ")))
+                .map(|change| match change.split_once(":\n") {
+                    Some((step, _)) if generated_files.contains(change) && !self.shows_files => {
+                        has_hidden_files = true;
+                        format!("\n  {step}")
+                    }
+                    _ => format!("\n  {}", change.replace('\n', "\n  ")),
+                })
                 .reduce(|all, next| all + &next);
             let notes = notes.iter().filter(is_new).map(|it| format!("note: on {names}, {it}"));
             for text in
@@ -267,6 +279,9 @@ impl ProvisionConfirmation {
             {
                 eprint_line(&printable(&text));
             }
+        }
+        if has_hidden_files && !self.is_confirmed {
+            eprint_line("To read these files first, add --show-files.");
         }
         self.already_shown.extend(
             plans.iter().flat_map(|(_, plan)| plan.changes.iter().chain(&plan.notes)).cloned(),

@@ -35,6 +35,10 @@ impl Console for TerminalConsole {
         confirm_default_yes(question)
     }
 
+    fn confirm_despite_warning(&self, question: &str) -> bool {
+        output::confirm_despite_warning(question)
+    }
+
     fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>> {
         Some(Arc::new(Bar(bar(self.0)?)))
     }

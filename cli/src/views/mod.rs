@@ -8,6 +8,7 @@ pub mod groups;
 pub mod leftover_data;
 pub mod lost_commit;
 pub mod rollout;
+mod start_failure;
 pub mod transfer;
 
 use baton_api::view::{AuditView, GateView, PastRolloutView, first_line, format_local_time};

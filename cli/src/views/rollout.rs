@@ -39,6 +39,9 @@ const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15);
 /// for. Updating one batch of servers usually takes less.
 const IDLE_REPORT_DELAY: Duration = Duration::from_secs(30);
 
+/// Most obstacles clear by themselves, as on a slow machine. Only a command that gives up says "blocked".
+const WAITS: &str = "waits";
+
 /// Prints the progress of a rollout: as a bar on a terminal, as a line for each batch of servers
 /// elsewhere, or as one JSON object per event.
 pub struct RolloutPrinter {
@@ -214,7 +217,7 @@ impl RolloutReporter for RolloutPrinter {
             let is_text = self.format.progress() == OutputFormat::Text;
             let events_of = |view: &RolloutView| {
                 if is_text {
-                    [rollout_events(view), failures(view)].concat()
+                    [rollout_events(view, true), failures(view)].concat()
                 } else {
                     json_events(view)
                 }
@@ -301,7 +304,7 @@ fn headline(view: &RolloutView) -> String {
         .unwrap_or_default();
     format!(
         "{}{stage}{time_left}{watch}{reason}{spread}{task}{gates} {}",
-        view.phase,
+        if view.phase == RolloutState::Blocked { WAITS.to_owned() } else { view.phase.to_string() },
         updating_nodes.join(", ")
     )
 }
@@ -354,7 +357,7 @@ fn format_node(node: &RolloutNode) -> String {
 
 /// Returns one line for each fact about the current state. The caller skips those that it has
 /// already printed. A service's last output is left to [`final_report`].
-fn rollout_events(view: &RolloutView) -> Vec<String> {
+fn rollout_events(view: &RolloutView, is_text: bool) -> Vec<String> {
     let mut events = Vec::new();
     let reason = view
         .reason
@@ -364,13 +367,15 @@ fn rollout_events(view: &RolloutView) -> Vec<String> {
     let phase = match view.phase {
         RolloutState::Forward if view.restart => "restarts the services".to_owned(),
         RolloutState::Forward => "updates the servers".to_owned(),
+        RolloutState::Blocked if is_text => WAITS.to_owned(),
         other => other.to_string(),
     };
     if let Some(names) = view.settings.as_ref().filter(|_| !view.over) {
         events.push(format!("rollout {} changes {names}", view.id));
     }
-    // `final_report` reports the end or a pause, after the last server.
-    if !view.over && view.phase != RolloutState::Paused {
+    // `final_report` reports the end, a pause or a failed start, after the last server.
+    let has_failed = is_text && view.nodes.iter().any(|node| node.start_failure.is_some());
+    if !view.over && view.phase != RolloutState::Paused && !has_failed {
         events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
     }
     if view.watch_left_seconds.is_some() {
@@ -428,7 +433,7 @@ fn awaited_connections(node: &RolloutNode) -> Option<String> {
 
 /// Returns the events of the rollout and of each server, for JSON output.
 fn json_events(view: &RolloutView) -> Vec<String> {
-    let mut events = rollout_events(view);
+    let mut events = rollout_events(view, false);
     let target = if view.back || view.phase == RolloutState::RollingBack {
         view.previous.as_ref()
     } else {
@@ -468,6 +473,9 @@ fn json_events(view: &RolloutView) -> Vec<String> {
 }
 
 fn final_report(view: &RolloutView) -> String {
+    if let Some(report) = super::start_failure::describe(view) {
+        return report;
+    }
     let error_guard_text = view
         .error_guard
         .as_ref()
@@ -522,6 +530,7 @@ fn describe_outcome(view: &RolloutView) -> String {
         RolloutState::RolledBack => {
             format!("{reason}\nrolled back to {}", or_dash(view.previous.as_ref()))
         }
+        other if reason.is_empty() => other.to_string(),
         other => format!("{other}: {reason}"),
     }
 }
@@ -601,6 +610,7 @@ mod tests {
             notes: Vec::new(),
             warnings: Vec::new(),
             cause: None,
+            start_failure: None,
             ready_in: None,
             prepared: false,
             instances: Vec::new(),

@@ -196,6 +196,14 @@ async fn deploy_now(
     let mut options = options.clone();
     let source = plain::select(context, source, &preflight.plan, &mut options.service)?;
     let options = &options;
+    if preflight.version_in_progress.is_none() || preflight.plan.previous.is_none() {
+        preflight
+            .plan
+            .database
+            .iter()
+            .for_each(|it| context.console.warn(&format!("warning: {it}")));
+        checks::migrations::check(context, &options.group, &preflight.plan, &source.path).await?;
+    }
     let release = match context.client.remote() {
         Some(server) if monorepo::may_build(&source) => {
             return job::deploy_from_outside(context, server.signer(), options, source).await;

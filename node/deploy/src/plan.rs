@@ -7,7 +7,9 @@ use super::{DeployOptions, job, omissions, plain, remote};
 use baton_api::client::ApiClient;
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::fix::Fix;
 use baton_api::request::PlanRequest;
+use baton_api::shell::suggest;
 use baton_api::view::{ReleaseView, RolloutPlan};
 use baton_files::runnable::SERVICE_FILE;
 use baton_service::adopted::changes;
@@ -90,6 +92,7 @@ pub async fn preview(
         .for_release(spec.as_ref().map(baton_api::view::ReleaseTraits::from_spec));
     plan.blocked =
         plan.blocked.or_else(|| changes::first_deploy_blocker(&context.data_dir, group, what));
+    plan.warnings.extend(plan.database.clone());
     match content_check {
         Ok(warnings) => plan.warnings.extend(warnings),
         Err(error) => plan.blocked = plan.blocked.or(Some(error.message)),
@@ -172,6 +175,13 @@ fn new_plan_request(group: &GroupName, release: Option<&str>) -> PlanRequest {
 pub fn check_plan(plan: &RolloutPlan, options: &DeployOptions) -> Result<(), CommandError> {
     if options.queue_timeout.is_none() {
         check_conflict(plan)?;
+    }
+    if [&plan.installs, &plan.restarts, &plan.current].iter().all(|servers| servers.is_empty()) {
+        return Err(CommandError::refused(format!(
+            "{} has no server that can take a release. To add one: {}",
+            plan.group,
+            suggest(Fix::add_server_to("HOST", &plan.group))
+        )));
     }
     match (plan.limit, &plan.blocked) {
         (None, Some(reason)) => Err(CommandError::refused(reason)),

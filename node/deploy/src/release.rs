@@ -94,7 +94,12 @@ pub(crate) async fn make(
             if let Some(lock) = lock.as_ref().filter(|_| files.record.is_some()) {
                 lock.check_overtaken(context, &options.group).await?;
             }
-            checks::check_files(context, &options.group, &files.path).inspect_err(|_| {
+            let mut verdict = checks::check_files(context, &options.group, &files.path);
+            if let Some(inspection) = files.inspection.take_if(|it| it.is_first && verdict.is_ok())
+            {
+                verdict = inspection.run(context).await;
+            }
+            verdict.inspect_err(|_| {
                 // The next attempt usually differs only in its command.
                 lock.iter().for_each(|_| files.keep_installed(context));
             })?;
@@ -143,8 +148,10 @@ async fn warn_about_files(context: &ClientContext, group: &GroupName, files: &mu
     let (task_context, group, path) = (context.clone(), group.clone(), files.path.clone());
     let omissions_task =
         spawn_blocking(move || omissions::warn_omitted(&task_context, &group, &path, false));
-    if let Some(inspection) = files.inspection.take() {
-        inspection.run(context).await;
+    if let Some(inspection) = files.inspection.take()
+        && let Err(error) = inspection.run(context).await
+    {
+        context.console.warn(&format!("warning: {}", error.message));
     }
     if let Err(error) = omissions_task.await {
         context

@@ -82,6 +82,19 @@ async fn watch_rollout(
                     reporter.finish(&view);
                     return Ok(exit);
                 }
+                if view.nodes.iter().any(|node| node.start_failure.is_some()) {
+                    // The leader takes a moment longer to say so, and scripts expect the two to agree.
+                    view.phase = RolloutState::Blocked;
+                    view.reason = view.nodes.iter().find_map(|node| {
+                        Some(format!(
+                            "{} is not ready: {}",
+                            node.name,
+                            node.start_failure.as_ref()?.reason
+                        ))
+                    });
+                    reporter.finish(&view);
+                    return Ok(Exit::Paused);
+                }
                 if has_persisted(&mut leaderless_since, view.leader.is_none(), LEADERLESS_TIMEOUT) {
                     return Err(CommandError {
                         message: no_quorum_message(group),

@@ -28,6 +28,9 @@ pub struct Conversion {
     pub service: FormerUnit,
     /// Units of the workers, by their new names.
     pub workers: BTreeMap<WorkerName, FormerUnit>,
+    /// Port at which the units listen. It is recorded from level 7 on, when it leaves `node.toml`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<String>,
 }
 
 /// Unit that an admin had written.

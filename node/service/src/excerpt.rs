@@ -49,6 +49,20 @@ pub fn extract_for_request(output: &str, max_lines: usize) -> Vec<String> {
     lines.split_off(lines.len().saturating_sub(max_lines))
 }
 
+/// Like [`extract_for_request`], but returns the last lines if none mentions a failure. Of equal lines,
+/// only the last stays, because each probe may have caused the same error.
+pub fn extract_for_start(output: &str, max_lines: usize) -> Vec<String> {
+    let mut lines = extract_for_request(output, INPUT_LINES_MAX);
+    if lines.is_empty() {
+        lines = extract(output.lines().map(str::to_owned), INPUT_LINES_MAX);
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    let is_new = |line: &String| seen.insert(line.replace(|sign: char| sign.is_ascii_digit(), ""));
+    let mut lines = Vec::from_iter(lines.into_iter().rev().filter(is_new).take(max_lines));
+    lines.reverse();
+    lines
+}
+
 /// Condenses a multi-line report into one line: its first line, and the last line that mentions a
 /// failure.
 pub fn summarize(report: &str) -> String {

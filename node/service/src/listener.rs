@@ -1,5 +1,7 @@
 //! Finds the processes that listen on a port, and whether they belong to a service.
 
+use std::collections::BTreeSet;
+
 use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::port_owner::{ForeignProcess, Listener};
 
@@ -99,6 +101,14 @@ pub fn listeners_on_port(port: u16, service: &ServiceProcesses) -> Result<Vec<Li
             .map(|address| Listener { address, foreign_process: foreign_process.clone() }),
     );
     Ok(listeners)
+}
+
+/// Returns the TCP ports at which a service listens. Does blocking I/O.
+pub fn ports_of(service: &ServiceProcesses) -> BTreeSet<u16> {
+    let members = service.members(&processes::all()).unwrap_or_default();
+    let inodes = members.into_iter().filter_map(processes::sockets).flatten().collect_set();
+    let sockets = tcp_table::listening().unwrap_or_default().into_iter();
+    sockets.filter(|it| inodes.contains(&it.inode)).map(|it| it.local.port()).collect()
 }
 
 /// Returns `None` for a process that holds ports on behalf of others.

@@ -20,6 +20,9 @@ pub const LOG_FILE_OLD: &str = "output.log.1";
 /// of a frame that is too large.
 const TAIL_BYTES_MAX: u64 = 256 * 1024;
 
+/// Begins the line of a hint that follows a service's output.
+pub const HINT_PREFIX: &str = "hint: ";
+
 /// Returns a hint if the output of a service shows that it could not write a file. Matching ignores
 /// case, because Node.js and Go print the error in lower case. `settings` are this server's
 /// settings for the group, if it has any.
@@ -39,11 +42,14 @@ pub fn read_only_hint(
     };
     let is_read_only =
         output.contains("read-only file system") || output.contains("readonly database");
+    // SQLite's drivers report this when they cannot create the database.
+    let is_read_only =
+        is_read_only || output.contains("unable to open") && output.contains("database");
     // Node.js reports this when a recursive `mkdir` fails.
     let is_read_only = is_read_only || output.contains("enoent: no such file or directory, mkdir");
     (is_read_only || output.lines().any(is_denied)).then(|| {
         format!(
-            "hint: a release is read-only. For a cache, add the path to `writable` in baton.toml. For files that must outlive the \
+            "{HINT_PREFIX}a release is read-only. For a cache, add the path to `writable` in baton.toml. For files that must outlive the \
              release, {}",
             persist_hint(group, settings)
         )

@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use baton_base::id::GroupName;
 use baton_base::level::Level;
 use baton_rollout::slot::Slot;
+use baton_spec::database::DatabaseAddress;
 use baton_spec::service::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
 use super::container::volumes;
+use super::directory::persist;
 use super::env_files::{EnvFile, EnvFileConsumer, is_valid_name};
 use super::requirements::{detection, missing::supported_architectures};
 use super::settings_support::{LocalGroupSettings, ReleaseFeatures};
@@ -58,6 +60,36 @@ pub struct PreflightFacts {
     /// Container paths at which the server mounts something.
     #[serde(rename = "mounted")]
     mount_points: Vec<PathBuf>,
+    /// Set if the group's variables name a SQLite database.
+    pub database_file: Option<DatabaseFile>,
+}
+
+/// What a server tells of a SQLite database. Its path is part of a secret, and stays on the server.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DatabaseFile {
+    pub variable: String,
+    /// Whether the file is known to lie outside of the paths that outlast a release.
+    pub is_unkept: bool,
+}
+
+impl DatabaseFile {
+    fn detect(
+        settings: &GroupConfig,
+        (variable, address): (String, DatabaseAddress),
+    ) -> Option<Self> {
+        let DatabaseAddress::File(path) = address else { return None };
+        let is_unkept = path.is_some_and(|path| match (&settings.container, Path::new(&path)) {
+            // Only the image knows its working directory and its own volumes.
+            (Some(_), _) => false,
+            (None, path) => {
+                let path = path.strip_prefix(&settings.unit.directory).unwrap_or(path);
+                // Prisma takes the path from the directory of its schema, and a workspace from the member.
+                let is_kept = |kept: &PathBuf| path.starts_with(kept) || kept.ends_with(path);
+                path.is_relative() && !persist::paths(&settings.unit).iter().any(is_kept)
+            }
+        });
+        Some(Self { variable, is_unkept: is_unkept && !settings.unit.is_adopted() })
+    }
 }
 
 /// What a release requires of its servers.
@@ -118,10 +150,17 @@ impl PreflightFacts {
             .unwrap_or_default()
     }
 
-    /// Inspects this server. Does blocking I/O.
-    pub fn detect(config: &Config, group: &GroupName) -> Self {
+    /// Inspects this server. `database` comes from the group's variables. Does blocking I/O.
+    pub fn detect(
+        config: &Config,
+        group: &GroupName,
+        database: Option<(String, DatabaseAddress)>,
+    ) -> Self {
         let settings = config.groups.get(group);
         Self {
+            database_file: settings
+                .zip(database)
+                .and_then(|(settings, it)| DatabaseFile::detect(settings, it)),
             variable_problems: Self::env_file_problems(config, group),
             local_settings: settings.map(|group_config| {
                 LocalGroupSettings::detect(group, group_config, config.sources.display_keys(group))

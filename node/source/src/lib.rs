@@ -219,13 +219,16 @@ impl ReleaseSource {
         asset: &AssetOptions,
     ) -> Result<Self, CommandError> {
         let is_copied = should_build && !self.is_commit;
-        let project_dir =
-            if is_copied { monorepo::build_root(&self)?.0 } else { self.path.clone() };
+        let (project_dir, member) = if is_copied {
+            monorepo::build_root(&self)?
+        } else {
+            (self.path.clone(), PathBuf::new())
+        };
         let source = self.with_build(context, should_build, asset)?;
         let mut omitted_paths = Vec::new();
         if is_copied {
             let ignored_paths = working_copy::WorkingCopy::new(&project_dir)
-                .and_then(|it| it.ignored_paths())
+                .and_then(|mut it| it.add_included(&member).and_then(|_| it.ignored_paths()))
                 .map_err(CommandError::refused)?;
             omitted_paths.extend(
                 ignored_paths
@@ -277,7 +280,8 @@ impl ReleaseSource {
         let checkout = temporary_directory()?;
         let path = checkout.path().join("files");
         let copy_error = |error| CommandError::refused(format!("{display_path}: {error}"));
-        let working_copy = working_copy::WorkingCopy::new(&source.path).map_err(copy_error)?;
+        let mut working_copy = working_copy::WorkingCopy::new(&source.path).map_err(copy_error)?;
+        let has_included = working_copy.add_included(&member).map_err(copy_error)?;
         context
             .run_step("copying the project", || {
                 working_copy.copy(&path, &member.join(SERVICE_FILE))
@@ -291,6 +295,7 @@ impl ReleaseSource {
         // The copy counts as modified unless git can show that it equals the commit.
         if let Some(origin) = &mut source.origin {
             origin.is_modified |= !working_copy.is_listed_by_git
+                || has_included
                 || git::has_untracked(&source.path)
                 || !git::missing_paths(&source.path).is_empty()
                 || !git::is_tracked(&source.path, &member.join(SERVICE_FILE))

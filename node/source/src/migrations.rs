@@ -1,9 +1,27 @@
-//! Detects database migrations in a project, so that baton can warn when no command of the release
-//! applies them.
+//! Detects that a project has database migrations, so that baton can say when no command of the
+//! release applies them.
 
 use std::path::Path;
 
 use crate::project::Project;
+
+/// Packages that apply migrations, each with its usual command.
+const TOOLS: [(&str, &str); 14] = [
+    ("flask-migrate", "flask db upgrade"),
+    ("alembic", "alembic upgrade head"),
+    ("aerich", "aerich upgrade"),
+    ("yoyo-migrations", "yoyo apply --batch"),
+    ("drizzle-kit", "npx drizzle-kit migrate"),
+    ("prisma", "npx prisma migrate deploy"),
+    ("knex", "npx knex migrate:latest"),
+    ("sequelize-cli", "npx sequelize-cli db:migrate"),
+    ("typeorm", "npx typeorm migration:run"),
+    ("node-pg-migrate", "npx node-pg-migrate up"),
+    ("@mikro-orm/migrations", "npx mikro-orm migration:up"),
+    ("doctrine/doctrine-migrations-bundle", "php bin/console doctrine:migrations:migrate -n"),
+    ("robmorgan/phinx", "vendor/bin/phinx migrate"),
+    ("diesel_migrations", "diesel migration run"),
+];
 
 /// Flyway and Liquibase use other directories. They are left out, because they run when the
 /// application starts.
@@ -28,9 +46,50 @@ pub fn is_migration_command(command: &str) -> bool {
     COMMAND_KEYWORDS.iter().any(|keyword| command.contains(keyword))
 }
 
-/// Returns the warning for a directory of migrations that no task applies.
-pub fn warning(directory: &str) -> String {
-    format!(
-        "no task applies the migrations in {directory}. Unless the service does that when it starts, add a [[task]] to baton.toml"
-    )
+/// What shows that a project has migrations.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MigrationEvidence {
+    /// A package among the dependencies, with the workspace member that declares it.
+    Tool {
+        name: &'static str,
+        command: &'static str,
+        member: Option<String>,
+    },
+    Directory(String),
+    /// Only the name of a variable, which shows that there is a database.
+    Variable(String),
+}
+
+impl MigrationEvidence {
+    pub fn find(directory: &Path) -> Option<Self> {
+        let tools = Project::standalone(directory).dependencies_by_member().into_iter().filter_map(
+            |(member, names)| {
+                let (name, command) = TOOLS.into_iter().find(|(name, _)| names.contains(*name))?;
+                Some(Self::Tool { name, command, member })
+            },
+        );
+        tools.into_iter().next().or_else(|| find_directory(directory).map(Self::Directory))
+    }
+
+    /// Returns the warning for a release that has no task.
+    pub fn warning(&self) -> String {
+        let (finding, example) = match self {
+            Self::Tool { name, command, member } => {
+                let place = member.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
+                (
+                    format!("no task runs the migration tool {name}{place}"),
+                    format!(", such as `{command}`{place}"),
+                )
+            }
+            Self::Directory(path) => {
+                (format!("no task applies the migrations in {path}"), String::new())
+            }
+            Self::Variable(name) => {
+                (format!("{name} names a database, and no task makes its tables"), String::new())
+            }
+        };
+        format!(
+            "{finding}. Add a [[task]] to baton.toml{example}. If none is needed, write `migrations = false` at its top"
+        )
+    }
 }

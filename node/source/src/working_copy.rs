@@ -14,7 +14,7 @@ use super::git;
 use baton_base::collect::CollectTree as _;
 use baton_files::access::FileAccess;
 use baton_files::exclusions::{FINDER_FILE, GIT_DIR};
-use baton_files::runnable::SERVICE_FILE;
+use baton_files::runnable::{SERVICE_FILE, load_service_file};
 
 /// Files of a directory that git tracks, or would add.
 pub(crate) struct WorkingCopy<'a> {
@@ -32,12 +32,30 @@ impl<'a> WorkingCopy<'a> {
         let git_files = git::files(directory).filter(|it| !it.is_empty());
         let is_listed_by_git = git_files.is_some();
         let files = git_files.map_or_else(|| list_by_gitignore(directory), Ok)?;
-        let mut names = BTreeMap::<_, BTreeSet<_>>::new();
-        let paths = files.iter().flat_map(|it| it.ancestors());
-        for (parent, name) in paths.filter_map(|it| it.parent().zip(it.file_name())) {
-            names.entry(parent.to_owned()).or_default().insert(name.to_owned());
+        let mut working_copy = Self { directory, names: BTreeMap::new(), is_listed_by_git };
+        files.iter().for_each(|file| working_copy.add(file));
+        Ok(working_copy)
+    }
+
+    fn add(&mut self, path: &Path) {
+        for (parent, name) in path.ancestors().filter_map(|it| it.parent().zip(it.file_name())) {
+            self.names.entry(parent.to_owned()).or_default().insert(name.to_owned());
         }
-        Ok(Self { directory, names, is_listed_by_git })
+    }
+
+    /// Adds the paths that the `baton.toml` in the subdirectory `member` names in `include`. Returns
+    /// whether there are any.
+    pub(crate) fn add_included(&mut self, member: &Path) -> io::Result<bool> {
+        let included =
+            load_service_file(&self.directory.join(member)).map_err(io::Error::other)?.include;
+        for path in &included {
+            for entry in WalkBuilder::new(self.directory.join(path)).standard_filters(false).build()
+            {
+                let entry = entry.map_err(|error| io::Error::other(format!("include: {error}")))?;
+                self.add(entry.path().strip_prefix(self.directory).map_err(io::Error::other)?);
+            }
+        }
+        Ok(!included.is_empty())
     }
 
     /// Calls `visit` for each entry, with whether the working copy includes it. Enters only

@@ -21,6 +21,7 @@ use baton_api::health::{MeshHealth, NodeHealth};
 use baton_api::settings::BalancerSetup;
 use baton_host::config::Config;
 use baton_service::preflight::PreflightFacts;
+use baton_spec::database::DatabaseAddress;
 
 /// Concurrent self-checks: one for each admin who runs `baton doctor` at the same time. Each
 /// self-check connects to every other member.
@@ -82,7 +83,14 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                 QueryReply::Now(json(&baton_api::view::local_fetch(node, release)))
             }
             NodeQuery::ReleasePreflight(group) => {
-                reply_blocking(&query_permits, move || PreflightFacts::detect(&config, &group))
+                let variables = node.service_variables(&group).unwrap_or_default();
+                let variables =
+                    variables.iter().map(|(name, value)| (name.as_str(), value.0.as_str()));
+                let database =
+                    DatabaseAddress::find(variables).map(|(name, it)| (name.to_owned(), it));
+                reply_blocking(&query_permits, move || {
+                    PreflightFacts::detect(&config, &group, database)
+                })
             }
             NodeQuery::Health => {
                 state.is_survey_requested.store(true, Ordering::Relaxed);

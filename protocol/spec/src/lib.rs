@@ -5,6 +5,7 @@
 //! are shared by all configuration files. This crate takes text and does no I/O.
 
 pub mod container;
+pub mod database;
 pub mod duration;
 pub mod http_probe;
 pub mod intended;

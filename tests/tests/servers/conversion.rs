@@ -84,7 +84,12 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     let script = r#"s/^\[policy\]/&\ngates = ["aproval"]\nstages = [50, 100]/"#;
     let warning = edit_and_apply(&lab, script, "--dry-run", 0);
     assert!(warning.contains("Did you mean approval?"), "{warning}");
-    run_on_laptop(&lab, "baton deploy --version v2 && baton rollback", 0);
+    let refusal = run_on_laptop(&lab, "baton group set web --port 8005 --yes", 2);
+    assert!(refusal.contains("names the old port"), "{refusal}");
+    run_on_laptop(&lab, "baton deploy --version v2 && baton group set web --port 8005 --yes", 0);
+    let refusal = run_on_laptop(&lab, "baton group convert --back --yes", 2);
+    assert!(refusal.contains("baton group set web --port 8000"), "{refusal}");
+    run_on_laptop(&lab, "baton group set web --port 8000 --yes && baton rollback", 0);
     assert_runs("baton-web.service baton-web:worker-mail.service");
     run_on_laptop(&lab, "baton group convert --back --yes", 0);
     assert_runs("shop-mail.service shop.service");

@@ -139,6 +139,9 @@ pub struct RolloutPlan {
     /// Paths of `persist` and volumes that would not outlast a release, each with its servers and its remedy.
     #[serde(default)]
     pub lost_data: Vec<String>,
+    /// Warning that the group does not fit the database that its variables name.
+    #[serde(default)]
+    pub database: Option<String>,
     /// Further settings of the group that have no effect, each with its servers and its remedy.
     #[serde(default)]
     pub without_effect: Vec<String>,
@@ -296,6 +299,7 @@ pub fn plan(
         own_files: Vec::new(),
         variables: Vec::new(),
         lost_data: Vec::new(),
+        database: None,
         without_effect: Vec::new(),
         tasks_since: release.and_then(|it| cluster.describe_tasks_since(group, it)),
         unfit: BTreeMap::new(),

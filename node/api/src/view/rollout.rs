@@ -10,7 +10,7 @@ use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::agent::gates::{GateReading, GateResult};
-use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
+use baton_rollout::agent::report::{ServiceCondition, ServiceReport, StartFailureKind};
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::blue_green::SwitchStep;
 use baton_rollout::cluster::group::{Group, GroupMember, MemberState, Ports};
@@ -329,6 +329,9 @@ pub struct RolloutNode {
     /// Reason why the node's new instance does not serve at the moment; known to the leader alone.
     #[serde(default)]
     pub cause: Option<String>,
+    /// Failure of the group's first release on the node, from level 7 on; known to the leader alone.
+    #[serde(default)]
+    pub start_failure: Option<StartFailureView>,
     /// Slot whose instance passes its probe and is meant to get requests; known to the leader alone.
     #[serde(default)]
     pub ready_in: Option<Slot>,
@@ -338,6 +341,16 @@ pub struct RolloutNode {
     /// Instances of a node with two slots, the one in service first; known to the leader alone.
     #[serde(default)]
     pub instances: Vec<InstanceView>,
+}
+
+/// Why the first release of a group does not work on a server. The service keeps running there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct StartFailureView {
+    /// Kind of the failure.
+    pub kind: StartFailureKind,
+    /// What baton has seen. Further lines are the service's last output.
+    pub reason: String,
 }
 
 /// Service in one of two slots.
@@ -528,6 +541,12 @@ pub fn rollout(
                     let spare_cause = service.spare_on(target).and_then(ServiceCondition::cause);
                     Some(spare_cause.or_else(|| service.condition_on(target)?.cause())?.to_owned())
                 }),
+            start_failure: service
+                .and_then(|service| service.start_failure.clone())
+                .filter(|it| {
+                    it.attempt == (rollout.id, rollout.resume_count) && !rollout.phase.is_over()
+                })
+                .map(|it| StartFailureView { kind: it.kind, reason: it.reason }),
             ready_in: service
                 .filter(|service| {
                     matches!(

@@ -72,6 +72,8 @@ pub(super) struct BuildSandbox<'a> {
     pub(super) user: String,
     pub(super) runtimes: Option<runtime::RuntimeWrapper>,
     tools: &'a BTreeMap<RuntimeTool, String>,
+    /// Variables that only the last step gets.
+    pub(super) placeholders: BTreeMap<String, String>,
 }
 
 impl<'a> BuildSandbox<'a> {
@@ -95,8 +97,28 @@ impl<'a> BuildSandbox<'a> {
                 build_caches::home(job.group).display()
             ));
         }
-        let sandbox = Self { context, job, directory, user, runtimes, tools };
+        let sandbox =
+            Self { context, job, directory, user, runtimes, tools, placeholders: BTreeMap::new() };
         sandbox.chown(job.checkout).map(|()| sandbox)
+    }
+
+    /// Returns a sandbox that only reads the files of an earlier build.
+    pub(super) fn for_reading(
+        context: &'a ClientContext,
+        job: &'a BuildContext<'a>,
+        directory: &'a Path,
+    ) -> Self {
+        static NO_TOOLS: BTreeMap<RuntimeTool, String> = BTreeMap::new();
+        let user = user::build_user(job.group.as_str());
+        Self {
+            context,
+            job,
+            directory,
+            user,
+            runtimes: None,
+            tools: &NO_TOOLS,
+            placeholders: BTreeMap::new(),
+        }
     }
 
     /// Returns the home directory, in which pip, npm, cargo and others keep their downloads.
@@ -121,6 +143,9 @@ impl<'a> BuildSandbox<'a> {
                 "{script}\nfind . -type l -lname '/*' \\( {relative_link_actions} {COPY_LINKED} \\)"
             );
             settings.push(format!("Environment=BATON_VERSION={}", job.version));
+            settings.extend(
+                self.placeholders.iter().map(|(name, value)| format!("Environment={name}={value}")),
+            );
             settings.extend(job.commit.map(|commit| format!("Environment=BATON_COMMIT={commit}")));
         }
         settings

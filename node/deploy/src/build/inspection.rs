@@ -5,19 +5,19 @@
 //! secrets masked. That also lets it run while root packs the files.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::settings::SettingsView;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::GroupName;
+use baton_base::id::{GroupName, Version};
 use baton_service::adopted::changes::local_config;
 use baton_service::directory::persist;
 use baton_service::excerpt;
 use baton_service::secrets::SecretRedactor;
-use baton_spec::service::{ServiceSpec, fill};
+use baton_spec::service::{ServiceFile, ServiceSpec, fill};
 
 use super::command::BuildSandbox;
 use super::unit::{self, BuildContext};
@@ -25,6 +25,12 @@ use crate::checks::django::{self, DjangoSettings, TargetGroup};
 
 /// Time for the settings to load.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Exceptions of Python that do not depend on the server's network or files.
+const IMPORT_ERRORS: [&str; 4] =
+    ["ModuleNotFoundError", "ImportError", "SyntaxError", "IndentationError"];
+
+const QUOTED_LINES: usize = 3;
 
 /// A query that is ready to run.
 pub(crate) struct SettingsInspection {
@@ -37,6 +43,8 @@ pub(crate) struct SettingsInspection {
     settings: SettingsView,
     directory: PathBuf,
     persist: Vec<PathBuf>,
+    /// Whether the group has never had a release. Only then is a failure here taken as final.
+    pub(crate) is_first: bool,
 }
 
 impl SettingsInspection {
@@ -50,35 +58,73 @@ impl SettingsInspection {
             .ok()
     }
 
-    /// Warns of settings that do not fit the group. It refuses nothing, because the service may get
-    /// further settings on its server.
-    pub(crate) async fn run(mut self, context: &ClientContext) {
-        match unit::output(&mut self.command).await.and_then(|output| self.problems(&output)) {
-            Ok(problems) => problems
-                .iter()
-                .for_each(|problem| context.console.warn(&format!("warning: {problem}"))),
-            // Other frameworks have a `manage.py`, too.
-            Err(error) if error.message.contains("No module named 'django'") => {}
-            Err(error) => report_unchecked(context, &error),
-        }
+    /// Like [`Self::for_build`], for the files of a release that is not built again.
+    pub(super) async fn for_earlier_build(
+        context: &ClientContext,
+        group: &GroupName,
+        file: &ServiceFile,
+        (checkout, version): (&Path, &Version),
+    ) -> Option<Self> {
+        let spec =
+            file.spec.as_ref().filter(|spec| django::query_command(spec, checkout).is_some())?;
+        let directory = context.client.build_directory(&group).await.ok()?;
+        let job = BuildContext {
+            group,
+            checkout,
+            version,
+            commit: None,
+            variables: None,
+            timeout: QUERY_TIMEOUT,
+            is_clean: false,
+            may_use_logins: false,
+        };
+        Self::for_build(&BuildSandbox::for_reading(context, &job, &directory), spec).await
     }
 
-    fn problems(&self, output: &str) -> Result<Vec<String>, CommandError> {
-        let Self { secrets, spec, group, settings, directory, persist, .. } = self;
-        let Some(django_settings) = DjangoSettings::from_output(output) else {
-            let output = secrets.redact(output);
-            let last_line = excerpt::extract(output.lines().map(str::to_owned), 1).pop();
-            return Err(CommandError::refused(format!(
-                "without a network and with read-only files, they fail with: {}",
-                baton_base::text::shorten(last_line.as_deref().unwrap_or("no answer"), 300)
-            )));
+    /// Warns of settings that do not fit the group. These refuse nothing, because the service may get
+    /// further settings on its server.
+    ///
+    /// # Errors
+    /// The application cannot be imported, which no setting can mend.
+    pub(crate) async fn run(mut self, context: &ClientContext) -> Result<(), CommandError> {
+        let output = match unit::output(&mut self.command).await {
+            Ok(output) => output,
+            Err(error) => {
+                report_unchecked(context, &error);
+                return Ok(());
+            }
         };
-        let target_group = TargetGroup { group, settings, directory, persist };
-        Ok(django_settings
-            .problems(spec, &target_group)
-            .iter()
-            .map(|problem| secrets.redact(problem))
-            .collect())
+        let last_lines =
+            excerpt::extract(self.secrets.redact(&output).lines().map(str::to_owned), QUOTED_LINES);
+        let last_line = last_lines.last().map_or("no answer", String::as_str);
+        match DjangoSettings::from_output(&output) {
+            Some(settings) => self
+                .problems(&settings)
+                .iter()
+                .for_each(|it| context.console.warn(&format!("warning: {it}"))),
+            // Other frameworks have a `manage.py`, too.
+            None if last_line.contains("No module named 'django'") => {}
+            None if self.is_first && IMPORT_ERRORS.iter().any(|it| last_line.starts_with(it)) => {
+                return Err(CommandError::refused(format!(
+                    "Django cannot import the application, so nothing was packed:\n  {}\nCorrect that, or the module in the command under [run]",
+                    last_lines.join("\n  ")
+                )));
+            }
+            None => {
+                let reason = baton_base::text::shorten(last_line, 300);
+                let reason =
+                    format!("without a network and with read-only files, they fail with: {reason}");
+                report_unchecked(context, &CommandError::refused(reason));
+            }
+        }
+        Ok(())
+    }
+
+    fn problems(&self, django_settings: &DjangoSettings) -> Vec<String> {
+        let Self { secrets, spec, group, settings, directory, persist, .. } = self;
+        let problems =
+            django_settings.problems(spec, &TargetGroup { group, settings, directory, persist });
+        problems.iter().map(|problem| secrets.redact(problem)).collect()
     }
 }
 
@@ -105,8 +151,8 @@ async fn prepare(
         return Err(CommandError::refused("the service gets them from its unit or from node.toml"));
     }
     let status = context.client.status().await?;
-    let settings =
-        &status.group(group).ok_or_else(|| CommandError::refused("the group is gone"))?.settings;
+    let view = status.group(group).ok_or_else(|| CommandError::refused("the group is gone"))?;
+    let settings = &view.settings;
     let vars = settings.vars.clone().into_iter().chain(group_config.vars.clone());
     let port = settings.port.map(|port| ("port".to_owned(), port.to_string()));
     let spec =
@@ -135,5 +181,6 @@ async fn prepare(
         settings: settings.clone(),
         directory: sandbox.directory.to_owned(),
         persist: persist::paths(&group_config.unit),
+        is_first: view.version.is_none(),
     })
 }

@@ -14,6 +14,7 @@
 //!   builds.
 //! - `compiler_caches` preserves the caches that compilers write into the source tree.
 //!   `cache_limit` bounds all caches, and `clean_home` hides them from a clean build.
+//! - `placeholders` and `persist` stand in for the variables and the data that a build lacks.
 //! - `inspection` queries the framework of a finished build for its settings.
 //! - `unit` runs a build in a systemd unit with resource limits, and `guard` cleans up after it.
 //! - `taint` discards the caches that a revoked key's builds have left.
@@ -30,6 +31,8 @@ mod install;
 mod install_cache;
 mod journal;
 mod layers;
+mod persist;
+mod placeholders;
 mod requirements;
 mod reuse;
 mod runtime;
@@ -37,7 +40,7 @@ mod sources;
 mod taint;
 mod unit;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -64,6 +67,7 @@ pub(crate) use guard::is_in_progress;
 use image::ImageBuild;
 use inspection::SettingsInspection;
 use install_cache::InstallLoan;
+use placeholders::Placeholders;
 use taint::CacheTaint;
 
 /// Result of the step before packing.
@@ -166,7 +170,9 @@ pub async fn run(
         forces_rebuild: is_clean,
     };
     let version = match request.choose(&builds.releases) {
-        BuildDecision::Reuse(earlier_build) => return reuse(context, earlier_build).await,
+        BuildDecision::Reuse(earlier_build) => {
+            return reuse(context, group, &file, earlier_build).await;
+        }
         BuildDecision::Build => {
             let taken_versions = builds.releases.iter().map(|release| release.version.clone());
             let version = version
@@ -213,8 +219,15 @@ pub async fn run(
     {
         Some((temp_dir, runtimes)) => {
             record.runtimes = runtimes;
+            let inspection = SettingsInspection::for_earlier_build(
+                context,
+                group,
+                &file,
+                (temp_dir.path(), &version),
+            )
+            .await;
             let files = BuiltFiles::new(temp_dir.path().to_owned());
-            BuiltFiles { _temp_dir: Some(temp_dir), ..files }
+            BuiltFiles { inspection, _temp_dir: Some(temp_dir), ..files }
         }
         None => {
             run_recipe(
@@ -364,17 +377,24 @@ async fn run_recipe(
         may_use_logins: key.is_none_or(Credential::manages_builders),
     };
     let (started_at, mut loan, mut caches, mut inspection) = (Instant::now(), None, None, None);
+    let mut placeholders = None;
     let build_result = match &build.recipe {
         BuildRecipe::Command { command, install, .. } => {
             context.print_progress(|| format!("building {service} in {}", directory.display()));
             let steps = async {
-                let sandbox = BuildSandbox::new(context, &job, &directory, tools).await?;
+                let persist_paths = persist_paths(context, group).await;
+                let persist_paths = persist_paths.iter().filter(|_| build.output().is_none());
+                persist::create_directories(checkout, &directory, persist_paths.map(Path::new));
+                let mut sandbox = BuildSandbox::new(context, &job, &directory, tools).await?;
                 let variables =
                     serde_json::to_string(&record.variables).map_err(CommandError::error)?;
                 let (install_loan, restored_caches) =
                     install::add_installed_files(&sandbox, install.as_ref(), command, &variables)
                         .await?;
                 (loan, caches) = (install_loan, Some(restored_caches));
+                let placeholders = placeholders
+                    .insert(Placeholders::new(&build.placeholders, &job.read_variables()?)?);
+                sandbox.placeholders.clone_from(&placeholders.values);
                 let runtimes = sandbox.run(BuildStep::Build, checkout, command).await?;
                 if let Some(spec) = file.spec.as_ref().filter(|_| build.output().is_none()) {
                     inspection = SettingsInspection::for_build(&sandbox, spec).await;
@@ -408,7 +428,11 @@ async fn run_recipe(
     }
     let (temp_dir, runtimes) = match build_result {
         Ok(output) => output,
-        Err(error) => return Err(with_variable_hint(context, group, &build.recipe, error).await),
+        Err(error) => {
+            // The next attempt then need not copy the installed files again.
+            BuiltFiles { loan, ..BuiltFiles::new(checkout.clone()) }.keep_installed(context);
+            return Err(with_variable_hint(context, group, &build.recipe, error).await);
+        }
     };
     taint.end()?;
     let runtime_versions = runtime::describe_versions(&runtimes);
@@ -424,6 +448,16 @@ async fn run_recipe(
         Some(temp_dir) => temp_dir.path().to_owned(),
         None => command::prepare_output(checkout, build.output(), definition_text)?,
     };
+    let find_placeholder = || placeholders.map_or(Ok(None), |it| it.find_in(&path));
+    if let Some((name, file)) =
+        context.run_step("checking the files", find_placeholder).map_err(CommandError::error)?
+    {
+        BuiltFiles { loan, ..BuiltFiles::new(checkout.clone()) }.keep_installed(context);
+        return Err(CommandError::refused(format!(
+            "the build has written the placeholder for {name} into {file}, so it needs the real value: {}. If it needs none, take {name} out of build.placeholders",
+            suggest(Fix::set_variable(&name).option("-g", group).flag("--build"))
+        )));
+    }
     if !tools.is_empty() {
         if let Some(loan) = loan.as_ref().filter(|_| !file.ships_runtime()) {
             // If this fails, the runtimes are deleted here, and the next build copies them.
@@ -438,6 +472,11 @@ async fn run_recipe(
         _temp_dir: temp_dir,
         ..BuiltFiles::new(path)
     })
+}
+
+async fn persist_paths(context: &ClientContext, group: &GroupName) -> BTreeSet<String> {
+    let status = context.client.status().await.ok();
+    status.and_then(|it| Some(it.group(group)?.settings.persist.clone())).unwrap_or_default()
 }
 
 /// Returns the file with the variables of a build, if there are any. The file is unlinked, so it
@@ -482,12 +521,14 @@ async fn with_variable_hint(
     if let Some(name) =
         variables.into_iter().filter(|it| !it.build).map(|it| it.name).find(|it| is_mentioned(it))
     {
-        let location = match recipe {
-            BuildRecipe::Command { .. } => "build.command",
-            BuildRecipe::Image(_) => "the Dockerfile",
+        let remedy = match recipe {
+            BuildRecipe::Command { .. } => {
+                "Name it in build.placeholders, or give it the real value"
+            }
+            BuildRecipe::Image(_) => "Give it a dummy value in the Dockerfile, or the real one",
         };
         error.message += &format!(
-            "\nBuilds do not get the variable {name}. Give it a dummy value in {location}, or the real one: {}",
+            "\nBuilds do not get the variable {name}. {remedy}: {}",
             suggest(Fix::set_variable(&name).option("-g", group).flag("--build"))
         );
     }
@@ -498,6 +539,8 @@ async fn with_variable_hint(
 /// version must never change.
 async fn reuse(
     context: &ClientContext,
+    group: &GroupName,
+    file: &ServiceFile,
     EarlierBuild { id, service, version, .. }: &EarlierBuild,
 ) -> Result<BuildOutput, CommandError> {
     let releases = context.client.releases().await?;
@@ -512,10 +555,17 @@ async fn reuse(
             "release {service} {version} was built before; to build it again, add --clean-build"
         )
     });
+    // The variables may have changed since.
+    let tree = release_tree_path(&context.data_dir, release);
+    if let Some(inspection) =
+        SettingsInspection::for_earlier_build(context, group, file, (&tree, version)).await
+    {
+        inspection.run(context).await?;
+    }
     match (release.registered, release.staged_here) {
         (true, _) => Ok(BuildOutput::Release(release.id.clone())),
         // An earlier attempt has ended before the mesh knew the release.
-        (false, true) => Ok(BuildOutput::unchanged(release_tree_path(&context.data_dir, release), Some(version.clone()))),
+        (false, true) => Ok(BuildOutput::unchanged(tree, Some(version.clone()))),
         (false, false) => Err(CommandError {
             message: "another server has built this release, and the mesh does not know it yet; run the same command again"
                 .to_owned(),

@@ -2,8 +2,10 @@
 //!
 //! - `script` checks that the scripts which its commands start exist.
 //! - [`django`] compares Django's settings with the group's.
+//! - [`migrations`] asks about a database that no task migrates.
 
 pub(crate) mod django;
+pub(crate) mod migrations;
 mod script;
 
 use std::path::Path;
@@ -11,47 +13,19 @@ use std::path::Path;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::requirements::{Necessity, ReleaseRequirements};
-use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_files::paths::current_link;
 use baton_service::adopted::changes::local_config;
 use baton_service::directory::persist;
 use baton_service::requirements::missing::RequirementsReport;
 use baton_source::composer::PhpRequirements;
-use baton_source::{definition, migrations};
+use baton_source::definition;
 
-/// Warns of migrations that nothing runs, and of an unsuitable PHP version.
+/// Warns of an unsuitable PHP version.
 pub(crate) async fn check_sources(context: &ClientContext, group: &GroupName, sources: &Path) {
-    let Some(spec) = definition::spec_of(sources) else { return };
-    let current_release = current_link(&context.data_dir, group);
     let settings =
         local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
-    let is_php = settings
-        .as_ref()
-        .is_some_and(|config| config.site == Some(baton_host::site::SiteKind::Php));
-    let is_static = spec.is_files_only && !is_php;
-    let runs_migrations =
-        !spec.tasks.is_empty() || migrations::is_migration_command(&spec.run.command.join(" "));
-    if let Some(directory) =
-        migrations::find_directory(sources).filter(|_| !runs_migrations && !is_static)
-    {
-        let migration_names = |root: &Path| {
-            let entries = root.join(&directory).read_dir().ok()?;
-            Some(entries.flatten().map(|entry| entry.file_name()).collect_set())
-        };
-        // After the first deployment, repeat the warning only for a new migration.
-        let has_new_migration =
-            match migration_names(&current_release).zip(migration_names(sources)) {
-                Some((deployed_names, source_names)) => !source_names.is_subset(&deployed_names),
-                None => context.client.status().await.is_ok_and(|status| {
-                    status.group(group).is_some_and(|view| view.version.is_none())
-                }),
-            };
-        if has_new_migration {
-            context.console.warn(&format!("warning: {}", migrations::warning(&directory)));
-        }
-    }
-    if is_php {
+    if settings.is_some_and(|config| config.site == Some(baton_host::site::SiteKind::Php)) {
         compare_php(context, sources).await;
     }
 }

@@ -100,6 +100,15 @@ impl ServiceConverter {
                 )
             ));
         }
+        if let Some(port) =
+            converter.record.port.as_ref().filter(|_| target == ConversionTarget::Adopted)
+            && port != port_of(&converter.settings)
+        {
+            return Err(format!(
+                "your unit listens at port {port}. First: {}",
+                suggest(Fix::set_group(group).option("--port", port))
+            ));
+        }
         for former_unit in converter.record.units().filter(|_| target == ConversionTarget::Adopted)
         {
             if unit::property(&former_unit.unit, "LoadState")? != "loaded" {
@@ -300,6 +309,10 @@ pub fn hand_port_to_group(group: &GroupName) -> Result<Option<bool>, String> {
         .map_err(|error| error.to_string())?;
     let Some(new_text) = new_text else { return Ok(Some(false)) };
     parse_config(&new_text)?;
+    let file = record_path(group);
+    let record =
+        Conversion { port: Some(port_of(settings).to_owned()), ..Conversion::load(&file)? };
+    write(FileAccess::Private, &file, &format!("{:#}\n", serde_json::json!(record)))?;
     replace(Path::new(DEFAULT_CONFIG), &new_text)
         .map_err(|error| format!("{DEFAULT_CONFIG}: {error}"))?;
     Ok(Some(true))
@@ -357,6 +370,7 @@ async fn read_units(
             .then(|| "the service can no longer gain rights, as by sudo or sendmail".to_owned()),
     );
     let mut record = Conversion {
+        port: None,
         user,
         show_release: settings.show_release,
         service,

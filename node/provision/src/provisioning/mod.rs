@@ -61,6 +61,8 @@ struct ProvisioningPlan {
     notes: Vec<String>,
     /// Hashes of the config snippets, the directory and the command, if the plan changes them.
     hashes: BTreeSet<String>,
+    /// Files that come from another server, and not from baton.
+    copied_files: BTreeSet<std::path::PathBuf>,
     is_resumed: bool,
 }
 
@@ -69,6 +71,9 @@ struct ProvisioningPlan {
 pub struct PlanSummary {
     /// Changes, with the text of each file that has no secrets.
     pub changes: Vec<String>,
+    /// Those of `changes` whose further lines are a file that baton has generated.
+    #[serde(default)]
+    pub generated_files: BTreeSet<String>,
     /// Warnings and hints.
     pub notes: Vec<String>,
     /// Hashes of the config snippets, the directory and the command among the changes.
@@ -317,8 +322,15 @@ impl ProvisioningPlan {
             .into_iter()
             .chain(install_line)
             .chain(self.changes.iter().map(PlanStep::describe));
+        let generated_files = self.changes.iter().filter(|change| match change {
+            PlanStep::File(file) => !self.copied_files.contains(&file.path),
+            // An update may undo an admin's edits.
+            PlanStep::Site { path, .. } => !path.exists(),
+            _ => false,
+        });
         PlanSummary {
             changes: changes.collect(),
+            generated_files: generated_files.map(PlanStep::describe).collect(),
             notes: self.notes.clone(),
             snippet_hashes: self.hashes.clone(),
         }

@@ -296,11 +296,14 @@ impl ServerTemplate {
                 .flatten()
                 .find(|it| !is_missing(it))
             {
-                None => plan.changes.push(PlanStep::File(NewFile {
-                    is_secret: self.may_hide(file),
-                    ownership: self.ownership_on_this_server(&file.path, &file.ownership),
-                    ..file.clone()
-                })),
+                None => {
+                    plan.copied_files.insert(file.path.clone());
+                    plan.changes.push(PlanStep::File(NewFile {
+                        is_secret: self.may_hide(file),
+                        ownership: self.ownership_on_this_server(&file.path, &file.ownership),
+                        ..file.clone()
+                    }))
+                }
                 Some(existing) if read(existing).is_ok_and(|(_, text)| text == file.text) => {}
                 Some(existing) => plan.notes.push(format!(
                     "{} differs from that of the other server, and stays as it is",

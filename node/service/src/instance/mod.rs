@@ -10,6 +10,7 @@ mod changes;
 mod port;
 mod probes;
 mod requests;
+mod startup;
 mod traffic;
 mod visits;
 
@@ -21,6 +22,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{GroupName, ReleaseId, RevisionId};
 use baton_base::time;
+use baton_files::runnable::load_service_file;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 use baton_rollout::agent::port_owner::PortCheck;
 use baton_rollout::agent::service::ProbeFailure;
@@ -100,6 +102,7 @@ struct InstanceTask<S> {
     /// When the daemon started the service. While this is set, probes run more often than the
     /// release specifies.
     awaiting_ready_since: Option<Instant>,
+    startup: startup::StartupDetails,
     /// Last instruction for the balancer.
     balancer_instruction: Option<BalancerInstruction>,
     weight: Weight,
@@ -147,6 +150,7 @@ async fn run<S: Supervisor>(
         overrides: Vec::new(),
         revision: RevisionId::default(),
         crash_reason: None,
+        startup: Default::default(),
         was_ready_since_start: true,
         is_unadopt_interrupted: false,
         warm_up: WarmUp::default(),
@@ -401,6 +405,12 @@ impl<S: Supervisor> InstanceTask<S> {
     async fn report_start(&mut self, release: ReleaseId, result: Result<(), String>) {
         self.check_overrides().await;
         self.report_notes().await;
+        // The manifest has only the value, which does not tell a default from the user's choice.
+        let file = self.running_launch.as_ref().and_then(|it| load_service_file(&it.tree).ok());
+        self.report(ServiceEvent::ExplicitDeadline(
+            file.is_some_and(|it| it.has_explicit_deadline),
+        ))
+        .await;
         self.report(match result {
             Ok(()) => ServiceEvent::Started { release },
             Err(reason) => ServiceEvent::StartFailed { release, reason },

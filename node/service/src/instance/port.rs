@@ -37,6 +37,20 @@ impl<S: Supervisor> InstanceTask<S> {
         Ok(if marker.exists() { PortCheck::Required } else { PortCheck::WarnOnly })
     }
 
+    pub(super) async fn service_processes(&self) -> Option<ServiceProcesses> {
+        let launcher = &self.context.launcher;
+        let main_pid = match &self.running_launch.as_ref()?.container {
+            Some(container) => container.pid().await,
+            None => self.supervisor.main_pid(),
+        }?;
+        Some(match launcher.kind.start_method() {
+            StartMethod::Shim => ServiceProcesses::Shim(main_pid),
+            StartMethod::GeneratedUnit | StartMethod::DropIn => {
+                ServiceProcesses::Units { main_pid, other_units: launcher.config.unit_names() }
+            }
+        })
+    }
+
     /// Decides whether a successful probe counts.
     pub(super) async fn check_port(&mut self) -> Result<(), String> {
         let Some(running) = self.running_launch.as_ref().filter(|_| self.port_check.is_due())
@@ -52,17 +66,7 @@ impl<S: Supervisor> InstanceTask<S> {
         else {
             return Ok(());
         };
-        let main_pid = match &running.container {
-            Some(container) => container.pid().await,
-            None => self.supervisor.main_pid(),
-        };
-        let processes = main_pid.map(|main| match launcher.kind.start_method() {
-            StartMethod::Shim => ServiceProcesses::Shim(main),
-            StartMethod::GeneratedUnit | StartMethod::DropIn => ServiceProcesses::Units {
-                main_pid: main,
-                other_units: launcher.config.unit_names(),
-            },
-        });
+        let processes = self.service_processes().await;
         let find_listeners = move || {
             listener::listeners_on_port(port, &processes.ok_or("its process does not run")?)
         };

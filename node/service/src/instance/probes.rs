@@ -49,10 +49,12 @@ impl<S: Supervisor> InstanceTask<S> {
         if self.warm_up.trusts_probe(self.awake_time())
             && self.running_launch.as_ref().is_some_and(|running| running.release == release)
         {
-            let result = if result.is_ok() {
-                self.check_port().await.map_err(ProbeFailure::Other)
-            } else {
-                result
+            let result = match result {
+                Ok(()) => self.check_port().await.map_err(ProbeFailure::Other),
+                Err(mut failure) => {
+                    self.explain_startup(&mut failure).await;
+                    Err(failure)
+                }
             };
             if result.is_ok() {
                 self.on_probe_success();

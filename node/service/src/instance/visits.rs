@@ -10,12 +10,10 @@ use baton_spec::service::ReadinessProbe;
 use hyper::Uri;
 
 use super::InstanceTask;
-use crate::kind::StartMethod;
+use crate::excerpt;
 use crate::launch::Launch;
 use crate::supervisor::Supervisor;
-use crate::systemd::journal;
 use crate::visit::VisitClient;
-use crate::{excerpt, logs};
 use baton_api::wall_clock::unix_time;
 
 /// Lines of the service's output that are quoted with a failed page.
@@ -32,9 +30,7 @@ impl<S: Supervisor> InstanceTask<S> {
         let target = self.running_launch.as_ref().and_then(|it| visit_target(it, port, &request));
         let needs_user = target.as_ref().is_some_and(|(_, options)| options.socket.is_some());
         let user = needs_user.then(|| self.supervisor.process_user().ok()).flatten().flatten();
-        let unit = (launcher.kind.start_method() != StartMethod::Shim)
-            .then(|| launcher.config.slot_unit(launcher.slot).name);
-        let (dir, secrets) = (self.context.dir.clone(), launcher.secrets.clone());
+        let (read_output, secrets) = (self.output_reader(), launcher.secrets.clone());
         self.report_when_done(async move {
             let (mut result, started_at) = (VisitResult::default(), unix_time());
             if let Some((authority, options)) = target {
@@ -49,10 +45,7 @@ impl<S: Supervisor> InstanceTask<S> {
             }
             if !result.broken_pages().is_empty() {
                 tokio::time::sleep(LOG_FLUSH_DELAY).await;
-                let read_task = tokio::task::spawn_blocking(move || match unit {
-                    Some(unit) => journal::lines_since(&unit, started_at),
-                    None => logs::tail(&dir, excerpt::INPUT_LINES_MAX).unwrap_or_default(),
-                });
+                let read_task = tokio::task::spawn_blocking(move || read_output(started_at));
                 let lines = secrets.redact(&read_task.await.unwrap_or_default().join("\n"));
                 result.output = excerpt::extract_for_request(&lines, QUOTED_LINES).join("\n");
             }

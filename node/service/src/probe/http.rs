@@ -37,9 +37,12 @@ pub(super) async fn probe(
     if options.statuses.is_empty() && redirects_to_login(address, &response) {
         return Ok(());
     }
-    // These statuses may mean that the service rejects the host name or the scheme.
-    let is_rejection = matches!(response.status().as_u16(), 300..=400 | 403 | 421);
-    let failure = if is_rejection { ProbeFailure::Rejected } else { ProbeFailure::Other };
+    let failure = match response.status().as_u16() {
+        // These statuses may mean that the service rejects the host name or the scheme.
+        300..=400 | 403 | 421 => ProbeFailure::Rejected,
+        500..=502 | 504.. => ProbeFailure::ServerError,
+        _ => ProbeFailure::Other,
+    };
     evaluate(response, options, secrets).await.map_err(failure)
 }
 

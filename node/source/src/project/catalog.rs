@@ -86,6 +86,9 @@ pub(super) struct FrameworkRule {
     /// files that these commands read, separated by spaces.
     pub install: Vec<String>,
     pub install_from: Vec<String>,
+    /// Whether `package.json` has a script `prepare` that needs the sources. It runs after the
+    /// installation, as a step of `build`.
+    pub defers_prepare: bool,
     pub output: Option<String>,
     /// Command line with shell quoting, like the values of `tasks` and `workers`.
     pub run: Option<String>,
@@ -126,6 +129,8 @@ pub(super) struct FrameworkRule {
     /// Settings for `node.toml`, down to `secrets`, which describes the variables that need an
     /// `env_file`.
     pub persist: Vec<String>,
+    /// Path of a SQLite database that the sources suggest; empty if only the kind is known.
+    pub sqlite: Option<String>,
     /// Whether the application stores data in files at an unknown path.
     #[serde(rename = "keeps_files")]
     pub stores_data_in_files: bool,

@@ -80,6 +80,24 @@ impl Dependencies {
     }
 }
 
+impl Project {
+    /// Returns the packages of the project and of each member of its workspace, also those for
+    /// development.
+    pub(crate) fn dependencies_by_member(&self) -> Vec<(Option<String>, BTreeSet<String>)> {
+        let members = super::workspace::members(self).into_iter().map(Some);
+        let read = |member: Option<String>| {
+            let project =
+                Self::standalone(&self.directory.join(member.as_deref().unwrap_or_default()));
+            let (mut names, manifest) =
+                (Dependencies::read(&project).0, project.read_structured("package.json"));
+            let for_development = manifest.get("devDependencies").and_then(Value::as_object);
+            names.extend(for_development.into_iter().flat_map(|table| table.keys().cloned()));
+            (member, names)
+        };
+        [None].into_iter().chain(members).map(read).collect()
+    }
+}
+
 fn texts(list: Option<&Value>) -> impl Iterator<Item = &str> {
     list.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
 }

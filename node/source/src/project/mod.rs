@@ -8,13 +8,15 @@
 //! - Framework detection: `frameworks/` has the rules, `catalog` their schema, and `detection`
 //!   applies them
 //! - Refinements: `overrides` and `web_command` (declared commands), `data_dirs` (persistent
-//!   directories), `requirements` (checks for any framework), `closed_paths` (`.htaccess` rules)
+//!   directories), `database`, `placeholders` (variables of the build),
+//!   `requirements` (checks for any framework), `closed_paths` (`.htaccess` rules)
 //! - Outputs: `proposal` (the file), `notes` (notes for the user), [`setup`] (the commands that
 //!   create the group)
 
 mod catalog;
 mod closed_paths;
 mod data_dirs;
+mod database;
 mod declarations;
 mod dependencies;
 mod detection;
@@ -22,6 +24,7 @@ mod dockerfile_candidates;
 mod files;
 mod notes;
 mod overrides;
+mod placeholders;
 mod proposal;
 mod requirements;
 pub mod setup;
@@ -139,12 +142,18 @@ pub fn propose(
         format!("{}. To build one: baton new --dockerfile PATH", skipped_dockerfiles.join("; "))
     });
     let mut proposal = match chosen_dockerfile {
-        Some(dockerfile) => ServiceProposal::for_image(
-            &project,
-            dockerfile,
-            &declarations,
-            framework.unwrap_or_default(),
-        ),
+        Some(dockerfile) => {
+            let mut proposal = ServiceProposal::for_image(
+                &project,
+                dockerfile,
+                &declarations,
+                framework.unwrap_or_default(),
+            );
+            let context = proposal.image.as_ref().and_then(|build| build.context.as_deref());
+            let context = Project::standalone(&path.join(context.unwrap_or_default()));
+            proposal.place_database(&context, database::declared_address(&project));
+            proposal
+        }
         None => {
             let mut proposal = framework.map_err(project_error)?.ok_or_else(|| {
                 if let Some(members) = &members {
@@ -158,6 +167,8 @@ pub fn propose(
             })?;
             proposal.apply_declarations(&project, &declarations, &candidates);
             proposal.add_data_dirs(&project, &declarations, candidates.first());
+            proposal.place_database(&project, database::declared_address(&project));
+            proposal.add_placeholders(&project);
             proposal.require_php(&project);
             proposal.warn_of_migrations(&project);
             let ignored_paths =
@@ -175,9 +186,6 @@ pub fn propose(
             proposal
         }
     };
-    let build_context = proposal.image.as_ref().and_then(|build| build.context.as_ref());
-    proposal
-        .warn_of_sqlite(&Project::standalone(&path.join(build_context.map_or("", String::as_str))));
     proposal.unused_declarations.extend(skipped_note);
     proposal.unused_declarations.extend(members.map(|list| {
         format!(

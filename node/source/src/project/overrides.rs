@@ -23,7 +23,7 @@ use super::proposal::ServiceProposal;
 use super::sanitize_name;
 use super::versions::{self, VersionChoice};
 use super::web_command::WebCommand;
-use crate::migrations;
+use crate::migrations::{self, MigrationEvidence};
 
 /// Build arguments that `baton deploy` sets by itself.
 const PROVIDED_BUILD_ARGS: [&str; 2] = ["BATON_VERSION", "BATON_COMMIT"];
@@ -88,6 +88,7 @@ impl ServiceProposal {
             framework_rule.deadline.clone(),
         );
         merged.secrets.clone_from(&framework_rule.secrets);
+        merged.sqlite.clone_from(&framework_rule.sqlite);
         (merged.warns, merged.stores_data_in_files) =
             (framework_rule.warns.clone(), framework_rule.stores_data_in_files);
         if let Suitability::Doubtful(reason) | Suitability::Unsuitable(reason) = suitability {
@@ -533,28 +534,17 @@ impl ServiceProposal {
         scripts: &str,
     ) {
         let example = |command: &String| format!(" such as `{}`", command.replace("venv/bin/", ""));
-        let (task, directory) =
-            (framework_rule.tasks.values().next(), migrations::find_directory(context));
-        let open_question = format!(
-            "whether {}. Unless the image does that at its start, add a [[task]]{}",
-            directory.as_ref().map_or("a database must be migrated".to_owned(), |path| format!(
-                "anything applies the migrations in {path}"
-            )),
-            task.map(example).unwrap_or_default()
-        );
-        match (self.merged.tasks.is_empty(), migrations::is_migration_command(scripts)) {
-            (true, true) => self
-                .merged
-                .assumes
-                .push("the image migrates its database itself, at each start".to_owned()),
-            (true, false) if task.is_some() || directory.is_some() => {
-                self.merged.unknown.push(open_question)
+        if self.merged.tasks.is_empty() {
+            self.migrates_at_start = migrations::is_migration_command(scripts);
+            let evidence = MigrationEvidence::find(context);
+            match (self.migrates_at_start, framework_rule.tasks.values().next(), evidence) {
+                (true, ..) => self.merged.assumes.push("the image migrates its database itself, at each start".to_owned()),
+                (_, Some(task), _) => self.merged.unknown.push(format!(
+                    "whether a database must be migrated. Add a [[task]]{}. If none is needed, write `migrations = false`",
+                    example(task)
+                )),
+                (_, None, evidence) => self.merged.warns.extend(evidence.map(|it| it.warning())),
             }
-            (true, false) => self
-                .merged
-                .standard_assumptions
-                .push("no database must be migrated. Otherwise add a [[task]]".to_owned()),
-            (false, _) => {}
         }
         for command in framework_rule.jobs.values().filter(|_| !scripts.contains("schedule")) {
             self.merged.unknown.push(format!("whether the image runs the schedule itself. Otherwise add a [[job]] for each minute{}", example(command)));

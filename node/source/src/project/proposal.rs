@@ -45,6 +45,12 @@ pub struct ServiceProposal {
     pub(super) worker_env: BTreeMap<String, BTreeMap<String, String>>,
     /// Whether the entry point of the image ignores its arguments.
     pub(super) bypasses_entrypoint: bool,
+    /// Whether the project's variables name a database on the network.
+    pub(super) has_database_server: bool,
+    /// Whether the image applies its migrations when it starts.
+    pub(super) migrates_at_start: bool,
+    /// Entries of `build.placeholders`.
+    pub(super) placeholders: Vec<String>,
 }
 
 pub(super) fn toml_array<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> Item {
@@ -114,6 +120,7 @@ impl ServiceProposal {
             (&mut merged.deadline, &rule.deadline),
             (&mut merged.user, &rule.user),
             (&mut merged.secrets, &rule.secrets),
+            (&mut merged.sqlite, &rule.sqlite),
         ] {
             *to = from.as_deref().map(&fill).transpose()?.or(to.take());
         }
@@ -160,6 +167,7 @@ impl ServiceProposal {
         merged.stores_data_in_files |= rule.stores_data_in_files;
         merged.writes_among_sources |= rule.writes_among_sources;
         merged.grpc |= rule.grpc;
+        merged.defers_prepare |= rule.defers_prepare;
         merged.statuses.extend(&rule.statuses);
         merged.is_weak_match |= rule.is_weak_match;
         self.features.extend(rule.feature.clone());
@@ -211,8 +219,8 @@ impl ServiceProposal {
         }
         if !patterns.is_empty() {
             self.merged.assumes.push(format!(
-                "the release needs none of these paths, which git ignores: {}. Take a result of the build out of exclude, and put a \
-                 file with settings into persist",
+                "the release needs none of these paths, which git ignores: {}. Take a result of the build out of exclude. To \
+                 upload a file such as settings, name it in `include`",
                 patterns.join(", ")
             ));
             self.merged.exclude.extend(patterns);
@@ -346,8 +354,12 @@ impl ServiceProposal {
         };
         let is_install_step =
             |step: &&str| merged.install.iter().any(|it| step.starts_with(it.as_str()));
-        let (install, steps): (Vec<_>, Vec<_>) =
+        let (mut install, steps): (Vec<_>, Vec<_>) =
             merged.build.iter().map(String::as_str).partition(is_install_step);
+        if merged.defers_prepare && !install.is_empty() {
+            install.splice(..0, ["cp package.json /tmp", "npm pkg delete scripts.prepare"]);
+            install.push("cp /tmp/package.json .");
+        }
         let script = |steps: &[&str]| {
             (!steps.is_empty()).then(|| toml_array(["sh", "-c", &steps.join(" && ")]))
         };
@@ -371,6 +383,7 @@ impl ServiceProposal {
                     Some(toml_array(merged.install_from.iter().flat_map(|it| it.split(' ')))),
                 ),
                 ("command", script(&steps)),
+                ("placeholders", (!steps.is_empty()).then(|| toml_array(&self.placeholders))),
                 ("output", merged.output.as_ref().filter(|_| !merged.build.is_empty()).map(value)),
                 ("packages", Some(toml_array(&merged.build_packages))),
                 ("root", self.root.as_ref().map(value)),
@@ -385,6 +398,7 @@ impl ServiceProposal {
         let file = toml_table([
             ("service", Some(value(&self.service))),
             ("exclude", Some(toml_array(self.exclude_patterns()))),
+            ("migrations", self.migrates_at_start.then(|| value(false))),
             ("assets", Some(toml_array(&merged.assets))),
             ("writable", Some(toml_array(&merged.writable))),
             (section, Some(service.into())),

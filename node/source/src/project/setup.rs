@@ -177,8 +177,8 @@ impl ServiceProposal {
             if fixed_port.is_some_and(|port| mesh.is_port_taken(port)) {
                 setup.warnings.push(format!("another program has port {port}, at which the service always listens. Let it read the variable PORT"));
             }
-            servers.truncate(if self.keeps_files() { 1 } else { usize::MAX });
-            let has_one_server = self.keeps_files() || servers.len() == 1;
+            servers.truncate(if self.may_keep_files() { 1 } else { usize::MAX });
+            let has_one_server = self.may_keep_files() || servers.len() == 1;
             let names = match servers.as_slice() {
                 [] if has_one_server => "SERVER".to_owned(),
                 [] => "SERVER,…".to_owned(),
@@ -230,6 +230,12 @@ impl ServiceProposal {
         self.merged.stores_data_in_files || !self.data_paths().is_empty()
     }
 
+    /// Whether baton cannot tell if the application keeps files. A second server would then break it
+    /// unnoticed.
+    fn may_keep_files(&self) -> bool {
+        self.keeps_files() || (self.merged.writes_among_sources && !self.has_database_server)
+    }
+
     /// Explains why the group has one server, and what that means for updates.
     fn single_server_note(&self, group: &str, has_two_slots: bool) -> Option<String> {
         let paths = Some(self.data_paths().join(", ")).filter(|paths| !paths.is_empty());
@@ -238,6 +244,14 @@ impl ServiceProposal {
                 "the application keeps files{}, and each server would have its own, so the group gets one server",
                 paths.map(|paths| format!(" in {paths}")).unwrap_or_default()
             )
+        });
+        let reason = reason.or_else(|| {
+            self.may_keep_files().then(|| {
+                format!(
+                    "the application may keep files, so the group gets one server. If it keeps none, or in shared storage, grow with `{}`",
+                    suggest(Fix::add_server_to("SERVER", group))
+                )
+            })
         });
         let downtime = suggest(Fix::allow_downtime(group));
         let update = match (self.kind(), has_two_slots) {

@@ -49,7 +49,13 @@ const PYTHON: [VersionSource; 6] = [
     ("Pipfile", VersionFormat::Key("/requires/python_version")),
 ];
 const RUBY: [VersionSource; 2] = [
-    ("Gemfile", VersionFormat::Pattern(r#"^ruby[ \t]*\(?["']([^"'\n]+)"#)),
+    // A range has one text for each bound.
+    (
+        "Gemfile",
+        VersionFormat::Pattern(
+            r#"^ruby[ \t]*\(?["']([^"'\n]+(?:["'][ \t]*,[ \t]*["'][<>=~!][^"'\n]+)*)"#,
+        ),
+    ),
     (".ruby-version", VersionFormat::Word),
 ];
 const JAVA: [VersionSource; 4] = [
@@ -120,9 +126,12 @@ impl VersionFormat {
                 let file = project.read_structured(path);
                 names.iter().find_map(|name| version_of(file.get("tools")?.get(name)?))?
             }
-            Self::Pattern(regex) => {
-                multiline_regex(regex).ok()?.captures(&text()?)?.get(1)?.as_str().to_owned()
-            }
+            Self::Pattern(regex) => multiline_regex(regex)
+                .ok()?
+                .captures(&text()?)?
+                .get(1)?
+                .as_str()
+                .replace(['"', '\''], ""),
         };
         Some(version.trim().to_owned()).filter(|text| !text.is_empty())
     }
@@ -178,7 +187,7 @@ fn tool_info(
         RuntimeTool::Python => {
             (&PYTHON, "python", &["3.13", "3.12", "3.14", "3.11", "3.10", "3.9", "3.15"])
         }
-        RuntimeTool::Ruby => (&RUBY, "ruby", &["3.4", "3.3", "4.0", "3.2", "3.1"]),
+        RuntimeTool::Ruby => (&RUBY, "ruby", &["3.4", "3.3", "4.0", "3.2", "3.1", "3.0", "2.7"]),
         RuntimeTool::Java => (&JAVA, "java|eclipse-temurin|openjdk", &["21"]),
         RuntimeTool::Go => (&GO, "go|golang", &["latest"]),
         RuntimeTool::Pnpm => (&PNPM, "pnpm", &["10", "9", "11", "8"]),

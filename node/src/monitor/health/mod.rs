@@ -123,6 +123,8 @@ impl SelfCheck {
                 .members
                 .iter()
                 .filter(|(id, _)| group.external_balancer().is_none() || **id == node.id())
+                // The balancer is meant to send nothing to a new server that is held back.
+                .filter(|(id, _)| !cluster.is_joining(group, **id))
                 .filter_map(|(id, membership)| {
                     Some((cluster.members().get(id)?, membership.ports))
                 });

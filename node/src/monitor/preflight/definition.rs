@@ -19,6 +19,7 @@ use baton_rollout::cluster::document::preview::ServerPreflight;
 use baton_rollout::cluster::group::Ports;
 use baton_rollout::cluster::settings::definition::{GroupDefinition, GroupKind, LocalDefinition};
 use baton_service::settings_support::is_activation_outdated;
+use baton_spec::service::ReadinessProbe;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
@@ -168,6 +169,9 @@ impl DefinitionPreflightQuery {
             is_prepared: !provisioning_checks.contains(&false),
             is_adopted: settings.unit.is_adopted(),
             is_converted: settings.converted.is_some(),
+            has_fixed_port: baton_source::definition::current_spec(&config.data_dir, group).is_some_and(|spec| {
+                matches!(&spec.ready.probe, ReadinessProbe::Http(it) | ReadinessProbe::Tcp(it) if !it.contains("${port}"))
+            }),
             lacks_table: !sources.has_node_toml_section(group),
             lacks_balancer_program: balances
                 && baton_balancer::remote_setup::has_no_custom_balancer(group),

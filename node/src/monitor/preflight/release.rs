@@ -129,6 +129,31 @@ impl GroupSnapshot {
         })
     }
 
+    /// Returns a warning if the variables name a SQLite database that the group cannot keep.
+    fn database_warning(&self, responses: &Responses) -> Option<String> {
+        let mut files = responses.values().filter_map(|it| it.database_file.as_ref());
+        let file = files.clone().find(|it| it.is_unkept).or_else(|| files.next())?;
+        let (mut problems, mut fix) = (Vec::new(), Fix::set_group(&self.name));
+        if file.is_unkept {
+            problems.push("it is not in persist, so each write fails".to_owned());
+            fix = fix.option("--persist", "PATH");
+        }
+        if let [(_, first_server), _, ..] = self.servers.as_slice()
+            && !self.has_separate_files()
+        {
+            problems.push(format!("each of the {} servers would have its own", self.servers.len()));
+            fix = fix.option("--servers", first_server);
+        }
+        (!problems.is_empty()).then(|| {
+            format!(
+                "{} names a SQLite file, and {}. Use a database server, or: {}",
+                file.variable,
+                problems.join(", and "),
+                suggest(fix)
+            )
+        })
+    }
+
     fn has_separate_files(&self) -> bool {
         self.settings.layout.separate_files == Some(true)
     }
@@ -255,6 +280,7 @@ pub(crate) async fn add_to_plan(
         plan.own_files.retain(|it| !sharing.is_shared(it));
     }
     plan.lost_data = snapshot.lost_data(&responses, requirements);
+    plan.database = snapshot.database_warning(&responses);
     let replaces_container = |(_, name): &&(NodeId, String)| {
         plan.restarts.contains(name)
             && responses

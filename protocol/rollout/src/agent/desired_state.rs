@@ -155,6 +155,10 @@ impl DesiredState {
             shares_failures: cluster.level() >= Level::FOURTH && group.members.len() > 1,
             is_last_server: is_last_server(cluster, group, node),
             is_joining: cluster.is_joining(group, node),
+            is_first_release: cluster.level() >= Level::SEVENTH
+                && group.stable.is_none()
+                && member.state == MemberState::New
+                && !group.has_activation(),
             attempt: group.active_rollout().map(|active| (active.id, active.resume_count)),
             held_permit: permit_and_step.map(|(permit, step)| held_permit(group, permit, step)),
             is_watched: group.is_watched(),

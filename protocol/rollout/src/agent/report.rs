@@ -195,6 +195,33 @@ pub struct ServiceReport {
     /// Whether `worker_failure` is a recent crash.
     #[serde(with = "Field::<7>")]
     pub has_worker_crashed: bool,
+    #[serde(with = "Field::<7>")]
+    pub start_failure: Option<StartFailure>,
+}
+
+/// Why the first release of a group does not work on a server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartFailure {
+    /// The rollout, and how often it was resumed.
+    pub attempt: (RolloutId, u32),
+    pub kind: StartFailureKind,
+    /// What baton has seen. Further lines are the service's last output.
+    pub reason: String,
+}
+
+/// The way in which the first release of a group fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum StartFailureKind {
+    /// The process ends again and again, or cannot be started.
+    Crashes,
+    /// The health check gets server errors.
+    ServerErrors,
+    /// The health check has not passed within its deadline.
+    Deadline,
+    /// The health check passes, and the front page answers with a server error.
+    FrontPage,
 }
 
 /// Facts about the settings of a group on one server.
@@ -262,6 +289,7 @@ impl ServiceReport {
             memory_shortage: None,
             worker_failure: None,
             has_worker_crashed: false,
+            start_failure: None,
             assets: None,
             failure_extent: None,
             crashes: None,

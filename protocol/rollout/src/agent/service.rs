@@ -35,6 +35,22 @@ pub enum ProbeFailure {
     /// or 421.
     #[error("{0}")]
     Rejected(String),
+    /// The service responds with a status from 500 on, except 503, with which it asks for more time.
+    #[error("{0}")]
+    ServerError(String),
+}
+
+impl ProbeFailure {
+    /// Adds details to the text.
+    pub fn append(&mut self, details: &str) {
+        match self {
+            Self::Closed(text)
+            | Self::Other(text)
+            | Self::Rejected(text)
+            | Self::ServerError(text) => text.push_str(details),
+            Self::ShuttingDown => {}
+        }
+    }
 }
 
 impl From<String> for ProbeFailure {
@@ -131,6 +147,9 @@ pub enum ServiceEvent {
     ListensLocally(IpAddr),
     /// The process has no IPv6 socket. This also comes before its first successful probe.
     ListensOnIpv4Only,
+    /// Whether the release's `baton.toml` names its `ready.deadline`. This comes before the result of
+    /// a start.
+    ExplicitDeadline(bool),
     /// Whether a balancer checks the health path of the whole server, rather than that of a single
     /// slot.
     CheckedAsWhole(bool),
@@ -227,6 +246,7 @@ impl InstanceProcess {
             | ServiceEvent::Visited(..)
             | ServiceEvent::ListensLocally(_)
             | ServiceEvent::ListensOnIpv4Only
+            | ServiceEvent::ExplicitDeadline(_)
             | ServiceEvent::CheckedAsWhole(_)
             | ServiceEvent::AssetsShared(..)
             | ServiceEvent::RoomChecked(..)

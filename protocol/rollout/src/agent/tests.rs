@@ -86,6 +86,7 @@ fn desired(groups: &[GroupName]) -> Input {
         shares_failures: false,
         is_last_server: false,
         is_joining: false,
+        is_first_release: false,
         visit_rule: Default::default(),
         site: None,
     };
@@ -220,6 +221,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         shares_failures: false,
         is_last_server: false,
         is_joining: false,
+        is_first_release: false,
         visit_rule: Default::default(),
         site: None,
     };

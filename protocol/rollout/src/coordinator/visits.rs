@@ -309,11 +309,11 @@ impl VisitChecks {
                     service.visit.recheck.as_ref().filter(|(round, _)| *round >= since)?;
                 Some(pages.iter().any(|page| !broken.contains(page)))
             }));
-            let is_open =
-                does_better.contains(&None) || (references.is_empty() && may_serve_unseen);
             if does_better.contains(&Some(true)) {
                 messages.push((node, VisitMessage::Own));
-            } else if !is_open {
+            } else if references.is_empty() {
+                messages.extend((!may_serve_unseen).then_some((node, VisitMessage::Alone(()))));
+            } else if !does_better.contains(&None) {
                 messages.push((node, VisitMessage::Shared));
             }
         }

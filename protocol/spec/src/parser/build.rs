@@ -23,6 +23,8 @@ pub struct BuildSpec {
     pub packages: BTreeSet<String>,
     /// Number of directory levels from `baton.toml` up to the project's root, as in a workspace.
     pub levels_to_root: usize,
+    /// Variables that the command gets with a random value, each with the text before that value.
+    pub placeholders: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +92,8 @@ pub(super) struct RawBuild {
     #[serde(default)]
     packages: Vec<String>,
     root: Option<String>,
+    #[serde(default)]
+    placeholders: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -120,6 +124,7 @@ impl RawBuild {
             timeout,
             packages,
             root,
+            placeholders,
         } = self;
         let root = root.map_or(Ok(0), levels_up)?;
         let install = parse_install(install, install_from)?;
@@ -141,6 +146,9 @@ impl RawBuild {
             Some(_) if install.is_some() => {
                 return build_error("a dockerfile has all steps: remove install and install_from");
             }
+            Some(_) if !placeholders.is_empty() => {
+                return build_error("a dockerfile sets its own variables: remove placeholders");
+            }
             Some(_) if !has_container => {
                 return build_error("a dockerfile makes an image: add [container], with its port");
             }
@@ -161,8 +169,24 @@ impl RawBuild {
             timeout,
             packages: runtime::parse_packages("build.packages", packages)?,
             levels_to_root: root,
+            placeholders: placeholders
+                .into_iter()
+                .map(parse_placeholder)
+                .collect::<Result<_, _>>()?,
         })
     }
+}
+
+fn parse_placeholder(entry: String) -> Result<(String, String), SpecError> {
+    let (name, prefix) = entry.trim().split_once('=').unwrap_or((entry.trim(), ""));
+    let has_only = |text: &str, signs: &str| {
+        text.chars().all(|it| it.is_ascii_alphanumeric() || signs.contains(it))
+    };
+    if !name.is_empty() && has_only(name, "_") && has_only(prefix, "_+-.:/@") {
+        return Ok((name.to_owned(), prefix.to_owned()));
+    }
+    let wanted = "a name such as AUTH_SECRET, or one with the start of its value, such as DATABASE_URL=postgres://";
+    Err(SpecError::InvalidValue { key: "build.placeholders", value: entry, wanted })
 }
 
 fn parse_install(

@@ -101,6 +101,11 @@ pub enum SpecError {
         "build.output: \"{0}\" is not a directory inside the repository, such as dist. To release all files, remove this line"
     )]
     BuildOutput(String),
+    /// A path in `include` is not inside the project.
+    #[error(
+        "include: \"{0}\" is not a file or a directory inside the project, such as config/database.yml"
+    )]
+    Include(String),
     /// A path in `assets` is not a directory inside the release.
     #[error("assets: \"{0}\" is not a directory inside the release, such as public/assets")]
     Assets(String),

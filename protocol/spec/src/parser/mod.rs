@@ -73,6 +73,12 @@ pub struct ServiceFile {
     pub exclude: Vec<String>,
     /// Runtimes of the build, and packages of the servers.
     pub runtime: RuntimeSpec,
+    /// Paths that a build gets although git ignores them.
+    pub include: Vec<SafePath>,
+    /// Whether the file says that no task must migrate a database.
+    pub needs_no_migrations: bool,
+    /// Whether the file names `ready.deadline`.
+    pub has_explicit_deadline: bool,
 }
 
 impl ServiceFile {
@@ -95,6 +101,9 @@ struct RawFile {
     assets: Vec<String>,
     #[serde(default)]
     exclude: Vec<String>,
+    #[serde(default)]
+    include: Vec<String>,
+    migrations: Option<bool>,
     #[serde(default)]
     writable: Vec<String>,
     run: Option<RawRun>,
@@ -222,6 +231,8 @@ const SECTIONS: [(&str, &[&str]); 11] = [
             "service",
             "assets",
             "exclude",
+            "include",
+            "migrations",
             "writable",
             "run",
             "files",
@@ -260,6 +271,7 @@ const SECTIONS: [(&str, &[&str]); 11] = [
             "context",
             "target",
             "args",
+            "placeholders",
             "timeout",
         ],
     ),
@@ -302,9 +314,26 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     let build = raw.build.take().or_else(|| has_runtime.then(RawBuild::default));
     let build =
         build.map(|section| section.validate(raw.container.is_some(), has_runtime)).transpose()?;
-    let exclude = core::mem::take(&mut raw.exclude);
+    let mut exclude = core::mem::take(&mut raw.exclude);
+    let include = core::mem::take(&mut raw.include).into_iter();
+    let include = include.map(|text| {
+        parse_directory(text.trim_start_matches('/').to_owned()).map_err(SpecError::Include)
+    });
+    let include: Vec<SafePath> = include.collect::<Result<_, _>>()?;
+    exclude.extend(include.iter().map(|path| format!("!/{path}")));
+    let needs_no_migrations = raw.migrations == Some(false);
+    let has_explicit_deadline = raw.ready.as_ref().is_some_and(|ready| ready.deadline.is_some());
     let spec = raw.has_service().then(|| parse_spec(raw)).transpose()?;
-    Ok(ServiceFile { service, spec, build, exclude, runtime })
+    Ok(ServiceFile {
+        service,
+        spec,
+        build,
+        exclude,
+        runtime,
+        include,
+        needs_no_migrations,
+        has_explicit_deadline,
+    })
 }
 
 impl RawFile {

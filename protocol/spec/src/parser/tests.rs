@@ -149,7 +149,8 @@ fn example_lists_every_key_and_shows_the_defaults() {
     let minimal = "name = 'migrate'\ncommand = ['./migrate', '--all']\n\
             [[job]]\nname = 'report'\nschedule = '30 3 * * *'\ncommand = ['./report', '--daily']\n\
             [build]\ncommand = ['make', 'dist']\noutput = 'dist'\n\
-            install = ['npm', 'ci']\ninstall_from = ['package.json', 'package-lock.json', '.npmrc']\n";
+            install = ['npm', 'ci']\ninstall_from = ['package.json', 'package-lock.json', '.npmrc']\n\
+            placeholders = ['AUTH_SECRET', 'DATABASE_URL=postgres://']\n";
     let (rest, _) = rest.split_once("#[files]").unwrap();
     let rest: String = rest.lines().filter(|it| !it.starts_with("# ")).map(uncommented).collect();
     // These keys have examples, and not all of them go with a command or with an image.

@@ -44,9 +44,16 @@ fn server_that_fails_what_the_others_serve_gets_no_users_until_it_is_mended() {
     assert_eq!(distinct_responses(&lab, "http://lb1/"), "ok web1,ok web2");
     lab["web1"].wait_for("baton status | grep 'works on another server'");
 
-    lab["web3"].output("touch /etc/shop.conf");
-    lab[LAPTOP].wait_for("curl -s lb1 | grep web3");
     assert_all_were_served(&lab);
+
+    let others = ["web1", "web2"];
+    others.iter().for_each(|server| drop(lab[*server].output("systemctl stop baton-web")));
+    lab[LAPTOP].wait_for("curl -s lb1 | grep 'failed web3'");
+    others.iter().for_each(|server| drop(lab[*server].output("systemctl start baton-web")));
+    lab[LAPTOP].wait_for("! curl -s -w '\\n' 'lb1/?[1-24]' | grep -v ^ok");
+
+    lab["web3"].output("touch /etc/shop.conf");
+    lab[LAPTOP].wait_for("curl -s lb1 | grep 'ok web3'");
 }
 
 #[test]

@@ -91,7 +91,7 @@ pub(super) struct DeclaredBuild {
 /// Reads all declarations of a project. Where two files disagree, the earlier one wins.
 pub(super) fn read_all(project: &Project) -> Vec<Declarations> {
     let other_declarations = Declarations {
-        env: example_variable_names(project).into_iter().map(|it| (it, None)).collect_map(),
+        env: example_variables(project).into_keys().map(|it| (it, None)).collect_map(),
         unused: project
             .find(OTHER_PLATFORMS)
             .iter()
@@ -306,9 +306,8 @@ fn procfile(project: &Project) -> Option<Declarations> {
     Some(declarations)
 }
 
-/// Returns the variable names in files such as `.env.example`. Skips the values, which are made up
-/// and often syntactically invalid.
-fn example_variable_names(project: &Project) -> BTreeSet<String> {
+/// Returns the variables in files such as `.env.example`. The values are made up, and show only the form.
+pub(super) fn example_variables(project: &Project) -> BTreeMap<String, String> {
     let files = project
         .directory
         .read_dir()
@@ -321,20 +320,31 @@ fn example_variable_names(project: &Project) -> BTreeSet<String> {
             && has_word(name, &TEMPLATE_WORDS)
             && !has_word(name, &["test", "dev", "development"])
     });
-    let text = String::from_iter(files.filter_map(|it| project.read(&it).ok()));
-    let (mut names, mut open_quote) = (BTreeSet::new(), None);
+    read_variables(&String::from_iter(
+        files.collect_set().iter().filter_map(|it| project.read(it).ok()),
+    ))
+}
+
+/// Reads a file of variables, with the first line of each value. It tolerates invalid lines, which
+/// examples often have.
+pub(super) fn read_variables(text: &str) -> BTreeMap<String, String> {
+    let (mut variables, mut open_quote) = (BTreeMap::new(), None);
     for line in text.lines() {
         match (open_quote, line.split_once('=')) {
             (Some(quote), _) => open_quote = Some(quote).filter(|it| !line.contains(*it)),
             (None, Some((name, value))) => {
-                names.insert(name.trim().trim_start_matches("export ").trim().to_owned());
-                let mut value = value.trim_start().chars();
-                open_quote = value
-                    .next()
-                    .filter(|first| "\"'".contains(*first) && !value.any(|c| c == *first));
+                let value = value.trim();
+                let quote = value.chars().next().filter(|first| "\"'".contains(*first));
+                let text = match quote {
+                    Some(quote) => value.split(quote).nth(1),
+                    None => value.split(" #").next().map(str::trim_end),
+                };
+                open_quote = quote.filter(|quote| value.matches(*quote).count() < 2);
+                let name = name.trim().trim_start_matches("export ").trim();
+                variables.insert(name.to_owned(), text.unwrap_or_default().to_owned());
             }
             (None, None) => {}
         }
     }
-    names
+    variables
 }

@@ -159,3 +159,79 @@ fn ignored_uploads_are_kept_before_they_exist_and_at_any_depth() {
     ]);
     assert!(!create.contains("--persist") && notes.contains("data/views/a.twig"), "{notes}");
 }
+
+#[test]
+fn address_of_the_database_decides_its_place() {
+    let flask =
+        ("app.py", "app = Flask(__name__)\nURI = 'sqlite:///' + os.path.join(basedir, 'app.db')");
+    let example = (".env.example", "DATABASE_URL=\"file:./local.db\" # for a start\n");
+    let production = (".env.production", "DATABASE_URL=postgres://ann:hush@db/shop\n");
+    let requirements = ("requirements.txt", "flask");
+    for (files, options) in [
+        (&[NODE, example][..], "SERVER --port 8000 --second-port 8001 --persist local.db --bal"),
+        (&[NODE, example, production], "SERVER,… --port 8000 --bal"),
+        (&[flask, requirements], "SERVER --port 8000 --second-port 8001 --persist app.db --bal"),
+        (&[flask, requirements, production], "SERVER,… --port 8000 --bal"),
+        (&[NODE, IMAGE, example], "SERVER --port 8000 --second-port 8001 --bal"),
+    ] {
+        let [create, notes, file] = outputs(files);
+        assert!(create.contains(&format!("--servers {options}")), "{create}");
+        assert!(!notes.contains("hush") && !file.contains("hush"));
+    }
+}
+
+#[test]
+fn unknown_application_begins_on_one_server() {
+    let [create, notes, _] =
+        outputs(&[("Procfile", "web: streamlit run a.py"), ("requirements.txt", "streamlit")]);
+    assert!(create.contains("--servers SERVER --"), "{create}");
+    assert!(notes.contains("grow with `baton server add"), "{notes}");
+}
+
+#[test]
+fn migration_tool_of_a_workspace_member_is_named() {
+    let [_, notes, file] = outputs(&[
+        IMAGE,
+        ("pyproject.toml", "[tool.uv.workspace]\nmembers = ['backend']"),
+        ("backend/pyproject.toml", "[project]\ndependencies = ['alembic>=1']"),
+    ]);
+    assert!(
+        notes.contains("`alembic upgrade head` in backend") && !file.contains("migrat"),
+        "{notes}{file}"
+    );
+}
+
+#[test]
+fn javascript_build_gets_placeholders_and_prepares_after_the_installation() {
+    let (_, file) = propose_for(&[
+        (
+            "package.json",
+            r#"{"scripts": {"start": "node a.js", "build": "tsc", "prepare": "svelte-kit sync"}}"#,
+        ),
+        ("package-lock.json", "{}"),
+        (
+            ".env.example",
+            "DATABASE_URL=file:a.db\nAUTH_SECRET=\nWORKERS=4\nAPI=https://a.example/v1\n",
+        ),
+    ]);
+    let build = file.build.unwrap();
+    let placeholders =
+        Vec::from_iter(build.placeholders.iter().map(|(name, start)| format!("{name}={start}")));
+    assert_eq!(placeholders, ["API=https://", "AUTH_SECRET=", "DATABASE_URL=file:/tmp/"]);
+    let baton_spec::service::BuildRecipe::Command { command, install, .. } = build.recipe else {
+        panic!()
+    };
+    assert!(install.unwrap().command[2].contains("delete scripts.prepare && npm ci"));
+    assert_eq!(command[2], "npm run prepare && npm run build");
+}
+
+#[test]
+fn proposed_module_exists_and_version_meets_each_bound() {
+    let manage = ("manage.py", "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'settings')");
+    let [_, notes, file] = outputs(&[manage, ("settings.py", ""), ("wsgi.py", "")]);
+    assert!(file.contains("\"wsgi\"]") && !notes.contains("the module"), "{file}{notes}");
+    let [_, notes, _] = outputs(&[manage, ("settings.py", "")]);
+    assert!(notes.contains("the project has no settings/wsgi.py"), "{notes}");
+    let [.., file] = outputs(&[("config.ru", ""), ("Gemfile", "ruby '>= 3.0', '< 3.3'")]);
+    assert!(file.contains("ruby = \"3.2\""), "{file}");
+}

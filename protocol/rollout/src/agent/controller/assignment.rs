@@ -42,6 +42,8 @@ pub struct Assignment {
     /// Whether the node is new in a group whose other servers have users. It then gets none while a
     /// page fails only here (rule Parity of `docs/safety.md`).
     pub is_joining: bool,
+    /// Whether the node is new in a group that has never had a healthy release.
+    pub is_first_release: bool,
     /// Rollout in progress, and how often it was resumed.
     pub attempt: Option<(RolloutId, u32)>,
     /// Whether the rollout in progress is a repeated attempt at its release.

@@ -46,6 +46,7 @@ impl ServiceController {
             has_hooks: self.assignment.has_hooks,
             settings: self.settings_report(),
             visit: self.visit_report(),
+            start_failure: self.start_failure(now),
         }
     }
 
@@ -134,7 +135,8 @@ impl ServiceController {
         if let Some(condition) = self.stale_condition() {
             return condition;
         }
-        if let Some(condition) = self.joining_condition() {
+        if let Some(condition) = self.joining_condition().or_else(|| self.first_release_condition())
+        {
             return condition;
         }
         let proven_at = self.installed_ready_since().map(|ready_since| {

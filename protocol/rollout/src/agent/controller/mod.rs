@@ -10,8 +10,8 @@
 //!
 //! - Core: `state` (states and transitions), `timing`, `instance` (the service in one slot),
 //!   [`assignment`] (input from the log), [`output`] and `condition` (the reported status).
-//! - Without a permit: `supervision`, `catch_up` (after a missed rollout), `probe_failure` (failed
-//!   probes and crashes) and [`withdrawal`] (maintenance).
+//! - Without a permit: `supervision`, `catch_up` (after a missed rollout), `first_release`,
+//!   `probe_failure` (failed probes and crashes) and [`withdrawal`] (maintenance).
 //! - Under a permit, in order: `permit`, `replacement`, `drain`, `readiness` and `visit` (test
 //!   requests to the new instance).
 //! - Traffic: `traffic` (instructions to the balancers), `weight` and `hooks`.
@@ -25,6 +25,7 @@ mod catch_up;
 mod condition;
 mod drain;
 mod file_switch;
+mod first_release;
 mod hooks;
 mod instance;
 pub mod output;
@@ -141,6 +142,9 @@ pub struct ServiceController {
     visits: ServiceVisits,
     /// Time by which the process that was started last must be ready.
     ready_deadline: Instant,
+    /// Whether the `baton.toml` of the release that was started last names its `ready.deadline`.
+    has_explicit_deadline: bool,
+    first_release: Option<first_release::FirstRelease>,
     /// Whether the machine shuts down. No step succeeds then, and no release is to blame for that.
     is_shutting_down: bool,
     /// Number of journals that are not on disk yet.
@@ -196,6 +200,8 @@ impl ServiceController {
             files_report: FilesReport::default(),
             visits: ServiceVisits::default(),
             ready_deadline: Instant::ZERO,
+            has_explicit_deadline: false,
+            first_release: None,
             is_shutting_down: false,
             pending_writes: 0,
             nonce,
@@ -264,6 +270,7 @@ impl ServiceController {
             }
             (_, ServiceEvent::Note(note)) => self.add_note(note),
             (_, ServiceEvent::CheckedAsWhole(value)) => self.is_checked_as_whole = *value,
+            (_, ServiceEvent::ExplicitDeadline(value)) => self.has_explicit_deadline = *value,
             (_, ServiceEvent::HalfGivenBack(value)) => self.is_unadopt_interrupted = *value,
             (_, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) => {
                 self.replay_settings_event(slot, event)
@@ -293,6 +300,7 @@ impl ServiceController {
                         context.now.after(start_timeout(context.release_manager.service(*release)));
                 }
                 self.count_crash(event);
+                self.observe_first_release(context.now, event);
                 self.active.observe(context.now, event, self.state.should_run());
             }
         }

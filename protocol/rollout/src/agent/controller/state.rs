@@ -171,6 +171,7 @@ impl ServiceController {
         self.update_weights(context);
         self.retarget(context);
         self.advance_withdrawal(context);
+        self.track_first_release(context);
         self.visit_new_instance(context);
         match self.state.clone() {
             _ if self.awaits_correction(context) => self.handle_relapse(context),

@@ -69,7 +69,11 @@ impl ServiceController {
             (ServiceUsage::Undecided, BalancerInstruction::Up) => return,
             // A new instance gets no users until it has passed baton's own test requests.
             (_, BalancerInstruction::Up) if self.awaits_visit(&self.active) => return,
-            (_, BalancerInstruction::Up) if self.joining_condition().is_some() => return,
+            (_, BalancerInstruction::Up)
+                if self.joining_condition().is_some() && !self.serves_alone() =>
+            {
+                return;
+            }
             _ if self.stays_withdrawn() => return,
             // A drain would let the clients with a cookie back in.
             (ServiceUsage::Withdrawn, _) | (_, BalancerInstruction::Drain)

@@ -68,6 +68,8 @@ pub(super) enum FailureScope {
     Unknown,
     Shared,
     LocalSince(Instant),
+    /// No other server serves, so a new server cannot be compared, and is better than none.
+    Alone,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -223,13 +225,29 @@ impl ServiceController {
                     reason: format!("{faults}, and works on another server"),
                 })
             }
+            VisitState::Doubted { assessment, scope: FailureScope::Alone, .. } => {
+                Some(ServiceCondition::Unready { reason: summarize(&assessment.faults).join("; ") })
+            }
             _ => Some(ServiceCondition::Moving { step: visits.describe_step() }),
         }
     }
 
+    pub(super) fn is_ready_but_unvisited(&self) -> bool {
+        self.active.ready_since().is_some()
+            && !matches!(self.active.visits.state, VisitState::Passed(_))
+    }
+
     /// Whether a page fails on this new server, which therefore gets no users.
     pub(super) fn is_held_back(&self) -> bool {
-        self.assignment.is_joining && matches!(self.active.visits.state, VisitState::Doubted { .. })
+        self.assignment.is_joining
+            && matches!(self.active.visits.state, VisitState::Doubted { .. })
+            && !self.serves_alone()
+    }
+
+    /// Whether a new server has users despite a failing page. It stays new, so that it loses them when
+    /// the others are back.
+    pub(super) fn serves_alone(&self) -> bool {
+        matches!(self.active.visits.state, VisitState::Doubted { scope: FailureScope::Alone, .. })
     }
 
     fn instance_in(&mut self, slot: Slot) -> &mut Instance {
@@ -361,11 +379,32 @@ impl ServiceController {
                 self.visits.next_recheck_at = context.now.after(SHARED_RETRY_DELAY);
             }
             VisitPurpose::NewInstance if self.new_instance().is_some_and(|it| it.slot == slot) => {
-                self.instance_in(slot).visits.state =
-                    self.evaluate_visit(context, slot, began, result);
+                self.instance_in(slot).visits.state = self
+                    .doubt_about_first_release(context, began, result)
+                    .unwrap_or_else(|| self.evaluate_visit(context, slot, began, result));
             }
             VisitPurpose::NewInstance => {}
         }
+    }
+
+    /// Returns the state of a first release whose front page fails. It is visited until it works.
+    fn doubt_about_first_release(
+        &mut self,
+        context: ControllerContext<'_>,
+        began_at: Instant,
+        result: &VisitResult,
+    ) -> Option<VisitState> {
+        let intended = &self.active.spec(context.release_manager)?.ready.intended;
+        let mut result = result.clone();
+        result.resources.retain(|it| {
+            self.assignment.visit_rule == VisitRule::Decides && !it.is_intended(intended)
+        });
+        let front_page = BalancerSite::front_page_of(self.assignment.site.as_ref()).to_owned();
+        self.fails_first_front_page(began_at, &result, &front_page).then(|| VisitState::Doubted {
+            assessment: VisitAssessment::default(),
+            scope: FailureScope::Unknown,
+            retry_at: context.now.after(RETRY_DELAY * 2),
+        })
     }
 
     fn evaluate_visit(
@@ -494,12 +533,16 @@ impl ServiceController {
                     self.start_visit(context.now, self.active.slot, pages, purpose);
                 }
             }
-            (message @ (VisitMessage::Shared | VisitMessage::Own), Some(slot)) => {
+            (
+                message @ (VisitMessage::Shared | VisitMessage::Own | VisitMessage::Alone(())),
+                Some(slot),
+            ) => {
                 if let VisitState::Doubted { scope: blame, .. } =
                     &mut self.instance_in(slot).visits.state
                 {
                     *blame = match (message, *blame) {
                         (VisitMessage::Shared, _) => FailureScope::Shared,
+                        (VisitMessage::Alone(()), _) => FailureScope::Alone,
                         (_, local_scope @ FailureScope::LocalSince(_)) => local_scope,
                         _ => FailureScope::LocalSince(context.now),
                     };

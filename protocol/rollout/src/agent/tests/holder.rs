@@ -174,6 +174,7 @@ impl Holder {
                 shares_failures: false,
                 is_last_server: false,
                 is_joining: false,
+                is_first_release: false,
                 visit_rule: Default::default(),
                 site: None,
             },

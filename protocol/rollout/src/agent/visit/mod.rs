@@ -134,6 +134,8 @@ pub enum VisitMessage {
     /// A page fails on a new server. Like `LookAgain`, but also outside a rollout, and the result
     /// includes the pages that have always been broken here.
     ListBrokenPages(#[serde(with = "Variant::<7>")] ()),
+    /// No other server serves, so a new server takes the users although a page fails there.
+    Alone(#[serde(with = "Variant::<7>")] ()),
 }
 
 /// Facts from the visits of one service.
@@ -226,7 +228,7 @@ impl VisitResult {
         Self { resources: vec![resource], output: String::new() }
     }
 
-    fn find(&self, path: &str) -> Option<&VisitedResource> {
+    pub(crate) fn find(&self, path: &str) -> Option<&VisitedResource> {
         self.resources.iter().find(|it| it.path == path)
     }
 }

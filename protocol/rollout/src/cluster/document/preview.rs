@@ -41,6 +41,9 @@ pub struct ServerPreflight {
     /// Whether the service runs with the user and the variables of a unit that it once had.
     #[serde(default)]
     pub is_converted: bool,
+    /// Whether the health check of the release in service names its port by number.
+    #[serde(default)]
+    pub has_fixed_port: bool,
     /// Whether the server's `node.toml` says nothing about the group.
     #[serde(default)]
     pub lacks_table: bool,
@@ -222,6 +225,20 @@ impl ClusterState {
                 kind.name()
             ));
         }
+        let has_changed_paths =
+            !old_document.persist.is_empty() && old_document.persist != new_document.persist;
+        if has_changed_paths && responses.values().any(|it| is_custom(&it)) {
+            preview.warnings.push(format!(
+                "{name} was adopted, so persist has effect only as far as [groups.{name}] in each server's node.toml has the same paths"
+            ));
+        }
+        let has_changed_port =
+            old_document.port.is_some() && old_document.port != new_document.port;
+        if has_changed_port && responses.values().any(|it| it.is_adopted) {
+            preview.warnings.push(format!(
+                "the adopted unit of {name} does not learn of the new port. Change it there, too"
+            ));
+        }
         preview.overwrites = !creates
             && !preview.differences.is_empty()
             && replacement.printed_generation.is_some_and(|printed_generation| {
@@ -279,7 +296,7 @@ impl ClusterState {
         responses: &BTreeMap<NodeId, ServerPreflight>,
     ) -> BTreeMap<NodeName, NodeName> {
         let in_service = || responses.iter().filter(|(node, _)| group.counts(**node));
-        let is_custom = in_service().all(|(_, server)| server.is_adopted || server.is_converted);
+        let is_custom = in_service().all(|(_, server)| is_custom(&server));
         let Some(model) =
             self.names_of(in_service().map(|(node, _)| node)).pop_first().filter(|_| is_custom)
         else {
@@ -350,6 +367,10 @@ impl ClusterState {
     }
 }
 
+fn is_custom(server: &&ServerPreflight) -> bool {
+    server.is_adopted || server.is_converted
+}
+
 /// Rejects a change that the servers in service cannot carry out.
 fn check_feasible(
     group: &Group,
@@ -415,6 +436,22 @@ fn check_feasible(
         return Err(format!(
             "each server of {name} has its port in node.toml, which overrides that of the group. Remove it there first: {}",
             Fix::config_unset(format!("groups.{name}.vars.port"))
+        ));
+    }
+    if changes_port
+        && servers.iter().any(|preflight| preflight.is_converted && preflight.has_fixed_port)
+    {
+        return Err(format!(
+            "the health check of the release in service names the old port. First deploy one with ${{port}} under [ready]: {}",
+            Fix::deploy_project(name)
+        ));
+    }
+    if old_document.directory.is_none()
+        && new_document.directory.is_some()
+        && servers.iter().any(is_custom)
+    {
+        return Err(format!(
+            "{name} was adopted, and keeps its own directory. Leave out directory"
         ));
     }
     let is_seamless = |preflight: &ServerPreflight| {
