@@ -107,13 +107,23 @@ impl ServerListUpdater {
         };
         // An outdated log, such as one from a restored disk, would remove servers from the list.
         let (name, list, ports) = (group.clone(), upstream.list.clone(), upstream.ports.clone());
-        let members = node.inspect(move |state, _| {
+        let members = node.inspect(move |state, now| {
             let (mut members, group) = (
                 ListCandidate::all_in_group(state.cluster(), &name, &list)?,
                 state.cluster().groups().get(&name)?,
             );
             members
                 .retain(|member| group.external_balancer().is_none() || member.node == state.id());
+            if members.iter().any(|member| !member.has_been_ready)
+                && let Some(reading) = state.agent().report(now).balancers.get(&name)
+            {
+                ListCandidate::add_last_resorts(
+                    &mut members,
+                    state.cluster(),
+                    group,
+                    &reading.status,
+                );
+            }
             let ports = allowed_ports(state.cluster(), state.id(), &name, (&list, &ports));
             let is_shared = group.shared_watchers().any(|it| it != state.id());
             let maintenance = group.maintenance().map(|suspension| suspension.id);

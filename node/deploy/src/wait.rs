@@ -82,19 +82,6 @@ async fn watch_rollout(
                     reporter.finish(&view);
                     return Ok(exit);
                 }
-                if view.nodes.iter().any(|node| node.start_failure.is_some()) {
-                    // The leader takes a moment longer to say so, and scripts expect the two to agree.
-                    view.phase = RolloutState::Blocked;
-                    view.reason = view.nodes.iter().find_map(|node| {
-                        Some(format!(
-                            "{} is not ready: {}",
-                            node.name,
-                            node.start_failure.as_ref()?.reason
-                        ))
-                    });
-                    reporter.finish(&view);
-                    return Ok(Exit::Paused);
-                }
                 if has_persisted(&mut leaderless_since, view.leader.is_none(), LEADERLESS_TIMEOUT) {
                     return Err(CommandError {
                         message: no_quorum_message(group),
@@ -102,7 +89,11 @@ async fn watch_rollout(
                     });
                 }
                 let blocked_timeout =
-                    if view.awaits_dependency { DEPENDENCY_TIMEOUT } else { BLOCKED_TIMEOUT };
+                    match view.nodes.iter().any(|node| node.start_failure.is_some()) {
+                        true => Duration::ZERO,
+                        false if view.awaits_dependency => DEPENDENCY_TIMEOUT,
+                        false => BLOCKED_TIMEOUT,
+                    };
                 if has_persisted(
                     &mut blocked_since,
                     view.phase == RolloutState::Blocked,

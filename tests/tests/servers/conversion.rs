@@ -81,7 +81,7 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     lab["web2"].output("! grep -E '^port *=' /etc/baton/node.toml");
     let refusal = edit_and_apply(&lab, r#"s/"web2"\]/"web2", "web3"]/"#, "--dry-run", 2);
     assert!(refusal.contains("baton server add web3 -g web --like web1"), "{refusal}");
-    let script = r#"s/^\[policy\]/&\ngates = ["aproval"]\nstages = [50, 100]/"#;
+    let script = r#"s/^gates = .*//; s/^stages = .*/stages = [50, 100]\ngates = ["aproval"]/"#;
     let warning = edit_and_apply(&lab, script, "--dry-run", 0);
     assert!(warning.contains("Did you mean approval?"), "{warning}");
     let refusal = run_on_laptop(&lab, "baton group set web --port 8005 --yes", 2);

@@ -11,9 +11,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::agent::balancer::BalancerStatus;
 use crate::cluster::ClusterState;
 use crate::cluster::document::ports::slot_ports;
-use crate::cluster::group::{MemberState, Ports};
+use crate::cluster::group::{Group, MemberState, Ports};
 use crate::slot::{SideBySide, Slot};
 use baton_base::backoff::Backoff;
 use baton_base::collect::CollectTree as _;
@@ -132,6 +133,22 @@ impl ListCandidate {
             ..candidate
         };
         Some(members.chain(former_members).map(with_address).collect())
+    }
+
+    /// Lets the new members that are held back for a failing page into the list, if the balancer is seen
+    /// to send to no server. Their agent-check takes them out again when another server is back.
+    pub fn add_last_resorts(
+        members: &mut [Self],
+        cluster: &ClusterState,
+        group: &Group,
+        status: &BalancerStatus,
+    ) {
+        if matches!(status, BalancerStatus::Seen(servers) if servers.values().all(|it| !it.gets_requests))
+        {
+            members
+                .iter_mut()
+                .for_each(|it| it.has_been_ready |= cluster.is_joining(group, it.node));
+        }
     }
 
     /// Returns the index in `announced_addresses` of the address that `list` has for the member.

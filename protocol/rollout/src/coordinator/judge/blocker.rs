@@ -21,6 +21,8 @@ const NAMED_MAX: usize = 3;
 /// Maximum bytes of the description of each unavailable member.
 const DESCRIPTION_BYTES_MAX: usize = 400;
 
+const CORRECTION_ADVICE: &str = "mend it, or deploy a correction. For the cause, there: ";
+
 impl<'a> RolloutEvaluation<'a> {
     /// Returns why no member of `behind` gets a permit for `target`; `None` if the rollout only
     /// waits for a server that makes progress.
@@ -89,6 +91,22 @@ impl<'a> RolloutEvaluation<'a> {
             .or_else(|| self.other_group_cap_blocker(behind).map(explain))
             .unwrap_or_else(|| self.not_staged_blocker(behind, target));
         Some(reason)
+    }
+
+    /// Describes the first server on which the group's first release has failed.
+    pub(super) fn start_failure_blocker(self) -> Option<Explanation> {
+        let attempt = (self.rollout.id, self.rollout.resume_count);
+        let (node, failure) = self.new_members().find_map(|node| {
+            Some((
+                node,
+                self.service(node)?.start_failure.as_ref().filter(|it| it.attempt == attempt)?,
+            ))
+        })?;
+        let finding =
+            text::shorten(failure.reason.lines().next().unwrap_or_default(), DESCRIPTION_BYTES_MAX);
+        let reason =
+            format!("{} is not ready: {finding}; {CORRECTION_ADVICE}", self.node_name(node));
+        Some(explain(reason).append(self.log_hint()))
     }
 
     /// Advises how to allow the downtime that the group's last server needs, if that server is
@@ -271,8 +289,7 @@ impl<'a> RolloutEvaluation<'a> {
             && self.group.counted_members().next().is_none()
             && self.cluster.level() >= Level::FOURTH
         {
-            let reason =
-                format!("{summary}; mend it, or deploy a correction. For the cause, there: ");
+            let reason = format!("{summary}; {CORRECTION_ADVICE}");
             return Some(explain(reason).append(self.log_hint()));
         }
         let first_server = unhealthy

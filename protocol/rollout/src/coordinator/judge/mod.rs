@@ -620,6 +620,11 @@ impl<'a> RolloutEvaluation<'a> {
             let verdict = self.is_blocked().then_some(RolloutVerdict::Unblock);
             return Some(Decision { verdict, ..grants });
         }
+        // At once, because only a blocked rollout makes way for the correction.
+        if let Some(reason) = self.start_failure_blocker() {
+            return (!self.is_blocked())
+                .then(|| self.decision_with(HoldReason::Other.block(reason)));
+        }
         if has_progressed {
             return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
         }
