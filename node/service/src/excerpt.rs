@@ -36,11 +36,12 @@ pub fn extract(lines: impl IntoIterator<Item = String>, max_lines: usize) -> Vec
     kept_lines.split_off(kept_lines.len().saturating_sub(max_lines))
 }
 
-/// Like [`extract`], for the output during a request. The excerpt ends at the last line that
-/// mentions a failure, because probes may log after it.
+/// Like [`extract`], for the output during a request. The excerpt ends at the last exception, or else
+/// at the last line that mentions a failure, because probes and supervisors may log after it.
 pub fn extract_for_request(output: &str, max_lines: usize) -> Vec<String> {
     let mut lines = extract(output.lines().map(str::to_owned), INPUT_LINES_MAX);
-    let Some(failure_index) = lines.iter().rposition(|it| mentions_failure(it)) else {
+    let exception_index = lines.iter().rposition(|it| begins_exception(it));
+    let Some(failure_index) = exception_index.or_else(|| lines.iter().rposition(|it| mentions_failure(it))) else {
         return Vec::new();
     };
     let has_frame_after =
@@ -93,6 +94,12 @@ pub fn most_frequent_error(lines: &[String]) -> Option<(&str, usize)> {
     let shapes = Vec::from_iter(errors.iter().map(|it| shape(it)));
     let counts = shapes.iter().map(|shape| shapes.iter().filter(|it| *it == shape).count());
     errors.into_iter().zip(counts).max_by_key(|(_, count)| *count)
+}
+
+/// Recognizes lines such as `KeyError: 'KEY'`.
+fn begins_exception(line: &str) -> bool {
+    let class = line.split_once(':').map_or("", |it| it.0).split(" [").next().unwrap_or_default();
+    !class.contains(' ') && (class.ends_with("Error") || class.ends_with("Exception"))
 }
 
 fn mentions_failure(line: &str) -> bool {
@@ -187,5 +194,8 @@ mod tests {
     fn request_excerpt_omits_later_probe_lines() {
         assert_eq!(extract_for_request("KeyError: 'KEY'\nGET /ready 200", 6), ["KeyError: 'KEY'"]);
         assert!(extract_for_request("GET /ready 200", 6).is_empty());
+        let repeated = "db.QueryError: no table 1\nGET / 500\ndb.QueryError: no table 2\n(More on this error: …)";
+        assert_eq!(extract_for_start(repeated, 6), ["GET / 500", "db.QueryError: no table 2"]);
+        assert_eq!(extract_for_start("listening at 3000", 6), ["listening at 3000"]);
     }
 }

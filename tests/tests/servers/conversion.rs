@@ -78,7 +78,7 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     );
     assert_runs("baton-web.service baton-web:worker-mail.service");
     assert_described();
-    lab["web2"].output("! grep -E '^port *=' /etc/baton/node.toml");
+    lab["web2"].output("! grep -E '^[^#]*\\bport *=' /etc/baton/node.toml");
     let refusal = edit_and_apply(&lab, r#"s/"web2"\]/"web2", "web3"]/"#, "--dry-run", 2);
     assert!(refusal.contains("baton server add web3 -g web --like web1"), "{refusal}");
     let script = r#"s/^gates = .*//; s/^stages = .*/stages = [50, 100]\ngates = ["aproval"]/"#;
@@ -93,7 +93,7 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     assert_runs("baton-web.service baton-web:worker-mail.service");
     run_on_laptop(&lab, "baton group convert --back --yes", 0);
     assert_runs("shop-mail.service shop.service");
-    lab["web2"].output("systemctl is-enabled shop && grep -E '^port *=' /etc/baton/node.toml");
+    lab["web2"].output("systemctl is-enabled shop && grep -E '^[^#]*\\bport *=' /etc/baton/node.toml");
     assert_all_were_served(&lab);
 
     run_on_laptop(&lab, "baton group maintenance --reason move && curl -s lb1 | grep 503", 0);
