@@ -41,7 +41,9 @@ pub fn extract(lines: impl IntoIterator<Item = String>, max_lines: usize) -> Vec
 pub fn extract_for_request(output: &str, max_lines: usize) -> Vec<String> {
     let mut lines = extract(output.lines().map(str::to_owned), INPUT_LINES_MAX);
     let exception_index = lines.iter().rposition(|it| begins_exception(it));
-    let Some(failure_index) = exception_index.or_else(|| lines.iter().rposition(|it| mentions_failure(it))) else {
+    let Some(failure_index) =
+        exception_index.or_else(|| lines.iter().rposition(|it| mentions_failure(it)))
+    else {
         return Vec::new();
     };
     let has_frame_after =

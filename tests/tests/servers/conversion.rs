@@ -93,7 +93,8 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     assert_runs("baton-web.service baton-web:worker-mail.service");
     run_on_laptop(&lab, "baton group convert --back --yes", 0);
     assert_runs("shop-mail.service shop.service");
-    lab["web2"].output("systemctl is-enabled shop && grep -E '^[^#]*\\bport *=' /etc/baton/node.toml");
+    lab["web2"]
+        .output("systemctl is-enabled shop && grep -E '^[^#]*\\bport *=' /etc/baton/node.toml");
     assert_all_were_served(&lab);
 
     run_on_laptop(&lab, "baton group maintenance --reason move && curl -s lb1 | grep 503", 0);

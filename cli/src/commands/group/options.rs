@@ -76,9 +76,9 @@ pub struct DocumentOptions {
     /// Size of the largest upload, such as 500MB, or none for the default of 100MB.
     #[arg(long, value_name = "SIZE", value_parser = parse_or_none::<ByteSize>)]
     max_upload: Option<OrNone<ByteSize>>,
-    /// Networks of a CDN whose X-Forwarded-For names the client, separated by commas, or none. They replace the earlier ones.
-    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_or_none::<IpNetwork>)]
-    cdn: Vec<OrNone<IpNetwork>>,
+    /// Networks of a CDN whose X-Forwarded-For names the client, separated by commas or one to a line, or none. They replace the earlier ones.
+    #[arg(long, value_name = "NETWORK", value_parser = parse_networks)]
+    cdn: Vec<BTreeSet<IpNetwork>>,
 }
 
 /// An option value, or `None` if the admin has written `none`.
@@ -91,6 +91,18 @@ fn parse_or_none<T: ConfigValue>(text: &str) -> Result<OrNone<T>, String> {
 
 fn without_none<T: Clone + Ord>(options: &[OrNone<T>]) -> BTreeSet<T> {
     options.iter().filter_map(|value| value.0.clone()).collect_set()
+}
+
+/// Also takes a list as a provider publishes it, with comments.
+fn parse_networks(text: &str) -> Result<BTreeSet<IpNetwork>, String> {
+    let lines = text.lines().filter_map(|line| line.split('#').next());
+    let words = lines.flat_map(|line| line.split([',', ' ', '\t'])).filter(|word| !word.is_empty());
+    let networks = words.map(parse_or_none::<IpNetwork>).collect::<Result<Vec<_>, _>>()?;
+    // A failed download must not remove the networks.
+    if networks.is_empty() {
+        return Err("name at least one network, or none".to_owned());
+    }
+    Ok(without_none(&networks))
 }
 
 fn parse_var(text: &str) -> Result<(String, String), String> {
@@ -219,7 +231,16 @@ impl DocumentOptions {
             self.request_timeout.as_ref().map_or(site.request_timeout, |time| time.0);
         site.max_upload = self.max_upload.as_ref().map_or(site.max_upload, |size| size.0);
         site.cdn.retain(|_| self.cdn.is_empty());
-        site.cdn.extend(without_none(&self.cdn));
+        site.cdn.extend(self.cdn.iter().flatten().cloned());
         Ok(())
     }
+}
+
+#[cfg(test)]
+#[test]
+fn networks_are_read_as_providers_publish_them() {
+    let clean = parse_networks("203.0.113.0/24,2001:db8::/32").unwrap();
+    assert_eq!(clean.len(), 2);
+    assert_eq!(parse_networks("# IPv4\r\n203.0.113.0/24\r\n\r\n2001:db8::/32\r\n").unwrap(), clean);
+    assert!(parse_networks("none").unwrap().is_empty() && parse_networks("\n").is_err());
 }

@@ -154,8 +154,18 @@ pub(super) fn first_agent_address(
     list.values().find_map(|entry| Some(SocketAddr::new(entry.ip?, entry.ports.agent_check?)))
 }
 
+/// Returns the start of the names of a group's variables, which differs from that of any other group.
 pub(super) fn variable_prefix(group: &GroupName) -> String {
-    format!("baton_{}", group.as_str().replace(|c: char| !c.is_ascii_alphanumeric(), "_"))
+    // nginx's default table takes names of up to 46 bytes, and the longest ending has 8.
+    const NAME_BYTES_MAX: usize = 32;
+    let name = group.as_str();
+    match name.len() <= NAME_BYTES_MAX
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
+    {
+        true => format!("baton_{}", name.replace('-', "_")),
+        // No name begins with a hyphen, so this prefix equals none of the above.
+        false => format!("baton__{:.12}", blake3::hash(name.as_bytes()).to_hex()),
+    }
 }
 
 pub(super) fn generated_upstream_name(group: &GroupName) -> String {
@@ -400,5 +410,19 @@ impl GroupFiles<'_> {
             let _ = writeln!(text, "access_log {} {format} if=${variable};", log.path);
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_of_each_group_are_its_own_and_short() {
+        let names = ["web-1", "web_1", &"a".repeat(32), &"a".repeat(33), &"a".repeat(64)];
+        let prefixes = names.map(|name| variable_prefix(&name.parse().unwrap()));
+        assert_eq!(prefixes[0], "baton_web_1");
+        assert_eq!(prefixes.iter().collect_set().len(), names.len());
+        assert!(prefixes.iter().all(|prefix| format!("{prefix}_upgrade").len() <= 46));
     }
 }

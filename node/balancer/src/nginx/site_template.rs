@@ -286,11 +286,13 @@ impl<'a> SiteTemplate<'a> {
             true => format!("\n                error_page 502 504 = {NAMED_LOCATION_PREFIX}again;"),
             false => String::new(),
         };
-        let buffering_off_line = if self.snippets.has_any(&["proxy_buffering"]) {
-            ""
-        } else {
-            "\n                proxy_buffering off;"
-        };
+        // nginx stores no response that it does not buffer.
+        let buffering_off_line =
+            if self.snippets.has_any(&["proxy_buffering", "proxy_cache", "proxy_store"]) {
+                ""
+            } else {
+                "\n                proxy_buffering off;"
+            };
         let leading_lines = String::from_iter(
             self.snippets
                 .request_header_defaults()

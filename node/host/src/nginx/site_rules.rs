@@ -252,6 +252,17 @@ impl SiteIncludes<'_> {
             let addresses = Vec::from_iter(
                 proxies.iter().map(|address| address.to_string().replace('.', "\\.")),
             );
+            // A CDN is in front of the balancers, so nginx must pass them to get to its address.
+            // They vouch for no other header, and lines here would hide those of the `http` block.
+            let has_cdn = self.custom.has_any_in_site(&["set_real_ip_from"])
+                && self.custom.has_header(
+                    NginxContext::Server,
+                    "real_ip_header",
+                    "X-Forwarded-For",
+                );
+            for proxy in proxies.iter().filter(|_| has_cdn) {
+                let _ = writeln!(text, "set_real_ip_from {proxy};");
+            }
             text += "set $baton_proxy no;\n";
             for address in addresses {
                 let _ = writeln!(text, "if ({peer} ~ \"^{address}$\") {{ set $baton_proxy yes; }}");
