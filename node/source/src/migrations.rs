@@ -78,7 +78,9 @@ impl MigrationEvidence {
                 let place = member.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
                 (
                     format!("no task runs the migration tool {name}{place}"),
-                    format!(", such as `{command}`{place}"),
+                    format!(
+                        ", such as `{command}`{place}, and commit the migrations that the tool generates"
+                    ),
                 )
             }
             Self::Directory(path) => {

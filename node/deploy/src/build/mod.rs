@@ -431,7 +431,19 @@ async fn run_recipe(
         Err(error) => {
             // The next attempt then need not copy the installed files again.
             BuiltFiles { loan, ..BuiltFiles::new(checkout.clone()) }.keep_installed(context);
-            return Err(with_variable_hint(context, group, &build.recipe, error).await);
+            let names = Vec::from_iter(
+                placeholders.iter().flat_map(|it| it.values.keys()).map(String::as_str),
+            );
+            if names.is_empty() {
+                return Err(with_variable_hint(context, group, &build.recipe, error).await);
+            }
+            let message = format!(
+                "{}\nThe build had only placeholders for {}. If it needs a real value: {}",
+                error.message,
+                names.join(", "),
+                suggest(Fix::set_variable("NAME").option("-g", group).flag("--build"))
+            );
+            return Err(CommandError { message, ..error });
         }
     };
     taint.end()?;

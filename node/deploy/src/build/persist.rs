@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use baton_files::access::FileAccess;
+use baton_service::directory::persist::may_be_file;
 
 use super::install_cache::is_inside;
 
@@ -15,9 +16,7 @@ pub(super) fn create_directories<'a>(
     paths: impl Iterator<Item = &'a Path>,
 ) {
     for path in paths.filter(|path| path.is_relative()) {
-        let may_be_file =
-            path.file_name().is_some_and(|name| name.as_encoded_bytes().contains(&b'.'))
-                || served.join(path).is_file();
+        let may_be_file = may_be_file(path) || served.join(path).is_file();
         let directories = Vec::from_iter(path.ancestors().skip(usize::from(may_be_file)));
         for directory in directories.into_iter().rev().filter(|it| is_inside(checkout, it)) {
             // This fails if the sources have the path already.

@@ -373,7 +373,7 @@ fn grant_change(
     if !names.is_empty() && old_domains.is_empty() {
         let site = indented(&preview(group, grant));
         description += &format!(
-            "\nkeep {} up to date, with this for each domain:{site}",
+            "\nkeep {} up to date, with a site for each domain:{site}",
             grant.file.display()
         );
     } else if !names.is_empty() {

@@ -325,7 +325,7 @@ impl ProvisioningPlan {
         let generated_files = self.changes.iter().filter(|change| match change {
             PlanStep::File(file) => !self.copied_files.contains(&file.path),
             // An update may undo an admin's edits.
-            PlanStep::Site { path, .. } => !path.exists(),
+            PlanStep::Site { path, .. } | PlanStep::Replace { path, .. } => !path.exists(),
             _ => false,
         });
         PlanSummary {

@@ -150,7 +150,7 @@ fn create_if_missing(
     let entry = persisted_path.to_str().and_then(|persisted_path| manifest.get(persisted_path));
     let is_in_release =
         entry.is_some_and(|release_entry| !matches!(release_entry.kind, EntryKind::Symlink { .. }));
-    if is_in_release || !name.to_string_lossy().contains('.') || is_database(persisted_path) {
+    if is_in_release || !may_be_file(persisted_path) || is_database(persisted_path) {
         create(
             (&parent, name),
             persisted_path,
@@ -163,6 +163,13 @@ fn create_if_missing(
         database::move_to_own_directory(&parent, persisted_path, true)?;
     }
     Ok(())
+}
+
+/// Guesses from its name whether a missing path is a file that the admin must put there. Most hidden
+/// files hold settings, and hidden directories such as `.data` hold data.
+pub fn may_be_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.contains('.') && ![".data", ".storage", ".uploads", ".cache"].contains(&&*name)
 }
 
 /// Atomically creates `name` in `parent`, from the release's entries below `persisted_path`.
@@ -212,8 +219,12 @@ pub(super) fn create(
 pub fn check(directory: &GroupDirectory, persisted_path: &Path) -> Result<bool, String> {
     let local_dir = directory.local_files();
     let path = local_dir.canonicalize().unwrap_or(local_dir).join(persisted_path);
-    let missing_error =
-        |error| format!("{}, which `persist` in node.toml names: {error}", path.display());
+    let missing_error = |error: io::Error| {
+        let advice = (error.kind() == io::ErrorKind::NotFound && may_be_file(persisted_path)).then_some(
+            ". A name with a dot counts as a file that you put there. If it is a directory, make it there, for the service's user",
+        );
+        format!("{}, which `persist` names: {error}{}", path.display(), advice.unwrap_or_default())
+    };
     path.metadata().map(|metadata| metadata.is_dir()).map_err(missing_error)
 }
 

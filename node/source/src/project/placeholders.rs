@@ -1,7 +1,7 @@
 //! Chooses the variables for which a build gets random values. A JavaScript build imports the
 //! application, which often refuses to load without its secrets.
 
-use baton_spec::database::is_address_name;
+use baton_spec::database::{DatabaseAddress, is_address_name};
 use baton_spec::runtime::RuntimeTool;
 
 use super::declarations::{example_variables, is_secret_name};
@@ -22,8 +22,14 @@ impl ServiceProposal {
                 .split_once(':')
                 .map(|it| it.0)
                 .filter(|it| it.chars().all(char::is_alphanumeric));
+            let is_file = matches!(
+                DatabaseAddress::find([(name.as_str(), example)]),
+                Some((_, DatabaseAddress::File(Some(_))))
+            );
             match scheme {
                 Some("file") => Some(format!("{name}=file:/tmp/")),
+                Some(scheme) if is_file => Some(format!("{name}={scheme}:////tmp/")),
+                None if is_file => Some(format!("{name}=/tmp/")),
                 Some(scheme) if example.contains("://") => Some(format!("{name}={scheme}://")),
                 _ if name.ends_with("_URL") && is_address_name(name) => {
                     Some(format!("{name}=postgres://"))

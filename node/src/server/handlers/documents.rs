@@ -32,6 +32,8 @@ pub(crate) async fn show(
     Path(group): Path<String>,
 ) -> Reply<DocumentView> {
     let name: GroupName = parse_param(&group)?;
+    // Without a quorum, the last known document is better than none.
+    let _ = wait_for_current_log(&node).await;
     inspect(&node, move |node_state, _| {
         let cluster = node_state.cluster();
         DocumentView {

@@ -18,7 +18,7 @@ use crate::cluster::settings::SettingsTransition;
 use crate::cluster::task::RolloutTask;
 use crate::fix::{Explanation, Fix};
 use crate::legacy_text;
-use baton_base::codec::{self, Field};
+use baton_base::codec::{self, Field, Variant};
 use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, ReleaseId, RolloutId};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
@@ -37,6 +37,8 @@ pub enum HoldReason {
     IncompleteRollback,
     /// Any other failure or blocker.
     Other,
+    /// The group's first release has failed on a server.
+    StartFailure(#[serde(with = "Variant::<7>")] ()),
 }
 
 /// Rollout that is under way or has ended.

@@ -61,7 +61,7 @@ fn each_ordinary_mistake_ends_with_its_cause() {
     for (service, ready, symptom, cause) in MISTAKES {
         let started = Instant::now();
         let output = deploy(service, ready, "", 4);
-        let lines = Vec::from_iter(output.lines());
+        let lines = Vec::from_iter(output.lines().filter(|it| !it.contains("does not serve yet")));
         let ending = lines[lines.len().saturating_sub(5)..].join("\n");
         println!("{service}, after {:.0?}:\n{output}\n", started.elapsed());
         assert!(ending.contains(symptom) && ending.matches(cause).count() == 1, "{output}");
@@ -70,6 +70,18 @@ fn each_ordinary_mistake_ends_with_its_cause() {
     // An explicit deadline outlasts the errors, even if it equals the default.
     let slow = "const start = Date.now(); serve(() => Date.now() < start + 15000 ? query() : 'ok')";
     deploy(slow, "deadline = '60s'", "", 0);
+}
+
+#[test]
+fn advice_for_a_read_only_path_works() {
+    let Some(lab) = start(&["web1"]) else { return };
+    lab[LAPTOP].put_in_project(
+        "shop.js",
+        &format!("{PRELUDE}fs.writeFileSync('.data/a', ''); serve(() => 'ok')"),
+    );
+    run_on_laptop(&lab, "baton group create web --servers web1 --port 8000", 0);
+    run_on_laptop(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 4);
+    run_on_laptop(&lab, "baton group set web --persist .data && baton deploy --version v1", 0);
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn two_commands_replace_a_lost_founder_and_a_new_key_needs_confirmation() {
     );
     // Any server can take over, also one that is not the next in the laptop's list.
     let recovered = run_on_laptop(&lab, &format!("echo {key} | baton --ssh dev@web3 recover"), 0);
-    assert_contains_all(&recovered, &["next: baton server replace"]);
+    assert_contains_all(&recovered, &["next: baton --ssh dev@web3 server replace"]);
     let replaced = run_on_laptop(
         &lab,
         "script -qec 'baton server replace web1 dev@web4' /dev/null < <(echo y; exec sleep 120 2>&-)",

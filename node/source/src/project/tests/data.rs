@@ -211,13 +211,16 @@ fn javascript_build_gets_placeholders_and_prepares_after_the_installation() {
         ("package-lock.json", "{}"),
         (
             ".env.example",
-            "DATABASE_URL=file:a.db\nAUTH_SECRET=\nWORKERS=4\nAPI=https://a.example/v1\n",
+            "DATABASE_URL=file:a.db\nDB_PATH=b.db\nAUTH_SECRET=\nWORKERS=4\nAPI=https://a.example/v1\n",
         ),
     ]);
     let build = file.build.unwrap();
     let placeholders =
         Vec::from_iter(build.placeholders.iter().map(|(name, start)| format!("{name}={start}")));
-    assert_eq!(placeholders, ["API=https://", "AUTH_SECRET=", "DATABASE_URL=file:/tmp/"]);
+    assert_eq!(
+        placeholders,
+        ["API=https://", "AUTH_SECRET=", "DATABASE_URL=file:/tmp/", "DB_PATH=/tmp/"]
+    );
     let baton_spec::service::BuildRecipe::Command { command, install, .. } = build.recipe else {
         panic!()
     };

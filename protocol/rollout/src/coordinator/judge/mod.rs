@@ -620,10 +620,18 @@ impl<'a> RolloutEvaluation<'a> {
             let verdict = self.is_blocked().then_some(RolloutVerdict::Unblock);
             return Some(Decision { verdict, ..grants });
         }
-        // At once, because only a blocked rollout makes way for the correction.
+        // Only a blocked rollout makes way for the correction. So it is blocked at once, and stays so
+        // while the service merely starts again, as after a restart of its daemon.
+        let has_failed = self.rollout.hold_reason() == Some(HoldReason::StartFailure(()));
         if let Some(reason) = self.start_failure_blocker() {
-            return (!self.is_blocked())
-                .then(|| self.decision_with(HoldReason::Other.block(reason)));
+            return (!has_failed)
+                .then(|| self.decision_with(HoldReason::StartFailure(()).block(reason)));
+        }
+        if has_failed {
+            let is_ready = |node| self.service(node).is_some_and(|it| it.condition.is_available());
+            let has_recovered =
+                self.group.counted_members().next().is_some() || self.new_members().any(is_ready);
+            return has_recovered.then(|| self.decision_with(RolloutVerdict::Unblock));
         }
         if has_progressed {
             return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
