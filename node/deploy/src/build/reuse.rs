@@ -2,7 +2,6 @@
 //! do not affect the build.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 
 use baton_release::build::EarlierBuild;
 use baton_spec::service::{self, ServiceFile};
@@ -12,7 +11,7 @@ use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_files::file::replace;
 use baton_files::runnable::{SERVICE_FILE, read_service_file};
-use baton_host::store::copy_release;
+use baton_host::store::link_release;
 use baton_source::definition::release_tree_path;
 use baton_source::{CheckoutDir, temporary_directory};
 
@@ -57,7 +56,7 @@ pub(super) async fn copy_matching_build(
         return Ok(None);
     };
     let temp_dir = temporary_directory()?;
-    if let Err(error) = copy_release(*id, &tree, temp_dir.path(), &AtomicBool::new(false)) {
+    if let Err(error) = link_release(*id, &tree, temp_dir.path()) {
         context.print_progress(|| {
             format!("the files of release {service} {version} cannot be used again: {error}")
         });

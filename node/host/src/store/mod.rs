@@ -64,7 +64,7 @@ use baton_release::manifest::Manifest;
 use rustix::fs::{FlockOperation, flock};
 
 pub use chunk_finder::ChunkFinder;
-pub use copy::copy_release;
+pub use copy::{copy_release, link_release};
 pub use current::release_of_tree;
 pub use current::sibling_tree;
 pub use describe::{ReleaseDescription, with_chunks};

@@ -24,7 +24,7 @@ const SYNCFS_FILES_MIN: u64 = 512;
 
 /// Mode of a release's top directory, which everyone may list. The entries below it have the modes
 /// from the release.
-const ROOT_DIR_MODE: u32 = 0o755;
+pub(super) const ROOT_DIR_MODE: u32 = 0o755;
 
 impl Store {
     /// Durably stages a release that has all of its chunks. A damaged release is repaired, and an

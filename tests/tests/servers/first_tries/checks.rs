@@ -49,6 +49,8 @@ fn django_is_checked_with_its_computed_settings_and_probed_under_its_domain() {
         &output,
         &["DEBUG = True", "400 for shop.example", "baton group set web --persist files/media"],
     );
+    let output = lab[LAPTOP].run_as_user("echo '# again' >>baton.toml && baton deploy 2>&1").stdout;
+    assert_contains_all(&output, &["nothing is built", "DEBUG = True"]);
     lab["web1"].output("! find /var/cache/baton /var/lib/baton/releases -name kept | grep .");
 
     run_on_laptop(&lab, "baton group set web --persist files/media", 0);
