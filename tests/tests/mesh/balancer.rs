@@ -150,17 +150,21 @@ fn no_permit_closes_while_the_balancers_witness_is_down() {
 
 #[test]
 fn diff_and_apply_touch_only_the_managed_backend() {
-    let Some((mesh, balancer)) = start_behind_haproxy(2, "1", |text| text) else { return };
+    let Some((_mesh, balancer)) = start_behind_haproxy(2, "1", |text| text) else { return };
     let file = balancer.haproxy.config.to_str().unwrap();
+    // Only a node that reads HAProxy writes the rules of the cookie, and none did at the start.
+    balancer
+        .cli(&["lb", "haproxy", "-g", "web", "--reload", "true", "--apply", file])
+        .assert_code(0);
     let before = std::fs::read_to_string(file).unwrap();
     assert!(
         !before.contains("httpchk"),
         "only the agent says whether a service is ready: {before}"
     );
-    let same = mesh.cli(0, &["lb", "haproxy", "-g", "web", "--diff", file]).assert_code(0);
+    let same = balancer.cli(&["lb", "haproxy", "-g", "web", "--diff", file]).assert_code(0);
     assert_eq!(same.stdout.trim(), "");
     let other = ["lb", "haproxy", "-g", "web", "--httpchk", "/health", "--diff", file];
-    let other = mesh.cli(0, &other).assert_code(0).stdout;
+    let other = balancer.cli(&other).assert_code(0).stdout;
     assert!(other.contains("+    option httpchk GET /health"), "{other}");
     let apply = |path: &str, reload: &str| {
         let args = ["lb", "haproxy", "-g", "web", "--httpchk", path, "--reload", reload];
@@ -174,7 +178,7 @@ fn diff_and_apply_touch_only_the_managed_backend() {
     let after = std::fs::read_to_string(file).unwrap();
     let check = "    option httpchk GET /health\n    http-check expect rstatus ^2\n";
     assert_eq!(after, before.replace("    default-server", &format!("{check}    default-server")));
-    let kept = mesh.cli(0, &["lb", "haproxy", "-g", "web", "--diff", file]).assert_code(0);
+    let kept = balancer.cli(&["lb", "haproxy", "-g", "web", "--diff", file]).assert_code(0);
     assert_eq!(kept.stdout.trim(), "", "a check that a person has chosen stays");
     let failed = apply("/ready", "false").assert_code(1);
     assert!(failed.stderr.contains("not loaded"), "{}", failed.stderr);

@@ -128,6 +128,9 @@ impl HaProxyRequest {
             context.client.status().await?.groups.into_iter().map(|group| group.name),
         );
         let lookup = &resolver_with_nodes(&context.client.nodes().await?);
+        // `--diff` shows the lines that `--apply` writes once the node reads HAProxy.
+        let read_here = view.read_here || node_setup::can_configure_node(context);
+        let view = &BalancerView { read_here, ..view.clone() };
         BackendEdit { request: self, files: &haproxy.files, view, groups: &groups, lookup }
             .apply_to(file_text)
             .map_err(CommandError::refused)

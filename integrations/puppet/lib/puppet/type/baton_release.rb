@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require 'puppet/parameter/boolean'
 require_relative '../../puppet_x/baton_mesh'
 
 Puppet::Type.newtype(:baton_release) do
@@ -36,9 +37,8 @@ Puppet::Type.newtype(:baton_release) do
     munge { |value| BatonMesh::Policy.duration(value) }
   end
 
-  newparam(:queue) do
+  newparam(:queue, boolean: true, parent: Puppet::Parameter::Boolean) do
     desc 'Whether to wait for other deployments of the group, instead of failing.'
-    newvalues(:true, :false)
   end
 
   validate { raise ArgumentError, 'version is missing' unless self[:version] }

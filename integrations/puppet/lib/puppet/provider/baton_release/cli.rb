@@ -10,7 +10,7 @@ Puppet::Type.type(:baton_release).provide(:cli) do
   end
 
   def version=(version)
-    release = BatonMesh::Release.new(resource[:group], queue: resource[:queue] == :true)
+    release = BatonMesh::Release.new(resource[:group], queue: resource[:queue])
     inputs = { project: resource[:project], source: resource[:source], service: resource[:service] }
     release.deploy(version, timeout: resource[:timeout], **inputs)
   end
