@@ -171,7 +171,7 @@ async fn set_up(
     let (started, mut last_response) = (Instant::now(), Instant::now());
     let setup_error = |reason| {
         CommandError::error(format!(
-            "{group} is defined, and its balancer does not have it yet. {server}: {reason}"
+            "{group} is defined, and its balancer does not have it yet. {server}: {reason}\nTo finish, repeat this command"
         ))
     };
     while started.elapsed() < SETUP_TIMEOUT {
@@ -189,5 +189,5 @@ async fn set_up(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(setup_error("the setup is still under way; repeat this command".to_owned()))
+    Err(setup_error("the setup is still under way".to_owned()))
 }

@@ -150,6 +150,8 @@ pub struct LocalSetup {
     pub lines: BTreeMap<GroupName, Vec<String>>,
     /// Removed groups that its configuration still names.
     pub removed_groups: Vec<GroupName>,
+    /// Groups whose site in nginx is that of baton 0.6, and gives the service a wrong scheme.
+    pub outdated_sites: Vec<GroupName>,
 }
 
 /// File system of a server.

@@ -18,6 +18,7 @@ use baton_rollout::cluster::settings::edit::VariableScope;
 use baton_rollout::cluster::settings::keys::Secret;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 use baton_rollout::external_balancer::ExternalBalancer;
+use baton_rollout::proxy_chain::{ChainBalancer, ProxyChain};
 use serde::{Deserialize, Serialize};
 
 /// Request to define a group, or to add to its definition.
@@ -157,6 +158,20 @@ pub struct SettingsView {
 }
 
 impl SettingsView {
+    /// Returns the proxies before the group's service.
+    pub fn proxy_chain(&self) -> ProxyChain {
+        ProxyChain {
+            cdn: self.site.iter().flat_map(|site| &site.cdn).copied().collect_set(),
+            balancer: ChainBalancer::new(
+                self.behind.as_ref(),
+                Some(&self.domains),
+                self.is_default_server(),
+            ),
+            kind: self.kind,
+            port: self.port,
+        }
+    }
+
     /// Returns whether the balancers serve the group without a domain.
     pub fn is_default_server(&self) -> bool {
         self.site.as_ref().is_some_and(|site| site.default_server) && self.domains.names.is_empty()

@@ -89,6 +89,25 @@ impl SiteEdition {
     }
 }
 
+/// Returns whether the group has an unedited PHP site that still believes the scheme of any client.
+/// Does blocking I/O.
+pub fn believes_any_scheme(group: &GroupName) -> bool {
+    std::fs::read_to_string(nginx_file(group))
+        .is_ok_and(|text| text.contains("(?:yes|unknown)/https/") && is_unchanged(&text))
+}
+
+/// Returns whether the text of a site is as baton has written it.
+pub fn is_unchanged(site: &str) -> bool {
+    site.split_once('\n').is_some_and(|(_, body)| with_checksum(body) == site)
+}
+
+/// Prepends a line with a hash, by which baton detects that the admin has changed the file.
+pub fn with_checksum(body: &str) -> String {
+    let mut hash = blake3::hash(body.as_bytes()).to_hex();
+    hash.truncate(8);
+    format!("# Written by baton ({hash}), which keeps this file once you have changed it.\n{body}")
+}
+
 /// Returns a file that the daemon writes, and that the group's site includes.
 pub fn include_path(group: &GroupName, extension: &str) -> PathBuf {
     format!("/etc/nginx/baton/{group}.{extension}").into()

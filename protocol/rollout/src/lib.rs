@@ -19,5 +19,6 @@ pub mod format_v1;
 mod golden;
 pub mod legacy_text;
 pub mod monitor;
+pub mod proxy_chain;
 mod serde_readable;
 pub mod slot;

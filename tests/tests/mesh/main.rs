@@ -25,6 +25,7 @@ mod monitoring;
 mod older_client;
 mod other_balancers;
 mod progress;
+mod proxy_chain;
 mod remote;
 mod repetition;
 mod repositories;

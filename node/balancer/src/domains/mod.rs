@@ -13,7 +13,7 @@ pub mod certificate;
 pub mod challenge;
 pub mod manager;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ use baton_base::id::{GroupName, NodeId};
 use baton_host::site::SiteEdition;
 use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
-use baton_rollout::external_balancer::ExternalBalancer;
+use baton_rollout::external_balancer::{ExternalBalancer, IpNetwork};
 use serde::{Deserialize, Serialize};
 
 pub use baton_host::snippet_files::balancer_snippets_directory as own_lines;
@@ -41,6 +41,9 @@ pub struct SiteGrant {
     /// External balancer whose requests nginx passes to this server's slots.
     #[serde(rename = "behind", default)]
     pub external_balancer: Option<ExternalBalancer>,
+    /// Networks of the CDN, whose `X-Forwarded-Proto` the site believes.
+    #[serde(default)]
+    pub cdn: BTreeSet<IpNetwork>,
     /// Whether the site gets all requests at port 80 that match no other site.
     #[serde(default)]
     pub is_default_server: bool,
@@ -149,6 +152,9 @@ pub struct ManagedSite {
     /// External balancer. If set, nginx serves only the local server.
     #[serde(rename = "behind", default)]
     pub external_balancer: Option<ExternalBalancer>,
+    /// Networks of the CDN, whose `X-Forwarded-Proto` the site believes.
+    #[serde(default)]
+    pub cdn: BTreeSet<IpNetwork>,
     /// Whether the site gets all requests at port 80 that match no other site.
     #[serde(default)]
     pub is_default_server: bool,
@@ -163,6 +169,14 @@ impl ManagedSite {
         self.external_balancer.is_some() || self.is_default_server || !self.domains.is_empty()
     }
 
+    /// Returns the networks of the proxies before the site, whose forwarded headers it believes.
+    pub fn trusted_networks(&self) -> impl Iterator<Item = &IpNetwork> {
+        let balancer = self.external_balancer.iter().flat_map(|balancer| &balancer.networks);
+        balancer
+            .clone()
+            .chain(self.cdn.iter().filter(move |cdn| balancer.clone().all(|it| it != *cdn)))
+    }
+
     /// Returns the site for a grant, without domains and other balancers.
     pub fn empty(grant: &SiteGrant) -> Self {
         Self {
@@ -172,6 +186,7 @@ impl ManagedSite {
             has_ipv6: TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok(),
             has_http2_directive: crate::nginx::has_http2_directive(),
             external_balancer: None,
+            cdn: BTreeSet::new(),
             is_default_server: false,
             edition: grant.edition,
         }
@@ -196,6 +211,7 @@ impl ManagedSite {
             file: grant.file.clone(),
             domains: grant.domains.names.iter().map(with_certificate).collect(),
             external_balancer: grant.external_balancer.clone(),
+            cdn: grant.cdn.clone(),
             is_default_server: grant.is_default_server,
             edition: grant.edition,
             ..self

@@ -9,7 +9,7 @@ use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH};
 
 use super::files::generated_upstream_name;
 
-/// Header values that differ when nginx is behind an external balancer. `@` stands for the prefix
+/// Header values that differ in the location include of a server behind an external balancer. `@` stands for the prefix
 /// of the group's variables. By this point, nginx has replaced the external balancer's address with
 /// the client's.
 pub(super) const HEADERS: [(&str, &str); 2] =
@@ -22,15 +22,6 @@ pub(super) const DROPPED_HEADERS: [&str; 4] =
 
 /// Named location that passes a health check on to the service. Users cannot reach it.
 pub(super) const SERVICE_CHECK_LOCATION: &str = "@baton-service";
-
-/// Returns the lines for the `http` block. `prefix` is the prefix of the group's variables.
-pub(super) fn http_lines(prefix: &str, external: &ExternalBalancer) -> String {
-    let networks = String::from_iter(external.networks.iter().map(|it| format!("{it} 1; ")));
-    format!(
-        "geo $realip_remote_addr ${prefix}_outer {{ default 0; {networks}}}\n\
-         map ${prefix}_outer$http_x_forwarded_proto ${prefix}_scheme {{ default http; ~*^1https$ https; }}\n"
-    )
-}
 
 /// Determines how nginx responds to the external balancer's health checks.
 #[derive(Clone, Copy, Default)]

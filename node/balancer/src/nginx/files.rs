@@ -13,7 +13,7 @@ use baton_rollout::slot::{ServerName, Slot};
 
 use super::cookie::Binding;
 use super::layout::GroupLayout;
-use super::site_template::{FileSources, SiteTemplate};
+use super::site_template::{FileSources, SiteTemplate, scheme_lines};
 use super::syntax::Directive;
 use super::{external_balancer, site};
 use crate::domains::ManagedSite;
@@ -337,10 +337,7 @@ impl GroupFiles<'_> {
              map $http_host ${prefix}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );
         text += &self.binding.http_lines(self.group, self.servers);
-        text.extend(
-            self.external_balancer()
-                .map(|external| external_balancer::http_lines(&prefix, external)),
-        );
+        text.extend(self.site.and_then(|site| scheme_lines(&prefix, site)));
         text.extend(template.map(|template| template.http_lines()));
         if self.layout.logging.is_in_http {
             text += &self.access_log_line();

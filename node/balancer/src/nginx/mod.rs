@@ -38,5 +38,5 @@ use external_balancer::HealthSource;
 pub(crate) use files::HashWeights;
 pub use files::group_files;
 pub(crate) use frontend::find as find_frontend;
-pub use site::{NginxSurvey, has_http2_directive, preview};
+pub use site::{NginxSurvey, has_http2_directive, preview, render_group};
 pub use visit_log::VisitLog;

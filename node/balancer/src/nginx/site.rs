@@ -5,12 +5,17 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
+use baton_rollout::cluster::canary::Weight;
 use baton_rollout::domain::Domain;
+use baton_rollout::slot::ServerName;
 
 use super::binary::NginxBinary;
+use super::cookie::Binding;
 use super::external_balancer::HealthSource;
-use super::files::{GroupPaths, MANAGED_HEADER, generated_upstream_name, is_managed};
+use super::files::{GroupFiles, GroupPaths, MANAGED_HEADER, generated_upstream_name, is_managed};
+use super::layout::GroupLayout;
 use super::site_template::{FileSources, SiteTemplate};
 use super::syntax::{self, Directive};
 use crate::domains::challenge::{CHALLENGE_PATH, WEBROOT};
@@ -157,6 +162,32 @@ pub fn preview(group: &GroupName, grant: &SiteGrant) -> String {
         .unwrap_or_default()
         .trim_start_matches(MANAGED_HEADER)
         .to_owned()
+}
+
+/// Returns all files that the daemon writes for a group with this site and these servers, while no
+/// rollout runs and the admin has no config snippets.
+pub fn render_group(
+    group: &GroupName,
+    site: Option<&ManagedSite>,
+    servers: &[(ServerName, SocketAddr)],
+) -> Vec<(PathBuf, String)> {
+    let servers =
+        servers.iter().map(|(name, address)| (name.clone(), (*address, Some(Weight::FULL))));
+    let files = GroupFiles {
+        group,
+        upstream: &generated_upstream_name(group),
+        server_options: &[],
+        hash_weights: &[],
+        binding: Binding::RandomKey,
+        in_maintenance: false,
+        layout: &GroupLayout::default(),
+        servers: &servers.collect_map(),
+        site,
+        health: HealthSource::default(),
+        snippets: &CustomDirectives::default(),
+        file_sources: &FileSources::new(),
+    };
+    files.render_all()
 }
 
 /// Returns whether the installed nginx has the directive `http2`.

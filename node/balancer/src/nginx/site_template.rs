@@ -19,6 +19,7 @@ use baton_host::nginx::ASSET_EXTENSIONS;
 use baton_host::nginx::custom_directives::{
     BODY_LIMIT, CustomDirectives, NginxContext, NginxDefault,
 };
+use baton_host::nginx::forwarded::ClientVariables;
 use baton_host::nginx::maintenance;
 
 use super::files::{GroupPaths, variable_prefix};
@@ -63,10 +64,17 @@ const DEFAULTS: [NginxDefault; 8] = [
 const RETRY_DIRECTIVES: [&str; 3] =
     ["proxy_next_upstream", "proxy_next_upstream_tries", "proxy_next_upstream_timeout"];
 
-/// Headers from which frameworks read the client's address or the scheme. Only a client could have
-/// set them.
-const DROPPED_HEADERS: [&str; 5] =
-    ["Forwarded", "X-Forwarded-Ssl", "X-Forwarded-Scheme", "X-Forwarded-Protocol", "Client-IP"];
+/// Returns the lines for the `http` block that take the scheme from a proxy before the site; `None`
+/// if there is no such proxy. `prefix` is the prefix of the group's variables.
+pub(super) fn scheme_lines(prefix: &str, site: &ManagedSite) -> Option<String> {
+    let networks = String::from_iter(site.trusted_networks().map(|it| format!("{it} 1; ")));
+    (!networks.is_empty()).then(|| {
+        format!(
+            "geo $realip_remote_addr ${prefix}_outer {{ default 0; {networks}}}\n\
+             map ${prefix}_outer$http_x_forwarded_proto ${prefix}_scheme {{ default $scheme; ~*^1https$ https; ~*^1http$ http; }}\n"
+        )
+    })
+}
 
 /// Returns whether a location is one of baton's inner routes, which users cannot request.
 pub(super) fn is_internal(words: &[&str]) -> bool {
@@ -124,6 +132,10 @@ impl<'a> SiteTemplate<'a> {
         Self { in_maintenance, ..self }
     }
 
+    fn is_behind_proxy(&self) -> bool {
+        self.site.trusted_networks().next().is_some()
+    }
+
     /// Returns the request header limits for a `server` block without config snippets.
     pub(super) fn default_header_limits() -> String {
         CustomDirectives::default().request_header_defaults().join(" ")
@@ -145,7 +157,7 @@ impl<'a> SiteTemplate<'a> {
              '~^\\S+ 50[24] 0 ' {upstream};\n    \
              '~^(?:GET|HEAD) 502 \\d+ 0\\.0[0-4]\\d (?<baton_server>\\S+) ' $baton_server;\n}}"
         );
-        if self.site.external_balancer.is_some() {
+        if self.is_behind_proxy() {
             let _ = writeln!(
                 text,
                 "map ${prefix}_scheme/$http_host ${prefix}_public {{ default 80; '~:(?<baton_public>[0-9]+)$' $baton_public; ~^https/ 443; }}"
@@ -214,21 +226,14 @@ impl<'a> SiteTemplate<'a> {
     /// Returns the lines by which the middle location reaches the service.
     pub(super) fn proxy_lines(&self) -> String {
         let prefix = &self.prefix;
-        let (scheme, port) = match self.site.external_balancer.is_some() {
+        let (scheme, port) = match self.is_behind_proxy() {
             true => (format!("${prefix}_scheme"), format!("${prefix}_public")),
             false => ("$scheme".to_owned(), "$server_port".to_owned()),
         };
-        let host = format!("$host${prefix}_port");
-        let client_headers = [
-            ("X-Forwarded-Host", host.as_str()),
-            ("X-Forwarded-Proto", &scheme),
-            ("X-Forwarded-Port", &port),
-            ("X-Forwarded-For", "$remote_addr"),
-            ("X-Real-IP", "$remote_addr"),
-        ];
+        let (host, upgrade) = (format!("$host${prefix}_port"), format!("${prefix}_upgrade"));
         let client_headers =
-            client_headers.into_iter().chain(DROPPED_HEADERS.map(|name| (name, "''")));
-        let upgrade = format!("${prefix}_upgrade");
+            ClientVariables { address: "$remote_addr", scheme: &scheme, host: &host, port: &port }
+                .headers();
         let connection_headers =
             [("Host", host.as_str()), ("Upgrade", "$http_upgrade"), ("Connection", &upgrade)];
         let mut text = format!("proxy_pass http://{};\n", self.upstream);

@@ -172,8 +172,12 @@ async fn prepare(
     }));
     unit_settings
         .extend(env_files.iter().map(|file| format!("EnvironmentFile={}", file.display())));
+    // Loading the routes takes time, and an admin who has read the warning once has decided.
+    let is_first = view.version.is_none();
+    let args =
+        [args, &Vec::from_iter(is_first.then(|| django::ROUTES_ARGUMENT.to_owned()))].concat();
     Ok(SettingsInspection {
-        command: unit::query_command(&job, unit_settings, args),
+        command: unit::query_command(&job, unit_settings, &args),
         _variables: job.variables,
         secrets,
         spec,
@@ -181,6 +185,6 @@ async fn prepare(
         settings: settings.clone(),
         directory: sandbox.directory.to_owned(),
         persist: persist::paths(&group_config.unit),
-        is_first: view.version.is_none(),
+        is_first,
     })
 }

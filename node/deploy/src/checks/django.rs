@@ -15,6 +15,9 @@ const SCRIPT: &str = include_str!("django_settings.py");
 /// Prefix of the line with the result. The settings module may print other lines.
 const OUTPUT_PREFIX: &str = "baton-django ";
 
+/// Further argument by which the [`query_command`] also loads the application's routes.
+pub(crate) const ROUTES_ARGUMENT: &str = "routes";
+
 const PYTHON_PATHS: [&str; 2] = ["venv/bin/python", ".venv/bin/python"];
 
 /// Output of `SCRIPT`. Its paths are absolute.
@@ -23,6 +26,9 @@ pub(crate) struct DjangoSettings {
     debug: bool,
     hosts: Vec<String>,
     uploads: Option<PathBuf>,
+    /// Whether no route leads to the uploads. Known only with [`ROUTES_ARGUMENT`].
+    #[serde(default)]
+    lacks_upload_route: bool,
     /// SQLite database files.
     databases: Vec<PathBuf>,
     /// Whether pages refer to static files on their own site.
@@ -141,6 +147,9 @@ impl DjangoSettings {
         // A user's own nginx or config snippets may serve these files.
         let has_only_batons_site =
             target.settings.has_balancer_site() && target.settings.lines.is_empty();
+        if self.lacks_upload_route && has_only_batons_site {
+            problems.push("uploads will answer 404, because nothing sends the files of Django's MEDIA_ROOT. Add a route for MEDIA_URL, as the guide shows under \"Python\", or use an object store".to_owned());
+        }
         if self.has_static && self.sends_static && !self.finds_static && !self.debug {
             problems.push("pages will lack their styles, because Django's STATIC_ROOT is empty or not set. Set it, and run collectstatic in the command under [build]".to_owned());
         } else if self.has_static && !self.sends_static && has_only_batons_site {
@@ -187,6 +196,7 @@ mod tests {
             uploads: Some("/srv/web/static/media".into()),
             databases: vec!["/srv/web/dev.db".into()],
             has_static: true,
+            lacks_upload_route: true,
             ..DjangoSettings::default()
         });
         for part in [
@@ -195,6 +205,7 @@ mod tests {
             "--persist static/media",
             "--persist dev.db",
             "WhiteNoise",
+            "a route for MEDIA_URL",
         ] {
             assert!(warnings.contains(part), "{warnings}");
         }

@@ -1,7 +1,8 @@
 """Prints the settings that a Django project would serve with, as one line of JSON.
 
-The argument is the module with the application, or empty for manage.py. Both choose the settings
-and then call django.setup, which would load the applications. This script ends there.
+The first argument is the module with the application, or empty for manage.py. Both choose the
+settings and then call django.setup, which would load the applications. This script ends there,
+unless a second argument asks for the routes. It then prints a second line that has more facts.
 """
 
 from __future__ import annotations
@@ -11,9 +12,21 @@ import importlib.util
 import json
 import os
 import runpy
+import signal
 import sys
 
 STATIC_SERVERS = ("whitenoise", "servestatic", "dj_static")
+ROUTES_TIMEOUT_SECONDS = 10
+CHECKS_ROUTES = len(sys.argv) > 2
+SETUP = importlib.import_module("django").setup
+
+
+def sends_uploads(media_url: str) -> bool:
+    """Loads the applications, and returns whether a route leads to an uploaded file."""
+    signal.signal(signal.SIGALRM, lambda *_: os._exit(0))
+    signal.alarm(ROUTES_TIMEOUT_SECONDS)
+    SETUP()
+    return bool(importlib.import_module("django.urls").is_valid_path(media_url + "a/b.png"))
 
 
 def report(*_arguments: object, **_options: object) -> None:
@@ -36,7 +49,14 @@ def report(*_arguments: object, **_options: object) -> None:
         or (os.path.isdir(static) and bool(os.listdir(static))),
     }
     print("\nbaton-django " + json.dumps(facts), flush=True)
-    os._exit(0)
+    try:
+        media_url = str(settings.MEDIA_URL)
+        if CHECKS_ROUTES and media and media_url != "/" and "//" not in media_url:
+            facts["lacks_upload_route"] = not sends_uploads(media_url)
+            print("\nbaton-django " + json.dumps(facts), flush=True)
+    finally:
+        # An application may need its database to load. The first line then stands.
+        os._exit(0)
 
 
 def main() -> None:

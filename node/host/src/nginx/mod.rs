@@ -5,10 +5,12 @@
 //! - [`workers`]: nginx's processes and reloads
 //! - [`syntax`]: the config parser
 //! - [`custom_directives`]: the admin's config snippets, which override baton's defaults
+//! - [`forwarded`]: the headers that describe the client
 //! - [`site_rules`]: the include files of a site that serves files
 
 pub mod binary;
 pub mod custom_directives;
+pub mod forwarded;
 pub mod maintenance;
 pub mod site_rules;
 pub mod site_settings;

@@ -7,12 +7,15 @@ use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
 use baton_rollout::cluster::settings::definition::GroupDomains;
-use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH};
+use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH, IpNetwork};
 use serde::{Deserialize, Serialize};
 
 use super::ProvisioningPlan;
 use super::change::{DEFAULT_SITE, PlanStep, run_command};
-use super::frontend::{add_preset_snippets, add_running_nginx, describe_site_upgrade, store_grant};
+use super::frontend::{
+    add_preset_snippets, add_running_nginx, describe_cdn, describe_site_upgrade, granted_cdn,
+    store_grant,
+};
 use baton_balancer::binary;
 use baton_balancer::domains::SiteGrant;
 use baton_balancer::nginx::NginxSurvey;
@@ -35,6 +38,7 @@ impl ExternalBalancerSite {
         &self,
         plan: &mut ProvisioningPlan,
         group: &GroupName,
+        cdn: Option<&BTreeSet<IpNetwork>>,
     ) -> Result<(), String> {
         let old_grant = SiteGrant::load(group)?;
         let Some(balancer) = &self.balancer else {
@@ -50,6 +54,7 @@ impl ExternalBalancerSite {
             domains: GroupDomains::default(),
             file,
             external_balancer: Some(balancer.clone()),
+            cdn: granted_cdn(cdn, old_grant.as_ref()),
             is_default_server: false,
             edition: SiteEdition::Second,
         };
@@ -69,10 +74,13 @@ impl ExternalBalancerSite {
             let upgrade_text = old_external_grant
                 .and_then(|before| describe_site_upgrade(group, before, &grant))
                 .unwrap_or_default();
+            let cdn_line = describe_cdn(old_grant.as_ref(), &grant).map(|line| line + "\n");
             plan.changes.push(store_grant(
                 group,
                 &grant,
-                closed_port_line.unwrap_or_default() + &description + &upgrade_text,
+                String::from_iter(closed_port_line.into_iter().chain(cdn_line))
+                    + &description
+                    + &upgrade_text,
             )?);
         }
         Ok(())

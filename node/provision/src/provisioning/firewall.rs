@@ -3,6 +3,7 @@
 
 use baton_host::config::{Config, ContainerConfig};
 use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::proxy_chain::{IngressRule, IngressSource};
 
 use super::ProvisionRequest;
 use super::change::run_command;
@@ -21,8 +22,8 @@ fn notes_for(status: &str, request: &ProvisionRequest, config: &Config) -> Vec<S
         && !request.only_builds
         && !container.is_some_and(ContainerConfig::has_host_network);
     let published_port = request.port.filter(|_| is_published);
-    let mut ports = request.open_ports();
-    ports.retain(|port| Some(*port) != published_port);
+    let mut rules = request.ingress.clone();
+    rules.retain(|rule| Some(rule.port) != published_port);
     let unprotected_port = published_port.filter(|_| {
         status.starts_with("Status: active")
             && !container.is_some_and(binds_only_specific_addresses)
@@ -35,7 +36,7 @@ fn notes_for(status: &str, request: &ProvisionRequest, config: &Config) -> Vec<S
             request.group
         )
     });
-    closed_ports_note(status, &ports).into_iter().chain(warning).collect()
+    closed_ports_note(status, &rules).into_iter().chain(warning).collect()
 }
 
 fn binds_only_specific_addresses(container: &ContainerConfig) -> bool {
@@ -48,27 +49,35 @@ fn binds_only_specific_addresses(container: &ContainerConfig) -> bool {
     !container.ports.is_empty() && container.ports.iter().all(is_limited)
 }
 
-/// Returns a note if ufw lets nobody reach some of these ports.
-fn closed_ports_note(status: &str, ports: &[u16]) -> Option<String> {
-    let closed_ports = ports.iter().filter(|port| is_closed(status, **port));
-    let commands = closed_ports.map(|port| match port {
-        80 | 443 => format!("ufw allow {port}/tcp"),
-        _ => format!("ufw allow proto tcp from BALANCER to any port {port}"),
+/// Returns a note if ufw blocks some of these ports.
+fn closed_ports_note(status: &str, rules: &[IngressRule]) -> Option<String> {
+    let commands = rules.iter().filter(|rule| is_closed(status, rule)).flat_map(|rule| {
+        let allow_from =
+            |source: &str| format!("ufw allow proto tcp from {source} to any port {}", rule.port);
+        match &rule.source {
+            IngressSource::Clients | IngressSource::Cdn => {
+                vec![format!("ufw allow {}/tcp", rule.port)]
+            }
+            IngressSource::Balancers => vec![allow_from("BALANCER")],
+            IngressSource::ExternalBalancer(networks) => {
+                networks.iter().map(|network| allow_from(&network.to_string())).collect()
+            }
+        }
     });
     let commands = Vec::from_iter(commands).join("; ");
     (!commands.is_empty())
         .then(|| format!("ufw is active, and closes what the group needs. To open it: {commands}"))
 }
 
-/// Returns whether ufw blocks a port. The first matching rule decides. Ports 80 and 443 must be
+/// Returns whether ufw blocks a port. The first matching rule decides. A port for clients must be
 /// open to everyone, and any allowed source is enough for other ports.
-fn is_closed(status: &str, port: u16) -> bool {
+fn is_closed(status: &str, ingress: &IngressRule) -> bool {
+    let (port, is_public) = (ingress.port, ingress.source == IngressSource::Clients);
     let first_rule_closes = status.lines().find_map(|line| {
         let (target_and_action, source) = line.split_once(" IN ")?;
         let (target, action) = target_and_action.rsplit_once(' ')?;
         let closes = matches!(action, "DENY" | "REJECT");
-        let source_matches =
-            source.trim_start().starts_with("Anywhere") || !(closes || matches!(port, 80 | 443));
+        let source_matches = source.trim_start().starts_with("Anywhere") || !(closes || is_public);
         (source_matches && rule_covers_port(target, port)).then_some(closes)
     });
     status.starts_with("Status: active")
@@ -98,7 +107,7 @@ mod tests {
     #[test]
     fn published_port_is_reported_as_unprotected_and_not_as_closed() {
         let notes = |kind: &str, table: &str| {
-            let request = serde_json::json!({"group": "web", "port": 8000, "kind": kind});
+            let request = serde_json::json!({"group": "web", "port": 8000, "kind": kind, "ingress": [{"port": 8000, "source": "Balancers"}]});
             let request = serde_json::from_value(request).unwrap();
             notes_for("Status: active\n", &request, &super::super::parse_config(table).unwrap())
                 .join("\n")
@@ -117,7 +126,12 @@ mod tests {
             let status = format!(
                 "Status: active\nDefault: deny (incoming), allow (outgoing)\n22/tcp   LIMIT IN    Anywhere\n{rules}"
             );
-            [80, 443, 8000].map(|port| is_closed(&status, port))
+            let sources = [
+                (80, IngressSource::Clients),
+                (443, IngressSource::Clients),
+                (8000, IngressSource::Balancers),
+            ];
+            sources.map(|(port, source)| is_closed(&status, &IngressRule { port, source }))
         };
         assert_eq!(closed("443/udp  ALLOW IN    Anywhere"), [true; 3]);
         assert_eq!(
@@ -129,6 +143,19 @@ mod tests {
             closed("10.0.0.1 7999:8001/tcp on eth1  ALLOW IN    Anywhere"),
             [true, true, false]
         );
-        assert!(!is_closed("Status: inactive\n", 80));
+        assert!(!is_closed(
+            "Status: inactive\n",
+            &IngressRule { port: 80, source: IngressSource::Clients }
+        ));
+    }
+
+    #[test]
+    fn port_for_an_external_balancer_is_opened_only_to_its_networks() {
+        let networks = ["10.0.0.0/16".parse().unwrap()].into();
+        let rules = [IngressRule { port: 80, source: IngressSource::ExternalBalancer(networks) }];
+        let note = closed_ports_note("Status: active\n", &rules).unwrap();
+        assert!(note.ends_with(": ufw allow proto tcp from 10.0.0.0/16 to any port 80"), "{note}");
+        let opened = "Status: active\n80/tcp  ALLOW IN  10.0.0.0/16";
+        assert_eq!(closed_ports_note(opened, &rules), None);
     }
 }

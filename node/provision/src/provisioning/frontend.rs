@@ -11,6 +11,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
+use baton_rollout::external_balancer::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::ProvisioningPlan;
@@ -66,19 +67,11 @@ pub fn local_certificate(group: &GroupName) -> Option<CertificateBundle> {
 }
 
 impl FrontendSite {
-    /// Returns the ports at which users reach the site.
-    pub(super) fn ports(&self) -> &'static [u16] {
-        match (self.domains.names.is_empty(), self.is_default_server) {
-            (false, _) => &[80, 443],
-            (true, true) => &[80],
-            (true, false) => &[],
-        }
-    }
-
     pub(super) fn add_to(
         &self,
         plan: &mut ProvisioningPlan,
         group: &GroupName,
+        cdn: Option<&BTreeSet<IpNetwork>>,
     ) -> Result<(), String> {
         let (names, old_grant) = (&self.domains.names, SiteGrant::load(group)?);
         let dropped_domains =
@@ -106,6 +99,7 @@ impl FrontendSite {
             domains: self.domains.clone(),
             file,
             external_balancer: None,
+            cdn: granted_cdn(cdn, old_grant.as_ref()),
             is_default_server: self.is_default_server,
             edition: SiteEdition::Second,
         };
@@ -144,7 +138,7 @@ impl FrontendSite {
             return Err("HAProxy runs there, and --domain writes a site for nginx. Keep your frontend in HAProxy, and leave --domain out".to_owned());
         }
         let lacks_certbot = !self.domains.has_own_certificate && binary::find("certbot").is_none();
-        add_running_nginx(plan, self.ports(), lacks_certbot.then_some("certbot"))?;
+        add_running_nginx(plan, &[80, 443], lacks_certbot.then_some("certbot"))?;
         let nginx_config = if !plan.packages.contains("nginx") {
             NginxSurvey::read(group, &self.domains.names)?
         } else {
@@ -293,6 +287,23 @@ pub(super) fn add_preset_snippets(
     );
 }
 
+/// Returns the CDN for a new grant: the `desired` one, or else that of the old grant.
+pub(super) fn granted_cdn(
+    desired: Option<&BTreeSet<IpNetwork>>,
+    old_grant: Option<&SiteGrant>,
+) -> BTreeSet<IpNetwork> {
+    desired.or(old_grant.map(|grant| &grant.cdn)).cloned().unwrap_or_default()
+}
+
+/// Describes a change of the CDN whose scheme a site believes.
+pub(super) fn describe_cdn(old_grant: Option<&SiteGrant>, grant: &SiteGrant) -> Option<String> {
+    let has_changed = old_grant.map_or(!grant.cdn.is_empty(), |old| old.cdn != grant.cdn);
+    has_changed.then(|| match grant.cdn.is_empty() {
+        true => "stop taking the scheme from a CDN".to_owned(),
+        false => "take the scheme from X-Forwarded-Proto, if the CDN sends the request".to_owned(),
+    })
+}
+
 /// Returns the change that stores a grant.
 pub(super) fn store_grant(
     group: &GroupName,
@@ -342,7 +353,7 @@ fn grant_change(
     let old_domains = old_grant.map_or(&[][..], |it| &it.domains.names);
     let dropped_domains =
         Vec::from_iter(old_domains.iter().filter(|it| !names.contains(it)).map(Domain::as_str));
-    let mut lines = Vec::new();
+    let mut lines = Vec::from_iter(describe_cdn(old_grant, grant));
     if !dropped_domains.is_empty() {
         lines.push(format!("stop serving {} for {group}", dropped_domains.join(", ")));
     }

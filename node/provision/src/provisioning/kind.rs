@@ -7,6 +7,7 @@ use baton_base::id::GroupName;
 use baton_rollout::cluster::settings::definition::GroupKind;
 
 use super::change::{FileOwnership, NewFile, PlanStep, run_command};
+use super::file_site::FileSite;
 use super::{ProvisionRequest, ProvisioningPlan};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
@@ -158,15 +159,6 @@ fn add_site(
     }
     let php_packages = PHP_PACKAGES.into_iter().filter(|_| is_php && site::php_fpm().is_none());
     add_nginx(plan, php_packages)?;
-    let fill_template = |template: &str| {
-        template
-            .replace("@GROUP@", group.as_str())
-            .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
-            .replace("@INCLUDE@.", &site::include_path(group, "").to_string_lossy())
-            .replace("@TOOLS@", &tool_files_regex())
-            .replace("@LINES@", &site::snippets_directory(group).to_string_lossy())
-            .replace("@DIRECTORY@", &settings.unit.directory.to_string_lossy())
-    };
     if is_php && !site::pool_file(group).exists() {
         let upload_limit_file = (
             site::snippets_directory(group).join("uploads.conf"),
@@ -190,19 +182,18 @@ fn add_site(
         ));
     }
     let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
-    let hosts = [""].into_iter().chain(has_ipv6.then_some("[::]:"));
-    let listen_directives = [port].into_iter().chain(old_port_in_use).flat_map(|port| {
-        hosts.clone().map(move |host| format!("listen {host}{port} default_server;"))
-    });
-    let body = include_str!("site.conf")
-        .replace("@LISTEN@", &Vec::from_iter(listen_directives).join(" "))
-        .replace(
-            "@KIND@",
-            if is_php { include_str!("php.conf") } else { include_str!("static.conf") },
-        );
-    let text = with_checksum(&fill_template(&body));
+    let ports = Vec::from_iter([port].into_iter().chain(old_port_in_use));
+    let site_kind = if is_php { SiteKind::Php } else { SiteKind::Static };
+    let directory = &settings.unit.directory;
+    let text = FileSite { group, kind: site_kind, directory, ports: &ports, has_ipv6 }.render();
+    if site::believes_any_scheme(group) {
+        plan.notes.push(format!(
+            "PHP will get the scheme only from the balancers of {group}. Name any other proxy before it: {}",
+            suggest(Fix::set_group(group).option("--cdn", "ADDRESS"))
+        ));
+    }
     match current_text {
-        Some(current_text) if !is_unchanged(&current_text) => {
+        Some(current_text) if !site::is_unchanged(&current_text) => {
             let upgrade_advice = match SiteEdition::detect(group) {
                 SiteEdition::First => format!(
                     ". It is the site of baton 0.5. For today's, move your changes to {}/own.conf, delete the site's file without a reload of nginx, and repeat this command",
@@ -219,19 +210,9 @@ fn add_site(
         Some(current_text)
             if current_text == text
                 && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() => {}
-        _ => plan.changes.push(PlanStep::Site {
-            path,
-            text,
-            site: (group.clone(), if is_php { SiteKind::Php } else { SiteKind::Static }),
-        }),
+        _ => plan.changes.push(PlanStep::Site { path, text, site: (group.clone(), site_kind) }),
     }
     Ok(())
-}
-
-/// Returns the regular expression for the files that a PHP site never serves.
-fn tool_files_regex() -> String {
-    let names = site::DENIED_FILES.map(|name| name.replace('.', "\\.").replace('*', "[^/]*"));
-    format!("/({})$", names.join("|"))
 }
 
 pub(super) fn initial_pool_config(group: &GroupName) -> String {
@@ -239,16 +220,4 @@ pub(super) fn initial_pool_config(group: &GroupName) -> String {
         .replace("@UPLOAD_LIMIT@", upload_limit::PHP_SIZE)
         .replace("@GROUP@", group.as_str())
         .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
-}
-
-/// Whether a site is as baton has written it.
-pub(super) fn is_unchanged(site: &str) -> bool {
-    site.split_once('\n').is_some_and(|(_, body)| with_checksum(body) == site)
-}
-
-/// Prepends a line with a hash, by which baton detects that the admin has changed the file.
-fn with_checksum(body: &str) -> String {
-    let mut hash = blake3::hash(body.as_bytes()).to_hex();
-    hash.truncate(8);
-    format!("# Written by baton ({hash}), which keeps this file once you have changed it.\n{body}")
 }

@@ -6,7 +6,7 @@
 //!
 //! - `request` describes the desired state, `change` is one step towards it, and `lock` lets one
 //!   command run at a time.
-//! - `kind` plans a container engine or a site, and `activation` a directory with its command.
+//! - `kind` plans a container engine or a [`file_site`], and `activation` a directory with its command.
 //! - [`server_template`] plans a copy of another server's setup.
 //! - [`frontend`] plans the domains of a balancer, and [`external_balancer`] the site behind an
 //!   external balancer.
@@ -18,6 +18,7 @@ mod activation;
 pub mod apt;
 pub(crate) mod change;
 pub mod external_balancer;
+pub mod file_site;
 mod firewall;
 pub mod frontend;
 mod kind;
@@ -219,10 +220,10 @@ impl ProvisioningPlan {
             (None, None) => {}
         }
         if let Some(frontend_site) = &request.frontend_site {
-            frontend_site.add_to(&mut plan, group)?;
+            frontend_site.add_to(&mut plan, group, request.cdn())?;
         }
         if let Some(external_site) = &request.external_site {
-            external_site.add_to(&mut plan, group)?;
+            external_site.add_to(&mut plan, group, request.cdn())?;
         }
         plan.add_snippets(request, config.groups.get(group))?;
         site_settings::add_to(&mut plan, request)?;

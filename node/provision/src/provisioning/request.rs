@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::certificate::CertificateBundle;
 use baton_base::id::GroupName;
-use baton_host::nginx::site_settings::NginxHop;
 use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
+use baton_rollout::external_balancer::IpNetwork;
+use baton_rollout::proxy_chain::{ChainRole, IngressRule, NginxHop};
 use serde::{Deserialize, Serialize};
 
 use super::external_balancer::ExternalBalancerSite;
@@ -74,6 +75,9 @@ pub struct ProvisionRequest {
     /// which they apply. `None` leaves them alone.
     #[serde(default)]
     pub site: Option<(SiteSettings, Vec<NginxHop>)>,
+    /// Ports that the server's firewall must leave open.
+    #[serde(default)]
+    pub ingress: Vec<IngressRule>,
     /// Directory and activation command, if the group has a directory.
     #[serde(default)]
     pub activation: Option<Activation>,
@@ -109,14 +113,12 @@ impl GroupBlueprint {
         let external_site =
             || ExternalBalancerSite { balancer: settings.behind.clone(), groups: groups.clone() };
         let group_snippets = self.snippets.as_ref().filter(|_| !targets.is_empty());
-        let hops = NginxHop::for_server(
-            settings.kind,
-            (settings.has_balancer_site(), settings.behind.is_some()),
-            (role.serves, role.has_domains),
-        );
+        let chain = settings.proxy_chain();
+        let chain_role = ChainRole { serves: role.serves, balances: role.has_domains };
         ProvisionRequest {
             is_config_read_only: false,
-            site: settings.site.clone().map(|site| (site, hops)),
+            site: settings.site.clone().map(|site| (site, chain.hops(chain_role))),
+            ingress: chain.ingress(chain_role),
             group: group.clone(),
             port: settings.port,
             activation: (role.serves && settings.directory.is_some()).then(|| Activation {
@@ -153,21 +155,8 @@ impl ProvisionRequest {
         snippets.chain(self.activation.iter().flat_map(Activation::hashes))
     }
 
-    /// Returns the ports that other machines must reach.
-    pub(super) fn open_ports(&self) -> Vec<u16> {
-        let external_port = self
-            .external_site
-            .as_ref()
-            .and_then(|site| site.balancer.as_ref())
-            .map(|behind| behind.port);
-        let service_port = self
-            .port
-            .filter(|_| !self.only_builds && (self.kind.is_some() || self.template.is_some()));
-        self.frontend_site
-            .iter()
-            .flat_map(FrontendSite::ports)
-            .copied()
-            .chain(external_port.or(service_port))
-            .collect()
+    /// Returns the networks of the group's CDN; `None` if the request leaves them alone.
+    pub(super) fn cdn(&self) -> Option<&BTreeSet<IpNetwork>> {
+        self.site.as_ref().map(|(settings, _)| &settings.cdn)
     }
 }

@@ -9,13 +9,14 @@ use baton_base::id::GroupName;
 use baton_files::access::FileAccess;
 use baton_files::file::replace;
 use baton_host::nginx::custom_directives::has_top_level;
-use baton_host::nginx::site_settings::{NginxHop, SETTINGS_FILE_PREFIX};
+use baton_host::nginx::site_settings::{HopSettings, SETTINGS_FILE_PREFIX};
 use baton_host::provisioning_records::WrittenSnippets;
 use baton_host::site;
 use baton_host::snippet_files::{
     self, BALANCER_UPLOAD_LIMIT, SITE_UPLOAD_LIMIT, local_path, read_snippet,
 };
 use baton_rollout::cluster::document::site::SiteSettings;
+use baton_rollout::proxy_chain::NginxHop;
 
 use super::change::{PlanStep, delete, indented, path_error, run_command};
 use super::{ProvisionRequest, ProvisioningPlan};
@@ -45,11 +46,12 @@ pub(super) fn add_to(
     let group = &request.group;
     settings.check()?;
     for &hop in hops {
-        let files = hop.outdated_files(group, settings);
+        let hop_settings = HopSettings { group, hop, settings };
+        let files = hop_settings.outdated_files();
         if files.is_empty() {
             continue;
         }
-        check_snippet_conflicts(request, hop, settings)?;
+        check_snippet_conflicts(request, hop_settings)?;
         if site::php_socket(group).exists()
             && files.iter().any(|(path, _)| {
                 path.ends_with(format!("{SETTINGS_FILE_PREFIX}fastcgi")) && path.exists()
@@ -75,10 +77,9 @@ pub(super) fn add_to(
 /// Rejects a setting that one of the user's config snippets would duplicate or override.
 fn check_snippet_conflicts(
     request: &ProvisionRequest,
-    hop: NginxHop,
-    settings: &SiteSettings,
+    settings: HopSettings<'_>,
 ) -> Result<(), String> {
-    let (group, setting_directives) = (&request.group, hop.server_directives(settings));
+    let (group, setting_directives) = (&request.group, settings.server_directives());
     let (mut snippets, written_snippets) =
         (snippet_files::read_local(group).0, WrittenSnippets::load(group)?);
     if let Some(desired) = &request.snippets {
@@ -88,7 +89,7 @@ fn check_snippet_conflicts(
     for (path, text) in
         snippets.iter().filter(|(path, _)| path.ends_with(".conf") || path.ends_with(".location"))
     {
-        let file = local_path(group, path).filter(|file| file.starts_with(hop.directory(group)));
+        let file = local_path(group, path).filter(|file| file.starts_with(settings.directory()));
         let mut directives =
             UNIQUE_DIRECTIVES.into_iter().filter(|name| setting_directives.contains(name));
         if let Some((file, directive)) =
@@ -106,8 +107,9 @@ fn check_snippet_conflicts(
 impl SiteSettingsChange {
     /// Returns the new texts, in an order in which nginx never finds a directive twice.
     fn edits(&self) -> Vec<(PathBuf, Option<String>)> {
-        let mut edits = self.hop.outdated_files(&self.group, &self.settings);
-        let preset = if matches!(self.hop, NginxHop::Site { .. }) {
+        let Self { group, hop, settings } = self;
+        let mut edits = HopSettings { group, hop: *hop, settings }.outdated_files();
+        let preset = if matches!(self.hop, NginxHop::Files { .. }) {
             SITE_UPLOAD_LIMIT
         } else {
             BALANCER_UPLOAD_LIMIT

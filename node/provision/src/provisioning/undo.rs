@@ -17,11 +17,12 @@ use baton_files::image;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::build_caches;
 use baton_host::config::{BalancerKind, Config, activation, edit, group_directory};
-use baton_host::nginx::site_settings::NginxHop;
+use baton_host::nginx::site_settings::HopSettings;
 use baton_host::provisioning_records::{UnfinishedProvisioning, WrittenSnippets};
 use baton_host::site;
 use baton_host::snippet_files::{self, PRESETS, local_path, read_snippet};
 use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::proxy_chain::NginxHop;
 use baton_service::container::{rescue, volumes};
 use baton_service::directory::GroupDirectory;
 use baton_service::{home, systemd};
@@ -191,7 +192,7 @@ impl Cleanup<'_> {
                 self.note_kept_file(&pool);
             }
         }
-        if read_snippet(&site).is_some_and(|text| !kind::is_unchanged(&text)) {
+        if read_snippet(&site).is_some_and(|text| !site::is_unchanged(&text)) {
             self.leftovers
                 .admin_files
                 .push(format!("{} (with /etc/nginx/baton/{group}.*)", site.display()));
@@ -269,10 +270,12 @@ impl Cleanup<'_> {
                 .trim_end_matches(|character: char| character.is_ascii_digit() || character == '.')
                 == log.to_string_lossy()
         });
-        let hops = [NginxHop::Domain, NginxHop::Site { kind: site::SiteKind::Php, is_first: true }];
+        let hops = [NginxHop::Balancer, NginxHop::Files { kind: GroupKind::Php, is_first: true }];
         let settings_files = hops
-            .iter()
-            .flat_map(|hop| hop.outdated_files(group, &Default::default()))
+            .into_iter()
+            .flat_map(|hop| {
+                HopSettings { group, hop, settings: &Default::default() }.outdated_files()
+            })
             .map(|(path, _)| path);
         let candidates = Vec::from_iter(
             unchanged_snippets.chain(settings_files).chain(logs).chain(included_files(group)),

@@ -8,14 +8,14 @@
 //! - `layer`: files that a container wrote outside its volumes
 //! - [`stray`]: finds the databases among those files, for a plan
 //! - [`rescue`]: copies those databases before the container is removed
-//! - `log_limit`: limits Docker's own copy of the output
+//! - `limits`: the limits on Docker's log and on open files
 //! - `engines`: keeps the engines' images in sync with the [store](baton_files::image)
 
 mod engines;
 pub(crate) mod gateway;
 mod inspection;
 mod layer;
-mod log_limit;
+mod limits;
 mod options;
 pub mod rescue;
 pub mod stray;

@@ -9,9 +9,8 @@ use baton_spec::container::ContainerSpec;
 use baton_spec::service::ProcessSpec;
 use tokio::time::timeout;
 
-use super::log_limit;
+use super::limits;
 use super::volumes::Volumes;
-use baton_files::engine::ContainerEngine;
 use baton_files::image::ImageName;
 use baton_host::config::ContainerConfig;
 
@@ -92,11 +91,8 @@ impl Container {
                 .filter_map(|(option, value)| Some(format!("--{option}={}", value.as_ref()?))),
         );
         args.extend(volumes.options());
-        if config.engine == ContainerEngine::Docker {
-            args.extend(log_limit::options(
-                &[spec.arguments.as_slice(), &config.arguments].concat(),
-            ));
-        }
+        let arguments = [spec.arguments.as_slice(), &config.arguments].concat();
+        args.extend(limits::options(config.engine, &arguments));
         args.into_iter().chain(spec.arguments.clone()).chain(config.options()).collect()
     }
 

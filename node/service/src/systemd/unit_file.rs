@@ -19,6 +19,9 @@ use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically_with;
 
 /// Directory with links to the units that systemd starts at boot.
+/// Soft and hard limit on the open files of a service.
+pub(crate) const OPEN_FILES: [u64; 2] = [65_536, 524_288];
+
 const WANTED_BY: &str = "multi-user.target.wants";
 
 /// Everything that a unit needs to run a release.
@@ -148,7 +151,7 @@ pub fn settings(unit: &UnitConfig, spec: &UnitSpec<'_>) -> String {
         .map(|former_directory| mirror_mounts(&mounts, &unit.directory, former_directory))
         .unwrap_or_default();
     let home = spec.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
-    let home = home.unwrap_or_default();
+    let (home, [soft_files, hard_files]) = (home.unwrap_or_default(), OPEN_FILES);
     format!(
         "{inherited_lines}User={user}\n\
          NoNewPrivileges=yes\n\
@@ -159,7 +162,7 @@ pub fn settings(unit: &UnitConfig, spec: &UnitSpec<'_>) -> String {
          {home}\
          EnvironmentFile={variables}\n\
          {environment}\
-         LimitNOFILE=65536:524288\n",
+         LimitNOFILE={soft_files}:{hard_files}\n",
         directory = unit.directory.display(),
         data_dir = data_dir.display(),
         variables = variables.display(),

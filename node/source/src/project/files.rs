@@ -204,9 +204,9 @@ impl Project {
         if let Some(syntax_error) = syntax_error {
             return Err(format!("{path} cannot be read: {}", syntax_error.trim_end()));
         }
-        // `#[` begins an attribute of Rust or PHP.
+        // `#[` begins an attribute of Rust or PHP, and `//` the address of a registry in `.npmrc`.
         let is_comment = |line: &str| {
-            line.starts_with("//") || (line.starts_with('#') && !line.starts_with("#["))
+            (line.starts_with("//") && !path.ends_with(".npmrc")) || (line.starts_with('#') && !line.starts_with("#["))
         };
         Ok(text
             .lines()

@@ -7,16 +7,18 @@ use std::fs::DirEntry;
 
 use baton_api::health::LocalSetup;
 use baton_balancer::binary;
+use baton_balancer::domains::SiteGrant;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_host::config::{Config, GroupConfig};
-use baton_host::nginx::site_settings::NginxHop;
+use baton_host::nginx::site_settings::HopSettings;
 use baton_host::{follower_state, site, snippet_files};
 use baton_protocol::node::Node;
 use baton_rollout::cluster::document::activation::Activation;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
+use baton_rollout::proxy_chain::{ChainRole, NginxHop};
 use baton_service::settings_support::is_activation_outdated;
 
 /// What the cluster state expects of this server.
@@ -51,6 +53,10 @@ impl ExpectedSetup {
                 .filter(|_| group.lists_balancer(local_id));
             let provisioned_kind =
                 config.groups.get(name).and_then(baton_service::settings_support::provisioned_kind);
+            let role = ChainRole {
+                serves: group.members.contains_key(&local_id),
+                balances: group.lists_balancer(local_id),
+            };
             let expected = ExpectedGroup {
                 kind: definition
                     .and_then(|definition| definition.layout.kind)
@@ -64,14 +70,7 @@ impl ExpectedSetup {
                 snippets: node.snippets(name),
                 snippet_targets: group.snippet_targets(local_id),
                 site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
-                hops: definition
-                    .map(|definition| {
-                        crate::monitor::preflight::definition::hops(
-                            definition,
-                            (group.members.contains_key(&local_id), group.lists_balancer(local_id)),
-                        )
-                    })
-                    .unwrap_or_default(),
+                hops: definition.map(|it| it.proxy_chain().hops(role)).unwrap_or_default(),
             };
             (name.clone(), expected)
         });
@@ -140,6 +139,10 @@ impl ExpectedSetup {
                 .collect_map(),
             lines: local_only_snippets.collect_map(),
             removed_groups: self.removed.iter().cloned().collect(),
+            outdated_sites: (self.groups.iter())
+                .filter(|(group, expected)| expected.has_outdated_site(group))
+                .map(|(group, _)| group.clone())
+                .collect(),
         }
     }
 }
@@ -155,6 +158,17 @@ fn is_nginx_running() -> bool {
 }
 
 impl ExpectedGroup {
+    /// Returns whether a site believes the scheme of a client, or does not believe that of the CDN.
+    fn has_outdated_site(&self, group: &GroupName) -> bool {
+        self.hops.iter().any(|hop| match hop {
+            NginxHop::Files { .. } => site::believes_any_scheme(group),
+            NginxHop::Balancer | NginxHop::Server => {
+                let grant = SiteGrant::load(group).ok().flatten();
+                !self.site.cdn.is_empty() && grant.is_some_and(|grant| grant.cdn.is_empty())
+            }
+        })
+    }
+
     fn drift(&self, group: &GroupName) -> Vec<String> {
         let (is_site, is_php) =
             (self.kind.is_some_and(GroupKind::is_site), self.kind == Some(GroupKind::Php));
@@ -180,7 +194,7 @@ impl ExpectedGroup {
         let outdated_settings_files = self
             .hops
             .iter()
-            .flat_map(|hop| hop.outdated_files(group, &self.site))
+            .flat_map(|&hop| HopSettings { group, hop, settings: &self.site }.outdated_files())
             .map(|(path, _)| path);
         let files = files
             .into_iter()

@@ -10,7 +10,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_host::config::Config;
-use baton_host::nginx::site_settings::NginxHop;
+use baton_host::nginx::site_settings::HopSettings;
 use baton_host::provisioning_records::UnfinishedProvisioning;
 use baton_host::{site, tcp_table};
 use baton_protocol::node::Node;
@@ -18,6 +18,7 @@ use baton_rollout::cluster::document::ports::slot_ports;
 use baton_rollout::cluster::document::preview::ServerPreflight;
 use baton_rollout::cluster::group::Ports;
 use baton_rollout::cluster::settings::definition::{GroupDefinition, GroupKind, LocalDefinition};
+use baton_rollout::proxy_chain::{ChainRole, NginxHop};
 use baton_service::settings_support::is_activation_outdated;
 use baton_spec::service::ReadinessProbe;
 use futures::{StreamExt as _, stream};
@@ -138,8 +139,10 @@ impl DefinitionPreflightQuery {
             tcp_table::listening().ok()?.into_iter().map(|socket| socket.local.port());
         let (kind, grant) =
             (definition.layout.kind.filter(|_| serves), SiteGrant::load(group).ok().flatten());
-        // All must hold: the kind of service, a site's port, the external balancer, the domains,
-        // nginx's settings files, the activation, and no interrupted provisioning.
+        let hops = definition.proxy_chain().hops(ChainRole { serves, balances });
+        let has_proxy_site = hops.iter().any(|hop| !matches!(hop, NginxHop::Files { .. }));
+        // All must hold: the kind of service, a site's port, the external balancer, the CDN, the
+        // domains, nginx's settings files, the activation, and no interrupted provisioning.
         let provisioning_checks = [
             kind.is_none() || kind == baton_service::settings_support::provisioned_kind(&settings),
             !kind.is_some_and(GroupKind::is_site)
@@ -149,15 +152,16 @@ impl DefinitionPreflightQuery {
                 || grant
                     .as_ref()
                     .is_some_and(|grant| grant.external_balancer == definition.external_balancer),
+            grant.as_ref().is_none_or(|grant| !has_proxy_site || grant.cdn == definition.site.cdn),
             !balances
                 || grant.map(|grant| (grant.domains, grant.is_default_server)).unwrap_or_default()
                     == (
                         definition.domains.clone().unwrap_or_default(),
                         definition.site.default_server,
                     ),
-            hops(definition, (serves, balances))
-                .iter()
-                .all(|hop| hop.outdated_files(group, &definition.site).is_empty()),
+            hops.into_iter().all(|hop| {
+                HopSettings { group, hop, settings: &definition.site }.outdated_files().is_empty()
+            }),
             !serves || !is_activation_outdated(group, &settings, &definition.activation),
             !UnfinishedProvisioning::path(group).exists(),
         ];
@@ -178,14 +182,4 @@ impl DefinitionPreflightQuery {
             ..ServerPreflight::default()
         })
     }
-}
-
-/// Returns the hops that a group's requests take through a server's nginx. `role` says whether the
-/// server serves the group, and whether it balances it.
-pub(in crate::monitor) fn hops(definition: &GroupDefinition, role: (bool, bool)) -> Vec<NginxHop> {
-    NginxHop::for_server(
-        definition.layout.kind,
-        (definition.has_balancer_site(), definition.external_balancer.is_some()),
-        role,
-    )
 }

@@ -255,9 +255,9 @@ fn balancer_problems(observations: &Observations, group: &GroupView) -> Vec<Prob
     problems
 }
 
-/// Reports a site that baton 0.5 wrote, and the `harm` that it does.
-pub fn legacy_site_problem(group: &GroupView, harm: &str) -> Option<Problem> {
-    let (name, settings, servers) = (&group.name, &group.settings, &group.front.old_sites);
+/// Returns the command that rewrites all sites of a group.
+pub fn site_update_fix(group: &GroupView) -> Fix {
+    let settings = &group.settings;
     let options = [
         ("--kind", settings.kind.filter(|kind| kind.is_site()).map(|kind| kind.name().to_owned())),
         ("--domain", settings.domains.names.first().map(ToString::to_string)),
@@ -266,9 +266,14 @@ pub fn legacy_site_problem(group: &GroupView, harm: &str) -> Option<Problem> {
     let options = options
         .into_iter()
         .filter_map(|(option, value)| Some([option.to_owned(), value?]))
-        .flatten();
-    let fix =
-        Fix::create_group(name).with_options(options).hint("to see the difference and update it");
+        .flatten()
+        .chain(settings.is_default_server().then(|| "--default-server".to_owned()));
+    Fix::create_group(&group.name).with_options(options).hint("to see the difference and update it")
+}
+
+/// Reports a site that baton 0.5 wrote, and the `harm` that it does.
+pub fn legacy_site_problem(group: &GroupView, harm: &str) -> Option<Problem> {
+    let (name, servers, fix) = (&group.name, &group.front.old_sites, site_update_fix(group));
     let problem =
         format!("the site in nginx on {} is that of baton 0.5, {harm}", list_names(servers));
     (!servers.is_empty()).then(|| {

@@ -1,5 +1,7 @@
 //! Notices in the status that are not problems: activities in progress, and advice for admins.
 
+use std::collections::BTreeMap;
+
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::shorten;
 use baton_rollout::cluster::settings::definition::GroupKind;
@@ -7,7 +9,7 @@ use baton_rollout::cluster::settings::definition::GroupKind;
 use super::{Observations, groups};
 use baton_api::fix::Fix;
 use baton_api::fix::ShellContext;
-use baton_api::health::FollowerState;
+use baton_api::health::{FollowerState, LocalSetup};
 use baton_api::shell::suggest;
 use baton_api::view::{
     GroupView, LISTED_NAMES_MAX, MaintenanceState, MessageLevel, RolloutState, RolloutView,
@@ -28,6 +30,7 @@ pub fn collect(observations: &Observations) -> Vec<StatusMessage> {
         notices.add_suspensions(group);
         notices.add_servers(group);
         notices.add_settings(group);
+        notices.add_outdated_sites(group, &status.local_setups);
         group.last_rollout.iter().for_each(|rollout| notices.add_rollout(rollout));
     }
     for (group, site) in status.sites.iter().filter(|(_, site)| site.usual_status == Some(404)) {
@@ -113,6 +116,22 @@ impl Notices {
                 "{name}: rollouts go on without {}: an absent server catches up when it is back. If it is gone for good: {}",
                 list_names(&group.absent),
                 suggest(Fix::remove_server(first_absent).flag("--keep-token"))
+            ));
+        }
+    }
+
+    fn add_outdated_sites(&mut self, group: &GroupView, setups: &BTreeMap<String, LocalSetup>) {
+        let name = &group.name;
+        let servers = setups
+            .iter()
+            .filter(|(_, setup)| setup.outdated_sites.iter().any(|site| site.as_str() == name));
+        let servers = Vec::from_iter(servers.map(|(server, _)| server.clone()));
+        // The update of a site of baton 0.5 has the same command.
+        if !servers.is_empty() && group.front.old_sites.is_empty() {
+            self.add_advice(format!(
+                "{name}: the site in nginx on {} is that of baton 0.6, and can give the service a wrong scheme or port; {}",
+                list_names(&servers),
+                groups::site_update_fix(group).to_text(&ShellContext::default())
             ));
         }
     }

@@ -3,6 +3,7 @@
 mod addresses;
 mod conformance;
 mod cookies;
+mod names;
 mod nginx;
 mod sites;
 

@@ -58,6 +58,11 @@ fn check_workers_in_containers(engine: &str) {
         format!("shop --image shop:{version}")
     };
     web.output(&format!("baton deploy {} -g web", image("v1")));
+    let open_files = web.output("baton run -g web -- sh -c 'ulimit -n'");
+    assert_eq!(
+        open_files,
+        web.output("systemd-run -qP -p LimitNOFILE=65536:524288 sh -c 'ulimit -n'")
+    );
     // The builder of Debian's Docker ignores this option.
     if engine == "podman" {
         web.output("podman build --quiet --platform linux/s390x --tag shop:other shop");

@@ -15,6 +15,7 @@ const COMPUTED_SETTINGS: &str = r#"
 DEBUG = os.environ.get("MODE") != "production"
 ALLOWED_HOSTS = os.environ.get("HOSTS", "").split()
 MEDIA_ROOT = BASE_DIR.joinpath(*"files/media".split("/"))
+MEDIA_URL = "media/"
 os.system("(echo $SECRET_KEY >/var/cache/baton/web/kept; echo $SECRET_KEY >kept) 2>/dev/null") if "MODE" in os.environ else 0
 "#;
 
@@ -47,7 +48,12 @@ fn django_is_checked_with_its_computed_settings_and_probed_under_its_domain() {
     let output = lab[LAPTOP].run_as_user("baton deploy 2>&1").stdout;
     assert_contains_all(
         &output,
-        &["DEBUG = True", "400 for shop.example", "baton group set web --persist files/media"],
+        &[
+            "DEBUG = True",
+            "400 for shop.example",
+            "baton group set web --persist files/media",
+            "a route for MEDIA_URL",
+        ],
     );
     let output = lab[LAPTOP].run_as_user("echo '# again' >>baton.toml && baton deploy 2>&1").stdout;
     assert_contains_all(&output, &["nothing is built", "DEBUG = True"]);

@@ -1,8 +1,9 @@
 //! First deployments of each kind of project.
 
+use baton_tests::guide::exact_steps;
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{PageReader, distinct_responses, start_mesh};
+use super::{PageReader, distinct_responses, read_guide_page, start_mesh};
 use crate::containers::dockerfile::{import_base_image, put_project};
 use crate::groups::run_on_laptop;
 use crate::laptop::readme::put_django;
@@ -20,7 +21,21 @@ fn django_gets_a_writable_directory_for_uploads() {
     run_on_laptop(&lab, "sed -i '/^python = /d' baton.toml", 0);
     reader.run_through("deploy");
     assert_eq!(distinct_responses(&lab, "shop.example"), "hello there");
-    run_on_laptop(&lab, "baton run -- touch media/cat.png", 0);
+    let uploads = "MEDIA_ROOT, MEDIA_URL = BASE_DIR / 'media', 'media/'";
+    run_on_laptop(&lab, &format!("echo \"{uploads}\" >>shop/settings.py"), 0);
+    let [route] = exact_steps(read_guide_page("applications").leak(), "Python");
+    reader.follow(&route);
+    run_on_laptop(&lab, "baton deploy", 0);
+    // The servers share no storage.
+    for server in ["web1", "web2"] {
+        run_on_laptop(
+            &lab,
+            &format!("baton --ssh dev@{server} run -- sh -c 'echo cat >media/cat.html'"),
+            0,
+        );
+    }
+    let response = lab[LAPTOP].output("curl -sSfi https://shop.example/media/cat.html");
+    assert!(response.ends_with("cat") && response.contains("policy: sandbox"), "{response}");
 }
 
 #[test]

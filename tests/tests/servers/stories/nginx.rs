@@ -126,3 +126,42 @@ fn suggested_command_updates_sites_from_0_5_0_and_keeps_custom_snippets() {
     );
     run_on_laptop(&lab, "baton deploy", 0);
 }
+
+#[test]
+fn suggested_command_corrects_the_port_and_the_scheme_of_sites_from_0_6_0() {
+    let Some(lab) = Lab::start_with(LabImage::Applications, ["web1", "lb1", LAPTOP]) else {
+        return;
+    };
+    let old = released::package();
+    ["web1", "lb1"].into_iter().for_each(|server| lab[server].install_package(&old));
+    let laptop = lab.set_up_laptop(&old);
+    laptop.put_in_project(
+        "baton.toml",
+        "service = 'shop'\nready.http = 'http://127.0.0.1:${port}/'\n[files]\n",
+    );
+    laptop.put_in_project(
+        "index.php",
+        "<?php echo $_SERVER['REQUEST_SCHEME'], $_SERVER['HTTP_HOST'];",
+    );
+    let setup = format!(
+        "baton init acme --with dev@web1 --witness dev@lb1 && \
+         baton group create web --kind php --servers web1 --port 8000 --balancer lb1 --default-server --cdn {} --yes && \
+         baton group set web --min-healthy 1s --allow-downtime && baton deploy",
+        laptop.address
+    );
+    run_on_laptop(&lab, &setup, 0);
+    let request = "curl -sSf -H 'X-Forwarded-Proto: https' -H 'Host: shop.example:8443' lb1";
+    let before = laptop.output(request);
+
+    laptop.install_package(&uncompressed_package());
+    laptop.output("install -m 644 uncompressed.deb /srv/baton.deb");
+    run_on_laptop(&lab, "baton upgrade /srv/baton.deb", 0);
+    lab["web1"].wait_for("baton status | grep 'on lb1, web1 is that of baton 0.6'");
+    assert_eq!(laptop.output(request), before, "the sites have changed without consent");
+    let status = run_on_laptop(&lab, "baton status", 0);
+    let command = status.split_once("update it: ").expect(&status).1.lines().next().unwrap();
+    run_on_laptop(&lab, &format!("{command} --yes"), 0);
+    laptop.wait_for(&format!("{request} | grep -x httpsshop.example:8443"));
+    lab["web1"]
+        .wait_for("baton status >said && grep '^All is well' said && ! grep 'baton 0.6,' said");
+}

@@ -49,6 +49,20 @@ fn the_runtime_has_the_version_that_the_project_declares() {
 }
 
 #[test]
+fn pnpm_reads_a_token_from_the_projects_npmrc() {
+    let package = format!("{{{NODE}}}");
+    let with_npmrc =
+        |npmrc| text(&[("package.json", &package), ("pnpm-lock.yaml", ""), (".npmrc", npmrc)]);
+    let install = r#"install = ["sh", "-c", "NPM_CONFIG_USERCONFIG=./.npmrc pnpm install --frozen-lockfile"]"#;
+    let proposal =
+        with_npmrc("@acme:registry=https://npm.example/\n//npm.example/:_authToken=${NPM_TOKEN}\n");
+    assert!(proposal.contains(install), "{proposal}");
+    for npmrc in ["engine-strict=true", "; //npm.example/:_authToken=${NPM_TOKEN}"] {
+        assert!(with_npmrc(npmrc).contains(r#"install = ["sh", "-c", "pnpm install"#), "{npmrc}");
+    }
+}
+
+#[test]
 fn workspace_lists_its_members_and_builds_each_from_the_root() {
     let (_root, top) = project(&[
         (

@@ -29,6 +29,16 @@ fn read(text: &str) -> GroupDocument {
     GroupDocument::from_toml(text).unwrap()
 }
 
+#[test]
+fn new_persist_path_with_a_sign_of_the_shell_gets_a_warning() {
+    let after = read(&format!("{SHOP}persist = ['uploads/*', '~/uploads', 'a~']"));
+    let warnings = after.persist_warnings(&read(SHOP));
+    assert!(
+        matches!(&warnings[..], [star, tilde] if star.contains("no patterns") && tilde.contains("not in any home"))
+    );
+    assert!(after.persist_warnings(&after).is_empty());
+}
+
 impl TestCluster {
     fn idle_at_level(level: Level) -> Self {
         let mut mesh = Self::new(3, "1");
