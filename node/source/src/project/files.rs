@@ -206,7 +206,8 @@ impl Project {
         }
         // `#[` begins an attribute of Rust or PHP, and `//` the address of a registry in `.npmrc`.
         let is_comment = |line: &str| {
-            (line.starts_with("//") && !path.ends_with(".npmrc")) || (line.starts_with('#') && !line.starts_with("#["))
+            (line.starts_with("//") && !path.ends_with(".npmrc"))
+                || (line.starts_with('#') && !line.starts_with("#["))
         };
         Ok(text
             .lines()

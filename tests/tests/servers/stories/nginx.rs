@@ -134,6 +134,7 @@ fn suggested_command_corrects_the_port_and_the_scheme_of_sites_from_0_6_0() {
     };
     let old = released::package();
     ["web1", "lb1"].into_iter().for_each(|server| lab[server].install_package(&old));
+    lab["lb1"].output("rm /etc/nginx/sites-enabled/default");
     let laptop = lab.set_up_laptop(&old);
     laptop.put_in_project(
         "baton.toml",
