@@ -11,7 +11,9 @@ mod package;
 mod provision;
 mod ssh;
 mod terminal;
+mod transfer;
 mod views;
+mod workflow;
 
 use std::process::ExitCode;
 

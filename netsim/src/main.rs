@@ -50,6 +50,9 @@ struct Args {
     /// Change the ports of the group during the faults, and take a server out of it.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "site", "settings", "churn"])]
     documents: bool,
+    /// Upgrade and patch all servers in turn, during the faults.
+    #[arg(long, global = true, conflicts_with = "upgrades")]
+    turns: bool,
     /// Give the releases a worker that runs once in the group.
     #[arg(long, global = true, conflicts_with = "upgrades")]
     once: bool,
@@ -181,6 +184,7 @@ fn main() -> anyhow::Result<()> {
         site: args.site,
         settings: args.settings,
         documents: args.documents,
+        turns: args.turns,
         once: args.once,
         churn: args.churn,
         portions: args.portions,

@@ -9,7 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::driver::NodeHandle;
-use baton_host::config::Config;
+use baton_base::time::Instant;
+use baton_host::config::{Config, GroupDefinitions, GroupSources};
+use baton_protocol::node::Node;
+use baton_rollout::workflow::reloads::ReloadQueue;
 use baton_service::kind::InitSystem;
 use baton_service::services::{classify_groups, find_orphaned_slot};
 
@@ -75,27 +78,27 @@ impl Reloader {
     pub(crate) async fn watch_definitions(self) {
         let (mut sources, data_dir) =
             (self.current_config.sources.clone(), &self.current_config.data_dir);
-        let mut applied_rx = self.node.applied.clone();
+        let (mut applied_rx, mut reload_queue) =
+            (self.node.applied.clone(), ReloadQueue::default());
         applied_rx.mark_changed();
         while applied_rx.changed().await.is_ok() {
             tokio::time::sleep(DEFINITIONS_POLL_INTERVAL).await;
             let current_sources = sources.clone();
+            let mut queue = reload_queue.clone();
             let snapshot = self.node.inspect(move |node, now| {
-                let is_member = |name: &_| {
-                    node.cluster()
-                        .groups()
-                        .get(name)
-                        .is_some_and(|it| it.members.contains_key(&node.id()))
-                };
-                let definitions = node.definitions(now, |group_name| {
-                    current_sources.has_node_toml_section(group_name)
-                })?;
-                Some((
-                    current_sources.adjust_for_node(definitions, is_member),
-                    node.has_moving_slots(),
-                ))
+                let definitions = desired_definitions(node, now, &current_sources)?;
+                let is_due = queue.is_due(now, node.cluster(), node.id());
+                Some((definitions, node.has_moving_slots(), is_due, queue))
             });
-            let Some((definitions, has_moving_slots)) = snapshot.await.flatten() else { continue };
+            let Some((definitions, has_moving_slots, is_due, queue)) = snapshot.await.flatten()
+            else {
+                continue;
+            };
+            reload_queue = queue;
+            if !is_due {
+                applied_rx.mark_changed(); // the wait can end without an entry in the log
+                continue;
+            }
             if has_moving_slots {
                 applied_rx.mark_changed(); // a slot gets free without an entry in the log
                 // The daemon would not start with stored definitions that lack a slot in use.
@@ -127,6 +130,19 @@ impl Reloader {
             applied_rx.mark_changed();
         }
     }
+}
+
+/// Returns the definitions with which this daemon should run; `None` while its log is not current.
+pub(crate) fn desired_definitions(
+    node: &Node,
+    now: Instant,
+    sources: &GroupSources,
+) -> Option<GroupDefinitions> {
+    let groups = node.cluster().groups();
+    let is_member =
+        |name: &_| groups.get(name).is_some_and(|it| it.members.contains_key(&node.id()));
+    let definitions = node.definitions(now, |name| sources.has_node_toml_section(name))?;
+    Some(sources.adjust_for_node(definitions, is_member))
 }
 
 /// Returns the addresses that the daemon must bind in order to start.

@@ -17,7 +17,6 @@ use crate::commands::{
     token, top, upgrade, web,
 };
 use crate::demo;
-use crate::laptop::Laptop;
 use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::eprint_line;
@@ -212,7 +211,7 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
     let location = command.location();
     let needs_node = location.needs_node();
     if !matches!(location, CommandLocation::Local(_)) {
-        shared.laptop = Laptop::find(&shared)?;
+        shared.laptop = shared.find_laptop()?;
     }
     if command.uses_key(&shared) {
         (shared.remote_client, shared.laptop) =
@@ -222,7 +221,7 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
         command.check_without_daemon(&shared)?;
     }
     if let Some(laptop) = &shared.laptop {
-        baton_api::shell::set_context(laptop.shell_context(&shared));
+        baton_api::shell::set_context(laptop.shell_context(shared.mesh.as_ref()));
     }
     let relay_target = match (&shared.laptop, location) {
         (Some(laptop), CommandLocation::AnyServer(stdin)) => {

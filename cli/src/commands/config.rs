@@ -3,11 +3,12 @@
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
+use baton_api::wait::{require, wait_until};
 use baton_files::access::FileAccess;
 use baton_files::file::{self, AtomicWriter};
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
@@ -24,9 +25,6 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(80);
 /// Keys that cannot be changed here: they are only read when a server joins, or commands use them
 /// to find the daemon.
 const IMMUTABLE_KEYS: [&str; 5] = ["name", "witness", "data_dir", "run_dir", "api_socket"];
-
-/// Substring that identifies the error message for a value of the wrong type.
-const TYPE_ERROR_MARKER: &str = ", and must be ";
 
 /// Subcommands of `baton config`.
 #[derive(Debug, clap::Subcommand)]
@@ -184,9 +182,10 @@ fn apply_edit(old_text: &str, key: &str, value: Option<&str>) -> Result<String, 
     // The value is tried as several TOML types. Prefer one that parses, and then an error that is
     // not merely about the type.
     let best_candidate = candidates.min_by_key(|result| {
-        result.as_ref().err().map(|reason| reason.contains(TYPE_ERROR_MARKER))
+        result.as_ref().err().map(|error| matches!(error, config::ConfigError::Type { .. }))
     });
-    let (text, new_config) = best_candidate.ok_or("no value")??;
+    let (text, new_config) =
+        best_candidate.ok_or("no value")?.map_err(|error| error.to_string())?;
     if let Ok(old_config) = Config::from_text(old_text) {
         // A typo in a group name would create a new group.
         if !old_config.groups.keys().eq(new_config.groups.keys()) {
@@ -212,17 +211,16 @@ async fn reload(globals: &GlobalOptions) -> Result<(), CommandError> {
     // reloaded.
     let socket_mtime = || socket.metadata().and_then(|it| it.modified()).ok();
     client.nodes().await?;
-    let (old_mtime, deadline) = (socket_mtime(), Instant::now() + RELOAD_TIMEOUT);
+    let old_mtime = socket_mtime();
     client.reload().await?;
-    while socket_mtime() == old_mtime || client.nodes().await.is_err() {
-        if Instant::now() >= deadline {
-            return Err(CommandError::error(
+    wait_until(RELOAD_TIMEOUT, || async {
+        require(socket_mtime() != old_mtime && client.nodes().await.is_ok(), || {
+            CommandError::error(
                 "the daemon has not started again yet. It first ends the commands and releases under way: journalctl -u baton",
-            ));
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    Ok(())
+            )
+        })
+    })
+    .await
 }
 
 #[cfg(test)]

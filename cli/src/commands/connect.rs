@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::laptop::projects::{self, Project};
 use crate::options::global::GlobalOptions;
-use crate::ssh::setup::saved_mesh::MeshIdentity;
+use crate::provision::setup::saved_mesh::MeshIdentity;
 use crate::ssh::{SshSession, parse_destination};
 use crate::terminal::output::{eprint_line, print_done};
 

@@ -14,7 +14,6 @@ use baton_source::definition::{current_project_has_build, service_of};
 use baton_source::git::Repository;
 use baton_source::image::ImageOptions;
 
-use crate::laptop::deployment::{self, RelayedDeployment};
 use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
@@ -22,6 +21,7 @@ use crate::options::source::{AssetArguments, ImageArguments};
 use crate::options::value::parse_duration;
 use crate::terminal::output::show;
 use crate::terminal::signals::before_hangup;
+use crate::transfer::deployment::{self, RelayedDeployment};
 use crate::views::rollout::follow;
 
 /// Roll out a project, a directory, a file, an image or a seeded version, and wait for the end.

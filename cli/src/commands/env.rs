@@ -23,8 +23,8 @@ use baton_rollout::cluster::settings::revision::check_name;
 use baton_service::env_files::dotenv::ParsedVariables;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
+use crate::laptop::Laptop;
 use crate::laptop::relay::{self, RelayInput, RelayedCommand};
-use crate::laptop::{Laptop, transfer};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::node_config::load_config;
@@ -32,6 +32,7 @@ use crate::options::value::read_stdin_line;
 use crate::provision::settings::{SettingsRolloutOptions, fetch_group};
 use crate::terminal::output::{eprint_line, show, table, yes_or_no};
 use crate::terminal::prompt::prompt_secret;
+use crate::transfer;
 
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 

@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::laptop::relay::RelayedCommand;
-use crate::laptop::transfer::download as download_from;
 use crate::options::global::GlobalOptions;
 use crate::ssh::SshSession;
 use crate::terminal::output::{OutputFormat, eprint_line, print_done};
+use crate::transfer::download as download_from;
 use crate::views::transfer;
 
 /// A release whose download makes no progress for this long is treated as unavailable.
@@ -118,12 +118,16 @@ async fn write_archive(
     for release in export.index.releases.iter().filter(is_kept) {
         let name = format!("{}@{}", release.service, release.version);
         let request = FetchRequest { release: release.id.clone() };
-        match transfer::fetch(globals, &request, FETCH_STALL_TIMEOUT).await {
+        match transfer::fetch((&globals.client(), globals.output), &request, FETCH_STALL_TIMEOUT)
+            .await
+        {
             Ok((_, tree)) => {
                 let id = release.id.parse().map_err(CommandError::error)?;
                 let (globals, request) = (globals.clone(), request.clone());
                 let keep_alive_task =
-                    tokio::spawn(async move { transfer::keep_alive(&globals, &request).await });
+                    tokio::spawn(
+                        async move { transfer::keep_alive(&globals.client(), &request).await },
+                    );
                 let add_result = tokio::task::block_in_place(|| writer.add_release(id, &tree));
                 keep_alive_task.abort();
                 add_result.map_err(|error| {

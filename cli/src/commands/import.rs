@@ -21,10 +21,10 @@ use baton_host::store::Store;
 use baton_rollout::cluster::ClusterState;
 
 use crate::laptop::relay::RelayInput;
-use crate::laptop::transfer;
 use crate::options::global::GlobalOptions;
 use crate::provision::founding::FounderKeys;
 use crate::terminal::output::{confirm_explicitly, eprint_line, joined_or_dash, table};
+use crate::transfer;
 
 /// Found a new mesh from an archive of `baton export`.
 ///

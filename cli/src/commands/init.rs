@@ -13,8 +13,8 @@ use crate::laptop::projects;
 use crate::options::global::GlobalOptions;
 use crate::package::install_if_missing;
 use crate::provision::founding::{FounderKeys, start_daemon};
-use crate::ssh::setup::SetupOptions;
-use crate::ssh::steps::MeshHandle;
+use crate::provision::setup::SetupOptions;
+use crate::provision::steps::MeshHandle;
 use crate::terminal::output::{OutputFormat, confirm_default_yes, print_line};
 
 /// Found a mesh: from a laptop, or on this machine.

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::TakeoverRequest;
 use baton_api::shell::suggest;
+use baton_api::wait::observe_until;
 use baton_base::id::{LogIndex, MeshId, NodeId, NodeName};
 use baton_host::daemon;
 use baton_host::keys::{self, KeyFile, MeshFile};
@@ -30,8 +31,6 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long this server may take to fetch the latest changes from another server.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Let this server take over from lost ones.
 ///
@@ -103,14 +102,11 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         messages
             .push(format!("next: {}", suggest(Fix::replace_server(lost_name, "USER@NEW_HOST"))));
     } else {
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         // The server may first have to fetch the last changes from another one.
-        while let Err(failed) = take_over(globals, &root, arguments).await {
-            if failed.exit != Exit::Conflict || Instant::now() >= deadline {
-                return Err(failed);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let is_final = |result: &Result<_, CommandError>| {
+            !result.as_ref().is_err_and(|it| it.exit == Exit::Conflict)
+        };
+        observe_until(CATCH_UP_TIMEOUT, || take_over(globals, &root, arguments), is_final).await?;
         messages.push(format!(
             "{} goes on without {}. With one or two voters, the next loss stops the mesh again, so add new servers: \
              baton init {0} --with HOST\nIf baton has configured HAProxy, take the lost servers out on its machine: {fix}",
@@ -150,14 +146,8 @@ fn read_recovery_key() -> Result<String, CommandError> {
 
 /// Returns the leader of the mesh, or `None` if none is elected within `ELECTION_TIMEOUT`.
 async fn await_leader(globals: &GlobalOptions) -> Result<Option<String>, CommandError> {
-    let deadline = Instant::now() + ELECTION_TIMEOUT;
-    loop {
-        let status = globals.client().status().await?;
-        if status.leader.is_some() || Instant::now() >= deadline {
-            return Ok(status.leader);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let leader = || async { Ok(globals.client().status().await?.leader) };
+    observe_until(ELECTION_TIMEOUT, leader, |leader| !matches!(leader, Ok(None))).await
 }
 
 /// Makes this server the only voter of the mesh, without the lost servers.

@@ -10,7 +10,7 @@ use baton_upload::{UploadReceiver, pipe};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::options::global::GlobalOptions;
-use crate::ssh::steps::SetupStep;
+use crate::provision::steps::SetupStep;
 use crate::terminal::output::print_line;
 
 /// An upload that sends nothing for this long has failed. `sshd` may take hours to notice a lost

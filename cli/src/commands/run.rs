@@ -14,7 +14,7 @@ use crate::laptop::Laptop;
 use crate::laptop::relay::{RelayInput, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::ssh::steps::MeshHandle;
+use crate::provision::steps::MeshHandle;
 use crate::ssh::{SshSession, parse_destination};
 use crate::terminal::signals::{Signals, output_closed};
 

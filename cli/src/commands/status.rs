@@ -14,6 +14,7 @@ use baton_api::view::{
     GroupView, MeshStatus, MessageLevel, Overview, ServiceState, StatusMessage, format_duration,
     format_local_time,
 };
+use baton_api::wait::observe_until;
 use baton_api::wall_clock::unix_time;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
@@ -64,17 +65,12 @@ async fn wait_out_transient_problems(globals: &GlobalOptions) {
     let is_new = |problem: &Problem| {
         problem.since.is_none_or(|since| unix_time().as_secs().abs_diff(since) < CONFIRM_DELAY_SECS)
     };
-    for _ in 0..CONFIRM_DELAY_SECS {
-        if globals
-            .client()
-            .status()
-            .await
-            .is_ok_and(|status| status.problems.is_empty() || !status.problems.iter().all(is_new))
-        {
-            return;
-        }
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    }
+    let is_settled =
+        |status: &MeshStatus| status.problems.is_empty() || !status.problems.iter().all(is_new);
+    let (client, timeout) = (globals.client(), std::time::Duration::from_secs(CONFIRM_DELAY_SECS));
+    observe_until(timeout, || client.status(), |status| status.as_ref().is_ok_and(is_settled))
+        .await
+        .ok();
 }
 
 /// Returns a hint for each group whose servers do not share their uploaded files. A daemon checks
@@ -224,14 +220,34 @@ mod tests {
     #[test]
     fn status_shows_versions_activity_and_problems() {
         let output = format_overview(&two_servers());
-        assert!(output.starts_with("2 problems need you\n"), "{output}");
-        assert!(output.contains("while web1 is down") && output.contains("--witness"), "{output}");
+        insta::assert_snapshot!(output, @r"
+        2 problems need you
+
+        mesh     acme
+        node     web1
+        members  2, 2 connected
+        leader   web1
+        voters   web1 (none may fail: while web1 is down, nothing can be deployed or rolled back; add a node, or a witness on a third machine: baton join --witness)
+
+        GROUP  VERSION  IN SERVICE  MAX UNAVAILABLE  AT MOST DOWN  QUARANTINED  PERMITS  ROLLOUT  BALANCERS
+        web    v1       1/2         1                1 of 2        -            0        -        web1
+        web: v1 on web1; down: web2
+
+        Good to know
+          baton has no good answer from the site of web
+
+        What is happening
+          web: this server follows main of shop; commit 1 waits until api runs it
+
+        What needs you
+          of the voters, none may fail: while web1 is down, nothing can be deployed or rolled back; add a node, or a witness on a third machine: baton join --witness. To add a server: baton server add USER@HOST
+          web: web2 is out of service: refused\u001b[2J
+        ");
         let end = "\nweb: v1 on web1; down: web2\n\n\
                    Good to know\n  baton has no good answer from the site of web\n\n\
                    What is happening\n  web: this server follows main of shop; commit 1 waits until api runs it\n\n\
                    What needs you\n";
         assert!(output.contains(end), "{output}");
-        assert!(output.ends_with("\n  web: web2 is out of service: refused\\u001b[2J"), "{output}");
     }
 
     #[test]

@@ -3,15 +3,11 @@
 //!
 //! - [`projects`]: the servers saved for each project directory
 //! - [`relay`]: runs a command on a server
-//! - [`transfer`]: uploads and downloads files
-//! - [`deployment`]: uploads a release and relays its deployment
 //! - [`site_check`]: checks a site from this machine
 
-pub mod deployment;
 pub mod projects;
 pub mod relay;
 pub mod site_check;
-pub mod transfer;
 
 use std::path::PathBuf;
 
@@ -21,9 +17,9 @@ use baton_api::fix::{ShellContext, SshRoute};
 use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
+use baton_base::id::MeshName;
 use projects::Project;
 
-use crate::options::global::GlobalOptions;
 use crate::ssh::login::Login;
 use crate::ssh::{Input, SshSession};
 use crate::terminal::output::eprint_line;
@@ -43,26 +39,30 @@ pub struct Laptop {
     pub is_explicit: bool,
 }
 
+/// The options by which a user chooses the servers for a command.
+pub struct ServerChoice<'a> {
+    /// Values of `--ssh`.
+    pub ssh_servers: Vec<&'a String>,
+    pub mesh: Option<&'a MeshName>,
+    /// Whether other options select a node on this machine.
+    pub targets_local_node: bool,
+    pub has_remote: bool,
+}
+
 impl Laptop {
     /// Returns the servers that the options name, or else those saved for the current directory.
     /// Returns `None` if the command is meant for this machine.
-    pub fn find(globals: &GlobalOptions) -> Result<Option<Self>, CommandError> {
-        let ssh_servers = Vec::from_iter(globals.ssh_servers());
+    pub fn find(choice: ServerChoice<'_>) -> Result<Option<Self>, CommandError> {
+        let ServerChoice { ssh_servers, mesh, targets_local_node, has_remote } = choice;
         if ssh_servers.is_empty() {
-            let saved_project = if globals.targets_local_node() {
-                None
-            } else {
-                projects::find(globals.mesh.as_ref())?
-            };
-            if let Some(name) =
-                globals.mesh.as_ref().filter(|_| saved_project.is_none() && !relay::is_relayed())
-            {
+            let saved_project = if targets_local_node { None } else { projects::find(mesh)? };
+            if let Some(name) = mesh.filter(|_| saved_project.is_none() && !relay::is_relayed()) {
                 return Err(CommandError::refused(format!(
                     "no servers of the mesh {name} are known for this directory. To name them: baton --mesh {name} connect USER@SERVER"
                 )));
             }
-            if globals.remote.is_empty() && !globals.targets_local_node() {
-                announce_mesh(globals, saved_project.as_ref().map(|(_, it)| it))?;
+            if !has_remote && !targets_local_node {
+                announce_mesh(mesh, saved_project.as_ref().map(|(_, it)| it))?;
             }
             return Ok(saved_project.map(|(directory, project)| Self {
                 project,
@@ -70,9 +70,9 @@ impl Laptop {
                 is_explicit: false,
             }));
         }
-        let saved_project = projects::find(globals.mesh.as_ref())?
+        let saved_project = projects::find(mesh)?
             .filter(|(_, project)| ssh_servers.iter().all(|it| project.known_login(it).is_some()));
-        if let Some(name) = globals.mesh.as_ref().filter(|_| saved_project.is_none()) {
+        if let Some(name) = mesh.filter(|_| saved_project.is_none()) {
             return Err(CommandError::refused(format!(
                 "--ssh names a server that is not known to be in the mesh {name}. Leave out either --ssh or --mesh"
             )));
@@ -88,6 +88,11 @@ impl Laptop {
 
     pub fn from_project(project: Project) -> Self {
         Self { project, directory: None, is_explicit: false }
+    }
+
+    /// Returns the logins of the servers through which commands reach the mesh.
+    pub fn entry_logins(&self) -> &[Login] {
+        &self.project.entries
     }
 
     /// Returns the servers in the form that `baton connect` accepts.
@@ -148,10 +153,9 @@ impl Laptop {
 
     /// Returns how a user on this machine reaches the mesh and its servers, for the commands that
     /// messages suggest.
-    pub fn shell_context(&self, globals: &GlobalOptions) -> ShellContext {
-        let mesh = Vec::from_iter(
-            globals.mesh.iter().flat_map(|name| ["--mesh".to_owned(), name.to_string()]),
-        );
+    pub fn shell_context(&self, mesh: Option<&MeshName>) -> ShellContext {
+        let mesh =
+            Vec::from_iter(mesh.iter().flat_map(|name| ["--mesh".to_owned(), name.to_string()]));
         let options_for =
             |hosts: &str| [mesh.clone(), vec!["--ssh".to_owned(), hosts.to_owned()]].concat();
         let entries = self.project.entries.iter().map(|login| (self.project.name_of(login), login));
@@ -206,11 +210,11 @@ impl Laptop {
 
 /// Prints which mesh a command works on, if its project has several. Fails if none is selected.
 fn announce_mesh(
-    globals: &GlobalOptions,
+    mesh: Option<&MeshName>,
     chosen_project: Option<&Project>,
 ) -> Result<(), CommandError> {
     let Some(example_mesh) = projects::meshes()?.pop() else { return Ok(()) };
-    match (chosen_project.map(|it| &it.name), &globals.mesh) {
+    match (chosen_project.map(|it| &it.name), mesh) {
         (None, _) => {
             return Err(CommandError::refused(format!(
                 "name a mesh of this project, such as: baton --mesh {example_mesh} …"

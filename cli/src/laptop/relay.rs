@@ -30,8 +30,8 @@ const SERVICE_VARIABLE: &str = "BATON_RELAYED_SERVICE";
 /// Command to run on a server.
 pub struct RelayedCommand {
     args: Vec<OsString>,
-    pub(super) upload: Option<ChunkHash>,
-    pub(super) service: Option<ServiceName>,
+    pub upload: Option<ChunkHash>,
+    pub service: Option<ServiceName>,
     input: RelayInput,
 }
 

@@ -4,13 +4,11 @@
 //!
 //! - [`permit`]: gets and returns the permit for work on this server
 //! - [`wait`]: polls a maintenance until it reaches a state
-//! - [`queue`]: runs work on all servers of a group, a few at a time
 
 pub mod permit;
-pub mod queue;
 pub mod wait;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::client::ApiClient;
 use baton_api::context::user_name;
@@ -18,17 +16,16 @@ use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_api::shell::suggest;
+use baton_api::wait::observe_until;
 use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
-use baton_rollout::cluster::cap::CapError;
+use baton_rollout::cluster::cap::Cap;
 use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
 use baton_rollout::legacy_text::UPGRADE;
 
 /// How long to wait for the leader to get a health report from after the maintenance. The permit
 /// can close before a restarted daemon has sent its first report.
 const HEALTH_REPORT_TIMEOUT: Duration = HEALTH_REPORT_AGE_MAX.saturating_mul(2);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Phrases that identify failures that occur after the work is done. The exit code cannot identify
 /// them, because `baton guard` also passes on the exit code of its command.
@@ -76,10 +73,9 @@ pub async fn request(
         person: user_name(),
     };
     let response = client.maintain(&request).await;
-    if response.as_ref().is_err_and(|failed| {
-        failed.exit == Exit::Refused && failed.message == CapError::SingleServer.to_string()
-    }) && let Some(server) =
-        request.node.map(|name| name.to_string()).or(client.status().await?.node)
+    if response.as_ref().is_err_and(|failed| failed.exit == Exit::Refused)
+        && let Some(server) =
+            request.node.map(|name| name.to_string()).or(client.status().await?.node)
         && let Some(group) = group_relying_on(client, &server).await?
     {
         // The daemon's message suggests a second port, which helps only a rollout.
@@ -113,7 +109,8 @@ pub async fn group_relying_on(
         nodes.iter().any(|node| node.name == server && node.groups.contains(&group.name))
     });
     groups.retain(|group| {
-        group.counted == 1 && !group.policy.as_ref().is_some_and(|policy| policy.allow_downtime)
+        let allow_downtime = group.policy.as_ref().is_some_and(|policy| policy.allow_downtime);
+        Cap { allow_downtime, ..Cap::default() }.keeps_only_server(group.counted)
     });
     Ok(groups.pop().map(|group| group.name))
 }
@@ -121,13 +118,7 @@ pub async fn group_relying_on(
 /// Checks that all services of a server are in use after its maintenance. The permit may have
 /// closed without them.
 pub async fn check_services(client: &ApiClient, server: &str) -> Result<(), CommandError> {
-    let deadline = Instant::now() + HEALTH_REPORT_TIMEOUT;
-    loop {
-        match check_last_report(client, server).await {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
-            result => return result,
-        }
-    }
+    observe_until(HEALTH_REPORT_TIMEOUT, || check_last_report(client, server), Result::is_ok).await
 }
 
 async fn check_last_report(client: &ApiClient, server: &str) -> Result<(), CommandError> {

@@ -2,12 +2,13 @@
 //! server to service after the work.
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView};
+use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::MaintenanceId;
 use baton_rollout::cluster::maintenance::WorkState;
 
@@ -23,8 +24,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to retry a report that does not reach the log. The user's command may have restarted
 /// the daemon.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
-
-const REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Requests maintenance of this server, and waits until the work may begin.
 pub async fn take_permit(
@@ -132,25 +131,19 @@ pub async fn report_with_retry(
     state: WorkState,
     server: &str,
 ) -> Result<(), CommandError> {
-    let started_at = Instant::now();
-    loop {
-        let Err(failed) =
-            report(&globals.client(), None, Some(maintenance_id), state.clone()).await
-        else {
-            return Ok(());
-        };
-        // A rejection means that the maintenance has already finished.
-        if failed.exit == Exit::Refused {
-            return Ok(());
+    let attempt = || async {
+        match report(&globals.client(), None, Some(maintenance_id), state.clone()).await {
+            // A rejection means that the maintenance has already finished.
+            Err(failed) if failed.exit != Exit::Refused => Err(Unmet::NotYet(failed)),
+            _ => Ok(()),
         }
-        if started_at.elapsed() > REPORT_TIMEOUT {
-            let message = format!(
-                "{}; {server} stays out of service; when the work is over: {}",
-                failed.message,
-                suggest(Fix::return_server(server))
-            );
-            return Err(CommandError { message, ..failed });
-        }
-        tokio::time::sleep(REPORT_RETRY_DELAY).await;
-    }
+    };
+    wait_until(REPORT_TIMEOUT, attempt).await.map_err(|failed| {
+        let message = format!(
+            "{}; {server} stays out of service; when the work is over: {}",
+            failed.message,
+            suggest(Fix::return_server(server))
+        );
+        CommandError { message, ..failed }
+    })
 }

@@ -4,16 +4,11 @@ use std::path::PathBuf;
 
 use baton_api::exit::CommandError;
 use baton_balancer::domains::certificate::{CertificateBundle, FILE_BYTES_MAX};
-use baton_base::id::GroupName;
 use baton_files::text_file;
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::values::ConfigValue as _;
 use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
-
-use crate::options::global::GlobalOptions;
-use crate::provision::servers;
-use crate::ssh::steps::SetupStep;
 
 /// Keyword that removes a group's domains or certificate.
 const NONE: &str = "none";
@@ -137,27 +132,6 @@ impl DomainOptions {
             }
         }
     }
-}
-
-/// Fetches the group's custom certificate from the first balancer that has it. If none responds,
-/// the provisioning plan of a server that needs the certificate says what to do.
-pub async fn fetch_certificate(
-    globals: &GlobalOptions,
-    group: &GroupName,
-    balancers: impl Iterator<Item = &String>,
-) -> Option<CertificateBundle> {
-    for name in balancers {
-        let Ok(server) = servers::connect(globals, name).await else { continue };
-        if let Ok(Some(bundle)) = server
-            .run_step::<Option<CertificateBundle>>(SetupStep::Certificate(group.clone()))
-            .await
-        {
-            // That server may be compromised, so pass on only what parses as a certificate and its
-            // key.
-            return CertificateBundle::from_pem(bundle.text()).ok();
-        }
-    }
-    None
 }
 
 #[cfg(test)]

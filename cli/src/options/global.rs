@@ -9,10 +9,10 @@ use baton_api::exit::CommandError;
 use baton_files::paths::{DATA_DIR, SOCKET_NAME};
 use clap::Args;
 
-use crate::laptop::{Laptop, relay};
+use crate::laptop::{Laptop, ServerChoice, relay};
 use crate::ssh::parse_destination;
-use crate::terminal::TerminalConsole;
 use crate::terminal::output::OutputFormat;
+use crate::views::console::TerminalConsole;
 
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
@@ -62,6 +62,16 @@ impl GlobalOptions {
     pub fn targets_local_node(&self) -> bool {
         let is_ssh_set = !self.ssh.is_empty() || std::env::var_os("BATON_SSH").is_some();
         is_ssh_set || self.socket.is_some() || self.data_dir != Path::new(DATA_DIR)
+    }
+
+    /// Returns the servers on which the command works, if not on this machine.
+    pub fn find_laptop(&self) -> Result<Option<Laptop>, CommandError> {
+        Laptop::find(ServerChoice {
+            ssh_servers: self.ssh_servers().collect(),
+            mesh: self.mesh.as_ref(),
+            targets_local_node: self.targets_local_node(),
+            has_remote: !self.remote.is_empty(),
+        })
     }
 
     /// Returns a client for the node on which the command works.

@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use baton_api::context::user_name;
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
-use baton_api::settings::{BalancerSetup, DefinitionRequest};
+use baton_api::settings::BalancerSetup;
 use baton_api::shell::suggest;
 use baton_api::view::{CertificateView, GroupView, NodeView};
+use baton_api::wait::{observe_until, poll_interval};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_rollout::legacy_text;
 
 use crate::options::global::GlobalOptions;
-use crate::provision::settings::{POLL_INTERVAL, fetch_group};
+use crate::provision::settings::fetch_group;
 
 /// How long the node on a balancer may be unreachable. It restarts during the setup.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,7 +54,12 @@ pub async fn finish_setup(
     if view.settings.domains.names.is_empty() {
         return Ok(lines);
     }
-    let view = await_readable(globals, group, view).await;
+    // Provisioning has just reloaded the balancers, and one that is briefly unreadable would be
+    // mistaken for dead.
+    let is_readable =
+        |view: &Result<GroupView, _>| view.as_ref().is_ok_and(|it| it.front.unread.is_empty());
+    let view =
+        observe_until(UNREACHABLE_TIMEOUT, || fetch_group(globals, group), is_readable).await?;
     // A balancer that was just set up has restarted its daemon, so the leader may not have heard of
     // it yet.
     let is_awaited = |name: &&String| {
@@ -74,29 +79,21 @@ pub async fn finish_setup(
         ));
     }
     if !lines.is_empty() {
-        // Submit the domains again to trigger a new attempt. During the first balancer's attempt, a
-        // challenge could still reach a balancer that had no site.
-        let request = DefinitionRequest {
-            domains: Some(view.settings.domains.clone()),
-            person: user_name(),
-            ..Default::default()
-        };
-        globals.client().define_group(&group, &request).await?;
+        // During the first balancer's attempt, a challenge could still reach a balancer that had no
+        // site. So ask for a new attempt.
+        super::document::check_certificates(globals, group).await?;
     }
-    let (deadline, mut certificates) =
-        (Instant::now() + CERTIFICATE_TIMEOUT, view.front.certificates.clone());
-    loop {
-        // This view is not stale: a node shows the leader's view, and the leader applies a command
-        // before any other node.
-        if let Ok(view) = fetch_group(globals, group).await {
-            certificates = view.front.certificates;
-        }
+    // This view is not stale: a node shows the leader's view, and the leader applies a command
+    // before any other node.
+    let observe = || async {
+        let mut certificates = fetch_group(globals, group).await?.front.certificates;
         certificates.retain(|certificate| awaited_balancers.contains(&&certificate.balancer));
-        if certificates.iter().all(|it| it.is_current) || Instant::now() >= deadline {
-            break;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Ok::<_, CommandError>(certificates)
+    };
+    let certificates = observe_until(CERTIFICATE_TIMEOUT, observe, |result| {
+        result.as_ref().is_ok_and(|certificates| certificates.iter().all(|it| it.is_current))
+    })
+    .await?;
     lines
         .extend(certificates.chunk_by(|a, b| a.domain == b.domain).flat_map(describe_certificates));
     let unreadable_balancers =
@@ -108,21 +105,6 @@ pub async fn finish_setup(
         )
     }));
     Ok(lines)
-}
-
-/// Returns the group once the leader can read all its balancers, or after [`UNREACHABLE_TIMEOUT`].
-/// Provisioning has just reloaded them, and a briefly unreachable one would be mistaken for dead.
-async fn await_readable(
-    globals: &GlobalOptions,
-    group: &GroupName,
-    mut view: GroupView,
-) -> GroupView {
-    let deadline = Instant::now() + UNREACHABLE_TIMEOUT;
-    while !view.front.unread.is_empty() && Instant::now() < deadline {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        view = fetch_group(globals, group).await.unwrap_or(view);
-    }
-    view
 }
 
 /// Returns the balancers in `balancers` that are not yet configured for the group.
@@ -187,7 +169,7 @@ async fn set_up(
             }
             Err(_) => {}
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(poll_interval(started.elapsed())).await;
     }
     Err(setup_error("the setup is still under way".to_owned()))
 }

@@ -2,7 +2,7 @@
 //! writes, while the server is out of service under a maintenance permit. If the service does not
 //! become ready, it returns to its previous units.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
@@ -10,6 +10,7 @@ use baton_api::fix::Fix;
 use baton_api::settings::SettingsEffects;
 use baton_api::shell::suggest;
 use baton_api::view::MaintenanceState;
+use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::GroupName;
 use baton_host::daemon;
 use baton_provision::conversion::{
@@ -25,7 +26,7 @@ use crate::maintenance::permit::{report_with_retry, resume_or_take_permit};
 use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::signals::Signals;
 
 /// Time for the daemon and the balancers, on top of the readiness deadline and the group's
@@ -179,25 +180,21 @@ pub async fn hand_port_over(
     globals: &GlobalOptions,
     group: &GroupName,
 ) -> Result<bool, CommandError> {
-    let deadline = Instant::now() + READY_TIMEOUT_MARGIN;
-    loop {
-        match hand_port_to_group(group).map_err(CommandError::error)? {
-            Some(false) => return Ok(false),
-            Some(true) => {
-                let context = globals.client_context();
-                tokio::task::block_in_place(|| daemon::restart(&context))?;
-                return daemon::await_admission(&context).await.map(|_| true);
-            }
-            None if Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(200)).await
-            }
-            None => {
-                return Err(CommandError::error(format!(
-                    "the daemon has not got the port of {group}"
-                )));
-            }
-        }
+    let has_changed = wait_until(READY_TIMEOUT_MARGIN, || async {
+        let has_changed = hand_port_to_group(group).map_err(CommandError::error)?;
+        has_changed.ok_or_else(|| {
+            Unmet::NotYet(CommandError::error(format!(
+                "the daemon has not got the port of {group}"
+            )))
+        })
+    })
+    .await?;
+    if has_changed {
+        let context = globals.client_context();
+        tokio::task::block_in_place(|| daemon::restart(&context))?;
+        daemon::await_admission(&context).await?;
     }
+    Ok(has_changed)
 }
 
 /// Returns `true` if the leader does not respond, because the service may then be ready.

@@ -9,8 +9,8 @@ use baton_mesh::trust::credential::Rights;
 
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::ProvisionTarget;
-use crate::ssh::setup::server::replace_key;
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::setup::server::replace_key;
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{OutputFormat, confirm_offer};
 
 fn hint_text(sole_deployer: &str, candidate_name: &str, use_key: &str) -> String {

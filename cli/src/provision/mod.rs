@@ -3,10 +3,15 @@
 pub mod balancers;
 pub mod conversion;
 pub mod deployers;
+pub mod document;
 pub mod founding;
 pub mod proxy_trust;
+pub mod queue;
+pub mod reloads;
 pub mod removal;
 pub mod replacement;
 pub mod servers;
 pub mod settings;
+pub mod setup;
 pub mod snippets;
+pub mod steps;

@@ -1,7 +1,7 @@
 //! Restarts a group's services so that they trust the forwarding headers of a new balancer. The
 //! `protocol` crate decides whether a restart is needed and harmless.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, Exit};
@@ -9,15 +9,15 @@ use baton_api::fix::Fix;
 use baton_api::request::RestartRequest;
 use baton_api::shell::suggest;
 use baton_api::view::GroupView;
+use baton_api::wait::observe_until;
 use baton_base::id::GroupName;
 use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait_silently;
 use baton_rollout::cluster::trusted_proxies::ProxyRestart;
-use tokio::time::sleep;
 
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;
-use crate::provision::settings::{POLL_INTERVAL, fetch_group};
+use crate::provision::settings::fetch_group;
 use crate::terminal::output::eprint_line;
 
 /// How long to wait for the servers to report whether they trust each balancer. A later report
@@ -82,14 +82,8 @@ async fn await_view(
     group: &GroupName,
     condition: impl Fn(&GroupView) -> bool,
 ) -> Result<GroupView, CommandError> {
-    let started = Instant::now();
-    loop {
-        let view = fetch_group(globals, group).await?;
-        if condition(&view) || started.elapsed() > REPORT_TIMEOUT {
-            return Ok(view);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let is_final = |view: &Result<_, _>| view.as_ref().map_or(true, &condition);
+    observe_until(REPORT_TIMEOUT, || fetch_group(globals, group), is_final).await
 }
 
 /// Returns why `baton restart` would be rejected or blocked, if it would.
@@ -97,20 +91,13 @@ async fn find_blocker(
     globals: &GlobalOptions,
     group: &GroupName,
 ) -> Result<Option<String>, CommandError> {
-    let started = Instant::now();
-    loop {
-        let plan = fetch(&globals.client(), group, None).await?;
-        let permanent_blocker = plan
-            .preflight_failure()
-            .or(plan.conflict)
-            .or(plan.frozen)
-            .or(plan.lost_data.into_iter().next());
-        if permanent_blocker.is_some()
-            || plan.blocked.is_none()
-            || started.elapsed() > BLOCKER_TIMEOUT
-        {
-            return Ok(permanent_blocker.or(plan.blocked));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let client = globals.client();
+    let observe = || async {
+        let plan = fetch(&client, group, None).await?;
+        let lasting = plan.preflight_failure().or(plan.conflict).or(plan.frozen);
+        Ok((lasting.or(plan.lost_data.into_iter().next()), plan.blocked))
+    };
+    let may_clear = |result: &Result<_, CommandError>| matches!(result, Ok((None, Some(_))));
+    let (lasting, passing) = observe_until(BLOCKER_TIMEOUT, observe, |it| !may_clear(it)).await?;
+    Ok(lasting.or(passing))
 }

@@ -3,21 +3,23 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::sync::Mutex;
 
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
+use baton_api::wait::observe_until;
 use baton_base::id::GroupName;
 use baton_files::paths::DATA_DIR;
 use baton_provision::provisioning::undo::{GroupLeftovers, RemainingRoles, undo};
 
 use crate::options::global::GlobalOptions;
-use crate::provision::servers::{self, RELOAD_PAUSE};
-use crate::provision::settings::POLL_INTERVAL;
+use crate::provision::reloads;
+use crate::provision::servers::{self, ProvisionTarget};
 use crate::provision::snippets::is_unreachable;
-use crate::ssh::steps::SetupStep;
+use crate::provision::steps::SetupStep;
 use crate::terminal::output::{OutputFormat, eprint_line, printable};
 
 /// How long the daemon may take to learn of the removal and restart without the group.
@@ -35,21 +37,17 @@ pub async fn undo_local(
             "only root undoes a preparation, and only for the node in {DATA_DIR}"
         )));
     }
-    let (started, mut remaining_roles) = (Instant::now(), None);
-    while globals.data_dir.join("mesh").exists() {
-        match local_roles(globals, group).await {
-            Ok(roles) => {
-                remaining_roles = roles.map(|roles| RemainingRoles {
-                    service: roles.service || roles_to_keep.service,
-                    frontend: roles.frontend || roles_to_keep.frontend,
-                    builds: roles.builds || roles_to_keep.builds,
-                });
-                break;
-            }
-            Err(failed) if started.elapsed() > REMOVAL_TIMEOUT => return Err(failed),
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+    let roles = match globals.data_dir.join("mesh").exists() {
+        true => {
+            observe_until(REMOVAL_TIMEOUT, || local_roles(globals, group), Result::is_ok).await?
         }
-    }
+        false => None,
+    };
+    let remaining_roles = roles.map(|roles| RemainingRoles {
+        service: roles.service || roles_to_keep.service,
+        frontend: roles.frontend || roles_to_keep.frontend,
+        builds: roles.builds || roles_to_keep.builds,
+    });
     if remaining_roles.is_some_and(|remaining| remaining.service && remaining.frontend) {
         return Err(CommandError::refused(format!(
             "the mesh has {group}. Remove it first: {}",
@@ -118,35 +116,42 @@ pub async fn undo_on_servers(
     group: &GroupName,
     servers: &BTreeSet<String>,
 ) {
-    let mut has_reloaded = false;
-    for server in servers {
-        if has_reloaded && status.groups.iter().any(|other| other.name != group.as_str()) {
-            tokio::time::sleep(RELOAD_PAUSE).await;
-        }
-        let undo_task = async {
-            if is_unreachable(status, server) {
-                return Err(CommandError::error(format!("{server} is silent")));
-            }
-            servers::connect(globals, server)
-                .await?
-                .run_step::<GroupLeftovers>(SetupStep::Undo(group.clone()))
-                .await
+    let warn = |server: &str, failed: &CommandError| {
+        let fix = Fix::undo_preparation(group).on(server).hint("to finish");
+        eprint_line(&printable(&format!(
+            "warning: {server} may still have files of {group}: {}\n{}",
+            failed.message,
+            fix.to_text(baton_api::shell::context())
+        )));
+    };
+    let mut targets = Vec::new();
+    for name in servers {
+        let access = match is_unreachable(status, name) {
+            true => Err(CommandError::error(format!("{name} is silent"))),
+            false => servers::connect(globals, name).await,
         };
-        let undo_result = undo_task.await;
-        has_reloaded = undo_result.as_ref().is_ok_and(|leftovers| leftovers.has_reloaded);
-        match undo_result {
-            Ok(leftovers) if globals.output == OutputFormat::Text => globals
-                .print_progress(|| printable(&describe_kept(server, &leftovers)).into_owned()),
-            Ok(leftovers) => eprint_line(&printable(&describe_kept(server, &leftovers))),
-            Err(failed) => {
-                let fix = Fix::undo_preparation(group).on(server).hint("to finish");
-                eprint_line(&printable(&format!(
-                    "warning: {server} may still have files of {group}: {}\n{}",
-                    failed.message,
-                    fix.to_text(baton_api::shell::context())
-                )));
+        match access {
+            Ok(access) => {
+                targets.push(ProvisionTarget { name: name.clone(), access, needs_reload: true })
             }
+            Err(failed) => warn(name, &failed),
         }
+    }
+    let tried = Mutex::new(BTreeSet::new());
+    let undo = async |ProvisionTarget { name, access, .. }| {
+        tried.lock().await.insert(name.clone());
+        let leftovers = access.run_step::<GroupLeftovers>(SetupStep::Undo(group.clone())).await;
+        match leftovers.map(|it| printable(&describe_kept(&name, &it)).into_owned()) {
+            Ok(kept) if globals.output == OutputFormat::Text => globals.print_progress(|| kept),
+            Ok(kept) => eprint_line(&kept),
+            Err(failed) => warn(&name, &failed),
+        }
+        Ok(())
+    };
+    if let Err(failed) = reloads::in_turn(group, &targets, undo).await {
+        let tried = tried.into_inner();
+        let untried = targets.iter().filter(|target| !tried.contains(&target.name));
+        untried.for_each(|target| warn(&target.name, &failed));
     }
 }
 

@@ -4,11 +4,9 @@ use baton_api::context::user_name;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
-use baton_api::settings::DefinitionRequest;
 use baton_api::shell::suggest;
 use baton_api::view::ServerRoles;
 use baton_base::id::{GroupName, NodeName};
-use baton_rollout::cluster::settings::definition::BuildLocation;
 use serde::{Deserialize, Serialize};
 
 use crate::options::global::GlobalOptions;
@@ -40,15 +38,14 @@ impl RoleAssignment {
     pub async fn apply(&self, globals: &GlobalOptions) -> Result<Vec<String>, CommandError> {
         let (group, server_if) =
             (&self.group, |has_role: bool| Vec::from_iter(has_role.then(|| self.server.clone())));
-        let request = DefinitionRequest {
-            servers: server_if(self.serves),
-            balancers: server_if(self.balances),
-            builder: self.builds.then(|| BuildLocation::Server(self.server.clone())),
-            person: user_name(),
-            ..Default::default()
-        };
-        globals.client().define_group(&group, &request).await?;
-        await_joined(globals, group, &request.servers).await?;
+        let (servers, new_balancers) = (server_if(self.serves), server_if(self.balances));
+        super::document::edit(globals, group, |document| {
+            document.servers.extend(servers.iter().cloned());
+            document.balancers.extend(new_balancers.iter().cloned());
+            document.builder = server_if(self.builds).pop().or(document.builder.take());
+        })
+        .await?;
+        await_joined(globals, group, &servers).await?;
         let mut lines =
             Vec::from_iter(self.builds.then(|| format!("{} builds for {group}", self.server)));
         if self.balances
@@ -58,10 +55,10 @@ impl RoleAssignment {
                 .behind
                 .is_some()
         {
-            lines.extend(balancers::finish_setup(globals, group, &request.balancers).await?);
+            lines.extend(balancers::finish_setup(globals, group, &new_balancers).await?);
         }
         if self.serves {
-            lines.push(await_serving(globals, group, &request.servers).await?);
+            lines.push(await_serving(globals, group, &servers).await?);
         }
         if self.balances {
             lines.extend(

@@ -1,15 +1,15 @@
 //! Provisions servers for a group with the admin's own `ssh` and `sudo`: collects a plan from each
 //! server, asks for confirmation once, and applies the changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::sync::Arc;
-use std::time::Duration;
 
 use baton_api::document::DocumentView;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
+use baton_balancer::domains::certificate::CertificateBundle;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_provision::provisioning::server_template::ServerTemplate;
@@ -21,20 +21,17 @@ use clap::builder::TypedValueParser;
 use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 
+use super::reloads;
 use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
 use crate::options::value::enum_parser;
+use crate::provision::setup::ServerSetup;
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::SshSession;
-use crate::ssh::setup::ServerSetup;
-use crate::ssh::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{confirm_explicitly, eprint_line, printable};
 
 /// Maximum number of servers that run a step at the same time.
 const CONCURRENCY: usize = 8;
-
-/// Pause after reloading a daemon. Its health check fails during the reload, and the balancer must
-/// take the server back before the next one reloads.
-pub const RELOAD_PAUSE: Duration = Duration::from_secs(3);
 
 /// Options by which a script agrees to changes.
 #[derive(Clone, Debug, clap::Args)]
@@ -160,6 +157,27 @@ pub async fn fetch_model(
     server: &str,
 ) -> Result<ServerTemplate, CommandError> {
     connect(globals, server).await?.run_step(SetupStep::Describe(group.clone())).await
+}
+
+/// Fetches the group's custom certificate from the first balancer that has it. If none responds,
+/// the provisioning plan of a server that needs the certificate says what to do.
+pub async fn fetch_certificate(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    balancers: impl Iterator<Item = &String>,
+) -> Option<CertificateBundle> {
+    for name in balancers {
+        let Ok(server) = connect(globals, name).await else { continue };
+        if let Ok(Some(bundle)) = server
+            .run_step::<Option<CertificateBundle>>(SetupStep::Certificate(group.clone()))
+            .await
+        {
+            // That server may be compromised, so pass on only what parses as a certificate and its
+            // key.
+            return CertificateBundle::from_pem(bundle.text()).ok();
+        }
+    }
+    None
 }
 
 /// Tracks which changes of one command the admin has seen and confirmed.
@@ -342,30 +360,27 @@ pub async fn provision(
             .await?;
     confirmation.confirm(&plans)?;
     confirmation.check_generation().await?;
-    let (mut names, mut parallel, mut sequential) = (Vec::new(), Vec::new(), Vec::new());
-    for (server, (name, shown)) in
-        servers.into_iter().zip(plans).filter(|(_, (_, plan))| !plan.changes.is_empty())
-    {
+    let changes = servers.into_iter().zip(plans).filter(|(_, (_, plan))| !plan.changes.is_empty());
+    let (servers, plans): (Vec<_>, BTreeMap<_, _>) = changes.unzip();
+    let names = Vec::from_iter(servers.iter().map(|server| server.name.clone()));
+    let step = |server: &ProvisionTarget| {
         let step = SetupStep::Prepare {
-            request: Box::new(request(&server)),
-            shown,
+            request: Box::new(request(server)),
+            shown: plans.get(&server.name).cloned().unwrap_or_default(),
             reloads: server.needs_reload,
         };
-        let steps = if server.needs_reload { &mut sequential } else { &mut parallel };
-        steps.push((server.access, step));
-        names.push(name);
-    }
+        (server.access.clone(), step)
+    };
+    let (running, idle): (Vec<_>, Vec<_>) = servers.into_iter().partition(|it| it.needs_reload);
     let hint = if names.len() > 1 {
         "Then repeat this command. Other servers may have their changes already"
     } else {
         "Then repeat this command"
     };
-    run_on_all::<()>(parallel, hint).await?;
-    for (index, step) in sequential.into_iter().enumerate() {
-        if index > 0 {
-            tokio::time::sleep(RELOAD_PAUSE).await;
-        }
-        run_on_all::<()>(vec![step], hint).await?;
+    run_on_all::<()>(idle.iter().map(step).collect(), hint).await?;
+    if let Some(group) = running.first().map(|server| request(server).group) {
+        let prepare = async |server| run_on_all::<()>(vec![step(&server)], hint).await.map(drop);
+        reloads::in_turn(&group, &running, prepare).await?;
     }
     names.iter().for_each(|name| globals.print_progress(|| format!("{name}: prepared")));
     Ok(!names.is_empty())

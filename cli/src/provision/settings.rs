@@ -10,6 +10,7 @@ use baton_api::settings::{SettingsChangeResponse, SettingsRequest};
 use baton_api::shell::suggest;
 use baton_api::text::override_warning;
 use baton_api::view::{BlockerOutlook, GroupView, ServiceState, list_names};
+use baton_api::wait::{require, wait_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::fetch;
@@ -240,32 +241,28 @@ pub async fn await_joined(
     group: &GroupName,
     servers: &[NodeName],
 ) -> Result<(), CommandError> {
-    let (client, deadline) = (globals.client(), Instant::now() + JOIN_TIMEOUT);
-    let mut missing = servers.iter().map(NodeName::to_string).collect_set();
-    loop {
+    let (client, paused) =
+        (globals.client(), |message| CommandError { exit: Exit::Paused, message });
+    wait_until(JOIN_TIMEOUT, || async {
+        let mut missing = servers.iter().map(NodeName::to_string).collect_set();
         for node in client.nodes().await.unwrap_or_default() {
             if node.groups.iter().any(|it| it == group.as_str()) {
                 missing.remove(&node.name);
             }
         }
+        require(missing.is_empty(), || {
+            paused(format!(
+                "{group} is defined, and has not been taken up yet on {}. A server that is off follows when it is back. On any \
+                 other, see: journalctl -u baton. Then repeat this command",
+                Vec::from_iter(missing.clone()).join(", ")
+            ))
+        })?;
         // Only a status from the leader lists the unreachable servers.
-        if missing.is_empty() && client.status().await.is_ok_and(|it| it.silent.is_some()) {
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
-            let message = match Vec::from_iter(missing).join(", ") {
-                names if names.is_empty() => {
-                    format!("the mesh has no leader: {}", suggest(Fix::doctor()))
-                }
-                missing => format!(
-                    "{group} is defined, and has not been taken up yet on {missing}. A server that is off follows when it is back. On any \
-                     other, see: journalctl -u baton. Then repeat this command"
-                ),
-            };
-            return Err(CommandError { exit: Exit::Paused, message });
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+        require(client.status().await.is_ok_and(|it| it.silent.is_some()), || {
+            paused(format!("the mesh has no leader: {}", suggest(Fix::doctor())))
+        })
+    })
+    .await
 }
 
 /// Waits until the servers run their group's release and receive traffic. Returns the message to

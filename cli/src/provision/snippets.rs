@@ -17,7 +17,7 @@ use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::{self, ProvisionConfirmation};
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{confirm_offer, eprint_line, printable};
 
 /// Maximum number of other servers that are queried if the first one cannot read the snippets.

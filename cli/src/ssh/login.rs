@@ -111,10 +111,7 @@ mod tests {
         let unknown = "No ED25519 host key is known for web2 and you have requested strict checking.\r\n\
                        Host key verification failed.\r\n";
         let advice = explain("web2", unknown);
-        assert!(
-            advice.contains("accept it: ssh web2.") && advice.ends_with("known_hosts web2"),
-            "{advice}"
-        );
+        insta::assert_snapshot!(advice, @"web2: the host key is not known here. Compare it with the server's own, and accept it: ssh web2. If ssh does not ask, or is set up to store no keys: ssh -o StrictHostKeyChecking=ask -o UserKnownHostsFile=/etc/ssh/ssh_known_hosts web2");
         let changed = format!("@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\n{unknown}");
         assert!(explain("root@web2", &changed).contains("(ssh-keygen -R web2)"));
     }
@@ -145,11 +142,11 @@ mod tests {
         assert!(timeout.ends_with(login_command), "{timeout}");
         let changed =
             login.explain_failure("@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\n");
-        assert!(changed.contains("(ssh-keygen -R '[10.0.0.12]:2222')"), "{changed}");
+        insta::assert_snapshot!(changed, @"web2: the server has another host key than before. If it was installed anew, forget the old key (ssh-keygen -R '[10.0.0.12]:2222'), and accept the new one (ssh -p 2222 -i '~/.ssh/shop key' admin@10.0.0.12). If not, somebody may be in between");
         assert!(changed.contains(login_command), "{changed}");
         let no_key = "Warning: Identity file /root/.ssh/shop key not accessible: No such file or directory.\n\
                       admin@10.0.0.12: Permission denied (publickey).\n";
         let no_key = login.explain_failure(no_key);
-        assert!(no_key.contains("The key ~/.ssh/shop key is not on this server"), "{no_key}");
+        insta::assert_snapshot!(no_key, @"web2: the server refuses the login: admin@10.0.0.12: Permission denied (publickey). Try it: ssh -p 2222 -i '~/.ssh/shop key' admin@10.0.0.12. The key ~/.ssh/shop key is not on this server: log in here with ssh -A to use the keys of your own machine");
     }
 }

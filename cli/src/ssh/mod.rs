@@ -4,10 +4,8 @@
 mod connection;
 pub mod login;
 mod nat;
-mod progress;
-pub mod setup;
+pub mod progress;
 pub mod shell;
-pub mod steps;
 mod sudo;
 
 use std::fs::File;

@@ -46,7 +46,7 @@ impl Write for ProgressFilter<'_> {
 }
 
 /// Like [`SshSession::run_json`], but prints progress lines while the command runs.
-pub(super) fn run_json<T: DeserializeOwned>(
+pub fn run_json<T: DeserializeOwned>(
     server: &SshSession,
     args: &str,
     input: &str,

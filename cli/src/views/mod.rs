@@ -2,6 +2,7 @@
 
 mod batches;
 pub mod causes;
+pub mod console;
 #[cfg(test)]
 pub mod fixtures;
 pub mod groups;

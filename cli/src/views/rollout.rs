@@ -640,6 +640,14 @@ mod tests {
             .concat()
             .join("\n");
         assert_eq!(printed.matches("KeyError").count(), 1, "{printed}");
-        assert!(printed.contains("web1 failed: ended with exit code 1"), "{printed}");
+        insta::assert_snapshot!(printed, @"
+        rollout r7 rolling-back: ended with exit code 1: Traceback
+        web1 failed: ended with exit code 1: Traceback
+        rollout r7 rolled-back: ended with exit code 1: Traceback
+        web1 failed: ended with exit code 1: Traceback
+        ended with exit code 1: Traceback
+        KeyError: 'STRIPE_KEY'
+        rolled back to v1
+        ");
     }
 }

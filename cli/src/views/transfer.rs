@@ -12,9 +12,9 @@ use baton_api::shell::suggest;
 use baton_api::view::{FetchProgress, ReleaseTransferView, format_bytes};
 use indicatif::{HumanDuration, ProgressBar};
 
-use crate::options::global::GlobalOptions;
 use crate::terminal::output::{OutputFormat, eprint_line};
 use crate::terminal::progress::bar;
+use baton_api::client::ApiClient;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -119,23 +119,23 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Requests the release repeatedly while it is being copied, because the node removes a release
 /// that nobody requests.
-pub async fn keep_alive(globals: &GlobalOptions, request: &FetchRequest) -> Infallible {
+pub async fn keep_alive(client: &ApiClient, request: &FetchRequest) -> Infallible {
     loop {
         tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
-        let _ = globals.client().fetch(request).await;
+        let _ = client.fetch(request).await;
     }
 }
 
 /// Waits until the release is staged (complete on disk) on this server. Returns its transfer and
 /// its directory. `timeout` limits the time without progress.
 pub async fn fetch(
-    globals: &GlobalOptions,
+    (client, output): (&ApiClient, OutputFormat),
     request: &FetchRequest,
     timeout: Duration,
 ) -> Result<(ReleaseTransferView, PathBuf), CommandError> {
-    let mut display = TransferDisplay::new(globals.output);
+    let mut display = TransferDisplay::new(output);
     loop {
-        let FetchProgress { transfer, directory } = globals.client().fetch(request).await?;
+        let FetchProgress { transfer, directory } = client.fetch(request).await?;
         if let Some(directory) = directory {
             return Ok((transfer, directory));
         }
@@ -172,11 +172,7 @@ mod tests {
         assert_eq!(message, "20.0 MiB of 100.0 MiB, 2.0 MiB/s from 1 peer, 40 seconds left");
         let compressed = ReleaseTransferView { bytes_saved_receiving: 15 << 20, ..with(10, 10) };
         let message = describe(&with(10, 4), &compressed, WINDOW);
-        assert!(
-            message.starts_with(
-                "20.0 MiB of 100.0 MiB (15.0 MiB saved by compression and patches), 2.0"
-            )
-        );
+        insta::assert_snapshot!(message, @"20.0 MiB of 100.0 MiB (15.0 MiB saved by compression and patches), 2.0 MiB/s from 1 peer, 40 seconds left");
         assert!(
             describe(&with(1, 1), &with(1, 1), WINDOW)
                 .ends_with("waiting for a server that has it")

@@ -25,6 +25,7 @@ impl SimulationFailure {
             topologies,
             settings,
             documents,
+            turns,
             once,
             mutant,
             omitted_items: without,
@@ -52,6 +53,7 @@ impl SimulationFailure {
                 args.extend(topologies.then(|| "--topologies".to_owned()));
                 args.extend(settings.then(|| "--settings".to_owned()));
                 args.extend(documents.then(|| "--documents".to_owned()));
+                args.extend(turns.then(|| "--turns".to_owned()));
                 args.extend(once.then(|| "--once".to_owned()));
             }
         }

@@ -1,7 +1,9 @@
 //! Simulated operators who edit the group document (the group's shared configuration): they change
-//! its ports, and remove a server. Daemons restart to use the new ports.
+//! its ports, and remove a server. The plans of `baton_rollout::workflow` decide about the restarts
+//! that follow, as they do for the command line and the daemon.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
@@ -11,20 +13,36 @@ use baton_rollout::cluster::document::ports::slot_ports;
 use baton_rollout::cluster::group::Ports;
 use baton_rollout::slot::{SideBySide, Slot};
 
-use super::driver::RunDriver;
+use super::driver::{POLL_INTERVAL, RunDriver};
 use super::mesh::group;
 use super::operators::submit;
+use crate::engine::event::Host;
 use crate::engine::world::World;
+use baton_rollout::cluster::document::preview::{ChangePreview, ServerPreflight};
+use baton_rollout::cluster::settings::definition::ServiceLayout;
+use baton_rollout::workflow::document_change::{ChangeObservation, ChangeTurn};
+use baton_rollout::workflow::reloads::ReloadQueue;
+use baton_rollout::workflow::{WorkflowProgress, WorkflowStep};
 
 /// Average number of polls between two changes.
 const POLLS_PER_CHANGE: u64 = 40;
 
+/// Time after which a restart that was ordered has either begun, or was rejected.
+const SUBMIT_DELAY_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub(crate) struct DocumentChange {
+    progress: WorkflowProgress<ChangeTurn>,
+    /// The queue of each daemon, with the run of the daemon to which it belongs.
+    reloads: BTreeMap<Host, (u64, ReloadQueue)>,
+}
+
 impl RunDriver {
-    pub(super) fn edit_document(&self, world: &mut World) {
+    pub(super) fn edit_document(&mut self, world: &mut World) {
         if !self.options.documents {
             return;
         }
-        apply_new_ports(world);
+        self.apply_new_ports(world);
         if world.now < self.plan.ends_at && world.rng.chance(1, POLLS_PER_CHANGE) {
             let (mut document, choice) =
                 (world.checker.newest_state().document(&group()), world.rng.below(3));
@@ -40,24 +58,38 @@ impl RunDriver {
                     next_port(document.second_port, 20_000).filter(|_| self.options.two_slots);
             }
             self.submit_document(world, &document);
+            self.document_change.progress = WorkflowProgress::default();
         }
+        if world.now < self.plan.ends_at {
+            self.advance_restarts(world);
+        }
+    }
+
+    /// Plays the command that has changed the document. If it stops, the admin repeats it.
+    fn advance_restarts(&mut self, world: &mut World) {
         let cluster = world.checker.newest_state();
-        let idle_group = cluster
-            .groups()
-            .get(&group())
-            .filter(|group| group.active_rollout().is_none() && world.now < self.plan.ends_at);
-        // A server leaves its group at its next restart, so sometimes restart one that is waiting
-        // to leave.
-        if let Some(name) = idle_group.and_then(|group| {
-            Some(cluster.members().get(group.settings.edits.leaving.first()?)?.name.clone())
-        }) && world.rng.chance(1, 10)
+        let Some(state) = cluster.groups().get(&group()) else { return };
+        let progress = &mut self.document_change.progress;
+        progress.waited += POLL_INTERVAL;
+        if state.active_rollout().is_some() {
+            return;
+        }
+        if let Some(turn) = progress.running.first().filter(|_| progress.waited > SUBMIT_DELAY_MAX)
         {
-            let host = self.random_operator_host(world);
-            submit(
-                world,
-                host,
-                Operation::Restart { group: group(), node: Some(name), person: "ann".to_owned() },
-            );
+            progress.end(turn.clone(), true);
+        }
+        let Some(work_left) = remaining_work(world) else { return };
+        let counted = state.counted_members().count();
+        match (ChangeObservation { work_left, counted, ..Default::default() }).next_step(progress) {
+            WorkflowStep::Start(turn) => {
+                let (node, person) = (turn.server().cloned(), "ann".to_owned());
+                progress.begin(turn);
+                world.tally.record("restart for a changed document");
+                let host = self.random_operator_host(world);
+                submit(world, host, Operation::Restart { group: group(), node, person });
+            }
+            WorkflowStep::Stop(_) => *progress = WorkflowProgress::default(),
+            WorkflowStep::Join | WorkflowStep::Wait(_) | WorkflowStep::Done => {}
         }
     }
 
@@ -99,44 +131,70 @@ impl RunDriver {
             submit(world, host, Operation::EditGroup(Box::new(command)));
         }
     }
+
+    /// Restarts each daemon whose configured ports differ from those in the group's definition.
+    fn apply_new_ports(&mut self, world: &mut World) {
+        for host in world.alive() {
+            let machine = &world.hosts[host];
+            let daemon = machine.daemon.as_ref().filter(|_| machine.suspended.is_none());
+            let definition = daemon.and_then(|daemon| {
+                let now = machine.local_time(world.now);
+                let definition = daemon.definitions(now, |_| true)?.remove(&group())?;
+                let (run, queue) = self.document_change.reloads.entry(host).or_default();
+                if std::mem::replace(run, machine.daemon_run) != machine.daemon_run {
+                    *queue = ReloadQueue::default();
+                }
+                queue.is_due(now, daemon.cluster(), daemon.id()).then_some(definition)
+            });
+            let Some((definition, current_ports)) =
+                definition.zip(machine.config.groups.get(&group()).copied())
+            else {
+                continue;
+            };
+            let new_ports = ports_for(&definition.layout, current_ports);
+            if new_ports == current_ports {
+                continue;
+            }
+            for slot in Slot::BOTH {
+                if slot
+                    .pick(slot_ports(current_ports))
+                    .is_some_and(|port| slot.pick(slot_ports(new_ports)) != Some(port))
+                {
+                    world.tally.record("slot changes its port");
+                    world.checker.check_port_change(&world.hosts[host], host, slot);
+                }
+            }
+            world.hosts[host].config.groups.insert(group(), new_ports);
+            world.crash_for(host, Duration::from_millis(100));
+        }
+    }
 }
 
-/// Restarts each daemon whose configured ports differ from those in the group's definition.
-fn apply_new_ports(world: &mut World) {
-    for host in world.alive() {
-        let machine = &world.hosts[host];
-        let daemon = machine.daemon.as_ref().filter(|_| machine.suspended.is_none());
-        let definition = daemon.and_then(|daemon| {
-            daemon.definitions(machine.local_time(world.now), |_| true)?.remove(&group())
-        });
-        let Some((definition, current_ports)) =
-            definition.zip(machine.config.groups.get(&group()).copied())
-        else {
-            continue;
-        };
-        let second_slot = definition
-            .layout
-            .second_port
-            .filter(|_| current_ports.has_second_port())
-            .map(SideBySide::Port);
-        let new_ports = Ports {
-            service: definition.layout.port,
-            side_by_side: second_slot.or(current_ports.side_by_side),
-            ..current_ports
-        };
-        if new_ports == current_ports {
-            continue;
-        }
-        for slot in Slot::BOTH {
-            if slot
-                .pick(slot_ports(current_ports))
-                .is_some_and(|port| slot.pick(slot_ports(new_ports)) != Some(port))
-            {
-                world.tally.record("slot changes its port");
-                world.checker.check_port_change(&world.hosts[host], host, slot);
-            }
-        }
-        world.hosts[host].config.groups.insert(group(), new_ports);
-        world.crash_for(host, Duration::from_millis(100));
+/// Returns the ports that a layout gives to a host.
+fn ports_for(layout: &ServiceLayout, current_ports: Ports) -> Ports {
+    let second_slot =
+        layout.second_port.filter(|_| current_ports.has_second_port()).map(SideBySide::Port);
+    Ports {
+        service: layout.port,
+        side_by_side: second_slot.or(current_ports.side_by_side),
+        ..current_ports
     }
+}
+
+/// Returns the preview of the current document, from the responses of the running daemons.
+fn remaining_work(world: &World) -> Option<ChangePreview> {
+    let cluster = world.checker.newest_state();
+    let document = (&cluster.document(&group()), cluster.document_generation(&group()));
+    let replacement =
+        cluster.build_replacement(document, |name| Err(name.to_owned()), String::new()).ok()?;
+    let responses = world.hosts.iter().filter_map(|machine| {
+        let report = machine.daemon.as_ref()?.agent().report(machine.local_time(world.now));
+        let preflight = ServerPreflight {
+            ports: ports_for(&replacement.definition.layout, *machine.config.groups.get(&group())?),
+            slot: report.services.get(&group())?.slot,
+            ..ServerPreflight::default()
+        };
+        Some((machine.config.node, preflight))
+    });
+    cluster.preview(&replacement, &responses.collect_map()).ok()
 }

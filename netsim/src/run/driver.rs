@@ -38,7 +38,7 @@ const TRAP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time after the last fault from which the mesh must notice the errors that its users get.
 const CALM_DELAY: Duration = Duration::from_secs(60);
 /// Interval at which the driver checks the progress of the run.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time limit for founding and joining after the last fault. Replacing a dead voter takes at least
 /// 30 s, and up to three are replaced one after the other.
@@ -94,6 +94,8 @@ pub(crate) struct RunDriver {
     pub(crate) work_ends_at: BTreeMap<PermitId, Instant>,
     pub(super) site_owners: SiteOwners,
     pub(super) topology: Option<Topology>,
+    pub(super) document_change: super::documents::DocumentChange,
+    pub(super) turn_command: Option<super::turns::TurnCommand>,
 }
 
 /// Describes running nodes that know no leader, with their position in the log.
@@ -137,6 +139,8 @@ impl RunDriver {
             work_ends_at: BTreeMap::new(),
             site_owners: SiteOwners::default(),
             topology: None,
+            document_change: Default::default(),
+            turn_command: None,
         }
     }
 
@@ -193,6 +197,7 @@ impl RunDriver {
         self.advance_maintenance(world);
         self.advance_site(world);
         self.edit_document(world);
+        self.advance_turns(world);
         self.free_singleton_lease(world);
         if world.now > self.plan.ends_at {
             self.lift_hopeless_topology(world);

@@ -26,3 +26,4 @@ pub mod settled;
 pub mod shape;
 mod site;
 pub mod source;
+mod turns;

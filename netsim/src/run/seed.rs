@@ -49,6 +49,8 @@ pub struct SimulationOptions {
     pub settings: bool,
     /// Whether the ports and the servers of the group change.
     pub documents: bool,
+    /// Whether an admin upgrades and patches all servers in turn.
+    pub turns: bool,
     /// Whether releases have a worker with `once`.
     pub once: bool,
     /// Whether servers come and go. Odd seeds then have no operators.
@@ -80,6 +82,7 @@ impl Default for SimulationOptions {
             site: false,
             settings: false,
             documents: false,
+            turns: false,
             once: false,
             churn: false,
             portions: false,

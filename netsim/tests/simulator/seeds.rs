@@ -100,6 +100,12 @@ fn every_property_holds_under_faults_while_ports_and_servers_change() {
 }
 
 #[test]
+fn every_property_holds_under_faults_while_all_servers_take_turns() {
+    let options = SimulationOptions { hosts: 5, turns: true, ..SimulationOptions::default() };
+    assert_seeds_pass_with(&options, 1..=SEEDS / 3);
+}
+
+#[test]
 fn every_property_holds_under_faults_while_a_secret_changes() {
     for (hosts, two_slots, churn) in [(5, false, false), (5, true, false), (7, false, true)] {
         assert_seeds_pass_with(

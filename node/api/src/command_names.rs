@@ -40,9 +40,6 @@ mod tests {
     #[test]
     fn rejection_suggests_current_command_names() {
         let text = with_current_names(CommandRejection::NoOperator("--group web".to_owned()));
-        assert!(
-            text.contains("(baton key new NAME --group web) and store it here (baton key use)"),
-            "{text}"
-        );
+        insta::assert_snapshot!(text, @"this server has no key that may run this command; run it on a server that has one, or make a key where the mesh was founded (baton key new NAME --group web) and store it here (baton key use). If that server is lost: baton recover");
     }
 }

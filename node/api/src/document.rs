@@ -32,6 +32,12 @@ pub struct DocumentRequest {
     /// Whether a dry run disregards this server's key, because another server will give the order.
     #[serde(default)]
     pub without_key: bool,
+    /// Whether servers may join although they lack what an adopted service has on the others.
+    #[serde(default)]
+    pub as_is: bool,
+    /// Whether each balancer checks its certificates again.
+    #[serde(default)]
+    pub checks_certificates: bool,
     /// Person who acts.
     pub person: String,
 }
@@ -44,6 +50,8 @@ impl DocumentRequest {
             replaces,
             dry_run: true,
             without_key: false,
+            as_is: false,
+            checks_certificates: false,
             person: crate::context::user_name(),
         }
     }

@@ -6,7 +6,7 @@
 //! - Request bodies: [`request`], [`remote_request`], [`build_job`]. Errors: [`error`].
 //! - Responses: [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`].
 //! - Problems that need an admin, and their fixes: [`problems`], [`fix`], [`shell`].
-//! - Support for every command: [`context`], [`exit`], [`text`], [`wall_clock`].
+//! - Support for every command: [`context`], [`exit`], [`text`], [`wait`], [`wall_clock`].
 //! - Calls to systemd and to external web servers: [`systemctl`], [`http_client`].
 
 pub mod balancer_kind;
@@ -36,6 +36,7 @@ pub mod text;
 pub mod upload;
 pub mod version_names;
 pub mod view;
+pub mod wait;
 pub mod wall_clock;
 
 pub use baton_rollout::fix;

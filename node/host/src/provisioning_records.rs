@@ -27,6 +27,9 @@ pub struct UnfinishedProvisioning {
     /// Whether nginx may still need to reload its configuration.
     #[serde(rename = "changes_nginx")]
     pub needs_nginx_reload: bool,
+    /// Files that the command was about to create. Without this list, a missing preset would look
+    /// like one that the admin has deleted.
+    pub new_files: BTreeSet<PathBuf>,
 }
 
 /// Records which of a group's config snippets (extra nginx and PHP-FPM directives) baton itself has

@@ -76,11 +76,14 @@ pub const DENIED_FILES: [&str; 34] = [
 ];
 
 impl SiteEdition {
-    /// Detects the edition of a group's site on this server. An edited site counts as the second
-    /// edition as long as it includes the rules file. Does blocking I/O.
+    /// Detects the edition of a group's site on this server. Does blocking I/O.
     pub fn detect(group: &GroupName) -> Self {
+        Self::of_text(group, &std::fs::read_to_string(nginx_file(group)).unwrap_or_default())
+    }
+
+    /// An edited site counts as the second edition as long as it includes the rules file.
+    pub fn of_text(group: &GroupName, text: &str) -> Self {
         let include_line = format!("include {};", include_path(group, "rules").display());
-        let text = std::fs::read_to_string(nginx_file(group)).unwrap_or_default();
         if text.lines().any(|candidate| candidate.trim_start().starts_with(&include_line)) {
             Self::Second
         } else {
@@ -89,11 +92,14 @@ impl SiteEdition {
     }
 }
 
-/// Returns whether the group has an unedited PHP site that still believes the scheme of any client.
-/// Does blocking I/O.
-pub fn believes_any_scheme(group: &GroupName) -> bool {
-    std::fs::read_to_string(nginx_file(group))
-        .is_ok_and(|text| text.contains("(?:yes|unknown)/https/") && is_unchanged(&text))
+/// Returns whether a text is an unedited PHP site that still believes the scheme of any client.
+pub fn believes_any_scheme(site: &str) -> bool {
+    site.contains("(?:yes|unknown)/https/") && is_unchanged(site)
+}
+
+/// Returns whether the text of a site has `port`.
+pub fn listens_on(site: &str, port: impl std::fmt::Display) -> bool {
+    site.contains(&format!("listen {port} "))
 }
 
 /// Returns whether the text of a site is as baton has written it.
@@ -150,8 +156,7 @@ pub fn nginx_file(group: &GroupName) -> PathBuf {
 
 /// Returns whether the group's site listens on `port`. Does blocking I/O.
 pub fn has_port(group: &GroupName, port: impl std::fmt::Display) -> bool {
-    std::fs::read_to_string(nginx_file(group))
-        .is_ok_and(|text| text.contains(&format!("listen {port} ")))
+    std::fs::read_to_string(nginx_file(group)).is_ok_and(|text| listens_on(&text, port))
 }
 
 /// Returns the directory with the admin's config snippets for the group's site.

@@ -53,19 +53,19 @@ pub const NO_KEEPALIVE: PresetSnippet = PresetSnippet {
     text: "# A reload of nginx closes idle connections, and a request that the outer balancer sends just then fails. So none stays open.\nkeepalive_timeout 0;\n",
 };
 
+impl PresetSnippet {
+    /// Returns the file beside this preset that baton generates from the group's settings. If that
+    /// file has the preset's directive, it replaces the preset.
+    pub fn settings_file(&self, group: &GroupName) -> Option<PathBuf> {
+        Some(local_path(group, self.path)?.with_file_name(format!("{SETTINGS_FILE_PREFIX}conf")))
+    }
+}
+
 pub const PRESETS: [PresetSnippet; 3] = [BALANCER_UPLOAD_LIMIT, SITE_UPLOAD_LIMIT, NO_KEEPALIVE];
 
 /// Whether a file is an unchanged preset.
 pub fn is_preset(path: &str, text: &str) -> bool {
     PRESETS.iter().any(|preset| preset.path == path && preset.text == text)
-}
-
-/// Returns whether the file generated from the group's settings sets the preset's directive, and so
-/// replaces the preset. Does blocking I/O.
-pub fn is_overridden(group: &GroupName, preset: &PresetSnippet) -> bool {
-    let settings_text = local_path(group, preset.path)
-        .and_then(|file| read_snippet(&file.with_file_name(format!("{SETTINGS_FILE_PREFIX}conf"))));
-    settings_text.is_some_and(|text| text.contains(preset.directive))
 }
 
 /// Returns the directory of the snippets for the nginx balancer in front of a group.
@@ -126,20 +126,31 @@ pub fn obsolete_paths(group: &GroupName, snippets: &ConfigSnippets) -> Vec<PathB
 
 /// Reads this server's snippets, except for unchanged presets. Does blocking I/O.
 pub fn read_local(group: &GroupName) -> ConfigSnippets {
+    let list = |directory: &Path| {
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        entries.take(2 * SNIPPET_FILES_MAX).map(|entry| entry.path()).collect()
+    };
+    collect(group, list, read_snippet)
+}
+
+/// Like [`read_local`], with the functions that list a directory and read a file.
+pub fn collect(
+    group: &GroupName,
+    list: impl Fn(&Path) -> Vec<PathBuf>,
+    read: impl Fn(&Path) -> Option<String>,
+) -> ConfigSnippets {
     let mut paths = vec!["php.conf".to_owned()];
     for (path_prefix, directory) in
         [("domain", balancer_snippets_directory(group)), ("site", site::snippets_directory(group))]
     {
-        let entries =
-            fs::read_dir(directory).into_iter().flatten().flatten().take(2 * SNIPPET_FILES_MAX);
-        paths.extend(
-            entries.map(|entry| format!("{path_prefix}/{}", entry.file_name().to_string_lossy())),
-        );
+        let files = list(&directory);
+        let names = files.iter().filter_map(|file| file.file_name());
+        paths.extend(names.map(|name| format!("{path_prefix}/{}", name.to_string_lossy())));
     }
     // Files generated from the group's settings are not snippets.
     paths.retain(|path| !path.contains(&format!("/{SETTINGS_FILE_PREFIX}")));
     let custom_snippets = paths.into_iter().filter_map(|path| {
-        let text = read_snippet(&local_path(group, &path)?)?;
+        let text = read(&local_path(group, &path)?)?;
         (!is_preset(&path, &text)).then_some((path, Secret(text)))
     });
     ConfigSnippets(custom_snippets.collect_map())

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::GroupDirectory;
 use baton_host::config::GroupConfig;
+use baton_rollout::shared_storage::PersistPathStatus;
 
 /// Magic numbers of NFS, CIFS, SMB 2, Ceph and FUSE in statfs(2).
 const NETWORK_FS_TYPES: [i128; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
@@ -26,28 +27,6 @@ const ENTRIES_MAX: usize = 10_000;
 /// lookups.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct StorageMarker(pub u64);
-
-/// Status of one path in which a service stores its users' files.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PersistPathStatus {
-    /// Path as `persist` names it.
-    pub path: PathBuf,
-    /// Path at which an admin would mount shared storage; `None` for a volume of a container
-    /// engine.
-    #[serde(rename = "place")]
-    pub mount_path: Option<PathBuf>,
-    /// Whether the path is on another file system than `/`. If servers share the path, at least one
-    /// of them has mounted it.
-    pub is_mounted: bool,
-    /// Whether the path is on a network file system.
-    #[serde(default)]
-    pub is_remote: bool,
-    pub has_marker: bool,
-    /// Whether the path holds anything that users would miss. Only a check with
-    /// [`CheckedPaths::All`] sets this.
-    #[serde(default)]
-    pub has_data: bool,
-}
 
 /// Which paths of `persist` a check covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

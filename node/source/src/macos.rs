@@ -86,7 +86,7 @@ mod tests {
         write("universal.so", b"\xca\xfe\xba\xbe\0\0\0\x02");
         write("cafe\u{301}.png", b"");
         let [programs, names] = warnings(directory.path()).try_into().unwrap();
-        assert!(programs.contains("sharp.node") && programs.contains("universal.so"), "{programs}");
-        assert!(names.contains("cafe\u{301}.png"), "{names}");
+        insta::assert_snapshot!(programs, @"these programs are for macOS, and do not run on the servers: sharp.node, universal.so. Let git ignore them, and let a [build] in baton.toml make them on a server: baton new");
+        insta::assert_snapshot!(names, @"these names are in decomposed Unicode, as macOS writes them: café.png. A server does not find them under the name that a person types. To rename them: convmv -r -f utf8 -t utf8 --nfc --notest .");
     }
 }

@@ -153,7 +153,7 @@ fn plan_warns_of_an_unwatched_balancer_or_a_missing_agent_check() {
         plan.warnings.join("\n")
     };
     let unread = warnings(&Founder::new(Vec::new()));
-    assert!(unread.contains("baton is not connected to a balancer of web"), "{unread}");
+    insta::assert_snapshot!(unread, @"baton is not connected to a balancer of web: requests that reach a server during its restart fail, unless hooks or a balancer_delay keep them away. If HAProxy sends to web, run on its server: baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg. If nginx does: baton lb nginx -g web --apply. For any other balancer: baton group create web --behind ITS_ADDRESS, or let it check the health path, /web on port 7401");
 
     let mut founder = Founder::new(vec![web()]);
     let (state, agent) = ("UP".to_owned(), AgentCheckState::Missing);
@@ -164,6 +164,5 @@ fn plan_warns_of_an_unwatched_balancer_or_a_missing_agent_check() {
         founder.advance(1);
     }
     let unasked = warnings(&founder);
-    assert!(unasked.contains("no agent-check for web1"), "{unasked}");
-    assert!(unasked.contains("run baton lb haproxy -g web --apply"), "{unasked}");
+    insta::assert_snapshot!(unasked, @"the balancer has no agent-check for web1, and would go on sending to it: on its machine, run baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg");
 }

@@ -68,8 +68,11 @@ mod tests {
         let text = format!("ended with exit code 1: Traceback\n{frames}KeyError: 'STRIPE_KEY'");
         let short = shorten(&text, 100);
         assert!(short.len() <= 100, "{short}");
-        assert!(short.starts_with("ended with exit code 1: T …\n  File"), "{short}");
-        assert!(short.ends_with("line 7\nKeyError: 'STRIPE_KEY'"), "{short}");
+        insta::assert_snapshot!(short, @r#"
+        ended with exit code 1: T …
+          File "app.py", line 7
+        KeyError: 'STRIPE_KEY'
+        "#);
     }
 
     #[test]

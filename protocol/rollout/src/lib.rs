@@ -21,4 +21,6 @@ pub mod legacy_text;
 pub mod monitor;
 pub mod proxy_chain;
 mod serde_readable;
+pub mod shared_storage;
 pub mod slot;
+pub mod workflow;

@@ -25,7 +25,7 @@ const ALLOWED_OPTIONS: [&str; 9] = [
 
 /// Settings of the containers that run the image of a release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct ContainerSpec {
     /// Port inside the container; `None` if the service listens at the server's `port` there, too.
     pub port: Option<NonZeroU16>,
@@ -120,7 +120,7 @@ mod tests {
             assert!(error.contains(argument) && error.contains("node.toml"), "{error}");
         }
         let error = parse(&file("volumes = ['/:/host']")).unwrap_err().to_string();
-        assert!(error.contains("node.toml"), "{error}");
+        insta::assert_snapshot!(error, @"container.volumes: each server decides this itself, in [groups.NAME.container] of its node.toml");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::toml_reader::UnknownKey;
 use serde::Deserialize;
 
 use super::service::SpecError;
@@ -129,6 +130,11 @@ impl RuntimeSpec {
             ..Self::default()
         };
         for (name, value) in table {
+            // The keys are the tools, so serde has no fields to check them against.
+            let Ok(tool) = toml::Value::from(name.as_str()).try_into() else {
+                let known_keys = KEYS.map(str::to_owned).into();
+                return Err(UnknownKey { section: "runtime".to_owned(), name, known_keys }.into());
+            };
             let text = match &value {
                 toml::Value::String(text) => text.trim().to_ascii_lowercase(),
                 toml::Value::Integer(number) => number.to_string(),
@@ -142,9 +148,6 @@ impl RuntimeSpec {
             let version = parse_version(&text).ok_or_else(|| {
                 SpecError::Runtime(format!("{name}: write the beginning of one version in quotes, such as \"22\" or \"3.13\", or \"latest\""))
             })?;
-            let tool = toml::Value::String(name)
-                .try_into()
-                .map_err(|it: toml::de::Error| SpecError::Toml(it.to_string()))?;
             runtime.tools.insert(tool, version.to_owned());
         }
         let requirements = [

@@ -68,6 +68,14 @@ fn the_folders_of_node_have_no_cycle() {
 }
 
 #[test]
+fn the_folders_of_cli_have_no_cycle() {
+    let mut graph = graph("cli/src/", "crate::");
+    assert_eq!(in_cycles(graph.clone()), Graph::new());
+    graph.get_mut("options").unwrap().insert("provision".to_owned());
+    assert!(in_cycles(graph).contains_key("options"), "a cycle would be seen");
+}
+
+#[test]
 fn driver_imports_neither_the_api_nor_its_consumers() {
     let imports = &graph("node/src/", "crate::")["driver"];
     assert!(imports.contains("state_db"), "{imports:?}");

@@ -89,3 +89,19 @@ fn deleted_shop_order_violates_rule_kept() {
     let delete = json!({"shell": ["web1", "find /var/lib -name ledger -exec sed -i 2d {} +"]});
     assert_drill_fails(&[delete], r#"rule "kept": confirmed orders that are on no disk: 1,"#);
 }
+
+#[test]
+fn refusal_without_a_working_fix_violates_rule_way_out() {
+    let restart = json!({"do": ["restart", "whole"]});
+    for (text, expected) in [
+        ("no && exit 2", "the message names no fix"),
+        ("no: baton group list && exit 2", "`baton group list` does not help"),
+    ] {
+        assert_drill_fails(&[fake_command("restart", text), restart.clone()], expected);
+    }
+}
+
+#[test]
+fn drill_without_a_step_does_not_pass() {
+    assert_drill_fails(&[], "has run no step");
+}

@@ -193,11 +193,31 @@ fn baton_install_fails_if_the_daemon_does_not_start() {
     assert!(output.contains("its daemon does not start") && output.contains("lisen"), "{output}");
 }
 
-/// Only a machine with a newer glibc can fail this, such as one with Debian 13 or Ubuntu 24.04.
 #[test]
 fn the_binary_needs_no_newer_glibc_than_rhel_9_has() {
-    let headers =
-        run(std::process::Command::new("objdump").arg("-p").arg(baton())).assert_code(0).stdout;
-    let minor = |line: &str| line.split_once("GLIBC_2.")?.1.parse::<u32>().ok();
-    assert!(headers.lines().filter_map(minor).max() <= Some(34), "{headers}");
+    // Optional hooks of the toolchain and of libraries, and one function that no glibc up to that of
+    // Debian 13 has.
+    const NOT_IN_GLIBC: [&str; 6] = [
+        "__gmon_start__",
+        "_ITM_",
+        "OPENSSL_",
+        "sdallocx",
+        "ZSTD_",
+        "posix_spawn_file_actions_addchdir",
+    ];
+    let symbols =
+        run(std::process::Command::new("objdump").arg("-T").arg(baton())).assert_code(0).stdout;
+    let imports = || symbols.lines().filter(|line| line.contains("*UND*"));
+    let minor = |line: &str| {
+        line.split_once("GLIBC_2.")?.1.split(['.', ')', ' ']).next()?.parse::<u32>().ok()
+    };
+    let newest = imports().filter_map(minor).max().expect("the binary uses glibc");
+    assert!(newest <= 34, "{symbols}");
+    // This machine's glibc lacks a weak symbol that has no version. A newer one may have it, and a
+    // binary that is built there would then require that glibc.
+    let unbound = imports().filter(|line| !line.contains("GLIBC_") && !line.contains("GCC_"));
+    let names = unbound.filter_map(|line| line.split_whitespace().last());
+    let at_risk =
+        Vec::from_iter(names.filter(|name| !NOT_IN_GLIBC.iter().any(|it| name.starts_with(it))));
+    assert_eq!(at_risk, [""; 0], "hide them in cli/src/glibc_compat.rs");
 }

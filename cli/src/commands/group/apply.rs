@@ -16,7 +16,7 @@ use crate::options::domain::{DomainOptions, SiteFileOptions};
 use crate::options::global::GlobalOptions;
 use crate::provision::balancers;
 use crate::provision::settings::{fetch_group, warn_of_effects};
-use crate::ssh::steps::MeshHandle;
+use crate::provision::steps::MeshHandle;
 use crate::terminal::output::{eprint_line, print_done};
 
 /// Give a group the settings of a file, as baton group show prints it. A key that the file leaves out gets its default.

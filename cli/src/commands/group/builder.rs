@@ -9,9 +9,9 @@ use baton_mesh::trust::credential::{Rights, Scope};
 
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::{self, ProvisionTarget};
-use crate::ssh::setup::server::replace_key;
-use crate::ssh::setup::{ServerSetup, SetupOptions};
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::setup::server::replace_key;
+use crate::provision::setup::{ServerSetup, SetupOptions};
+use crate::provision::steps::{MeshHandle, SetupStep};
 
 /// Value of `--builder` that removes the group's builder.
 pub(super) const NO_BUILDER: &str = "none";

@@ -12,21 +12,21 @@ use baton_api::fix::Fix;
 use baton_api::shell::{self, suggest};
 use baton_api::view::{GroupView, MeshStatus};
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, NodeName};
+use baton_base::id::{GroupName, NodeName, ServiceName};
 use baton_base::level::Level;
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::document::values::ConfigValue as _;
-use baton_rollout::cluster::policy::PolicyChange;
 
 use super::options::DocumentOptions;
+use super::policy_options::PolicyOptions;
 use super::submit::AppliedChange;
 use crate::laptop::relay::{self, RelayInput, RelayedCommand};
 use crate::options::domain::ListMerge;
 use crate::options::global::GlobalOptions;
 use crate::provision::servers::ProvisionOptions;
 use crate::provision::snippets;
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 
 /// Options by which a person agrees to a change.
 #[derive(Debug, clap::Args)]
@@ -45,8 +45,13 @@ pub struct ApprovalOptions {
 pub enum ChangeSource {
     /// `group create`, which adds to the lists of the document instead of replacing them.
     Create,
-    /// `group set`, with the policy change and the paths to remove from `persist`.
-    Set(Box<PolicyChange>, BTreeSet<String>),
+    /// `group set`.
+    Set {
+        policy: Box<PolicyOptions>,
+        service: Option<ServiceName>,
+        /// Paths to remove from `persist`.
+        removed_paths: BTreeSet<String>,
+    },
     /// `group apply`.
     File(Box<GroupDocument>),
 }
@@ -88,8 +93,8 @@ impl GroupChange {
         let mut after = GroupDocument { generation: None, ..before.clone() };
         match &self.source {
             ChangeSource::Create => {}
-            ChangeSource::Set(policy, removed_paths) => {
-                after.policy = after.policy.with_change(policy);
+            ChangeSource::Set { policy, removed_paths, .. } => {
+                after.policy = policy.applied_to(after.policy)?;
                 after.persist.retain(|path| !removed_paths.contains(path));
             }
             ChangeSource::File(document) => after.clone_from(document),

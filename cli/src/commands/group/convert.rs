@@ -12,12 +12,12 @@ use baton_files::runnable::SERVICE_FILE;
 use baton_provision::conversion::{ConversionProposal, ConversionTarget, keys};
 use serde_json::json;
 
-use crate::maintenance::queue::MaintenanceQueue;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupArgument;
 use crate::provision::conversion;
+use crate::provision::queue::MaintenanceQueue;
 use crate::provision::servers::{self, ConfirmOptions};
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{eprint_line, print_done, printable};
 
 /// Let baton write the units of an adopted service, so that a second port, blue-green, runtimes and the workers of baton.toml work.
@@ -69,7 +69,7 @@ pub async fn run(
     }
     let (mut queue, mut connections) =
         (MaintenanceQueue::for_group(&mesh, &status, &group).await?, Vec::new());
-    for server in &queue.remaining {
+    for server in &queue.plan.order {
         connections.push(servers::connect(globals, server).await?);
     }
     let steps = connections.iter().map(|connection| {
@@ -79,7 +79,8 @@ pub async fn run(
         servers::run_on_all(steps.collect(), "Nothing was changed").await?;
     let mut plans = Vec::from_iter(
         queue
-            .remaining
+            .plan
+            .order
             .iter()
             .cloned()
             .zip(proposals.iter().map(|proposal| proposal.summary.clone())),
@@ -115,7 +116,7 @@ pub async fn run(
 
     let all_servers = connections.clone();
     let mut pending_servers =
-        queue.remaining.iter().cloned().zip(connections.into_iter().zip(proposals)).collect_map();
+        queue.plan.order.iter().cloned().zip(connections.into_iter().zip(proposals)).collect_map();
     let is_unfinished = |server: &String| {
         status.maintenance.iter().any(|maintenance| {
             maintenance.node == *server && maintenance.work == conversion::work_description(&group)
@@ -124,7 +125,7 @@ pub async fn run(
     pending_servers.retain(|server, (_, proposal)| {
         !proposal.summary.changes.is_empty() || is_unfinished(server)
     });
-    queue.remaining.retain(|server| pending_servers.contains_key(server));
+    queue.plan.order.retain(|server| pending_servers.contains_key(server));
     let mut result = json!({"group": group, "changed": !pending_servers.is_empty() || new_project_file.is_some(), "keys": keys});
     if dry_run {
         print_done(globals.output, result, "nothing was changed");

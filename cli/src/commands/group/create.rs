@@ -13,7 +13,7 @@ use super::options::DocumentOptions;
 use super::submit::AppliedChange;
 use crate::options::global::GlobalOptions;
 use crate::provision::settings::{fetch_group, warn_of_effects};
-use crate::ssh::steps::MeshHandle;
+use crate::provision::steps::MeshHandle;
 use crate::terminal::output::print_done;
 
 /// Define a group for all its servers at once. Repeat the command to add to it.

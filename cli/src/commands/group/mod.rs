@@ -13,6 +13,7 @@ mod convert;
 mod create;
 mod file_terms;
 mod options;
+mod policy_options;
 mod provisioning;
 mod remove;
 mod restarts;

@@ -21,13 +21,13 @@ use super::builder;
 use super::change::{ChangeProposal, ChangeSource, GroupChange};
 use super::consent::{has_work, join_names};
 use crate::laptop::relay;
-use crate::options::domain::fetch_certificate;
 use crate::options::global::GlobalOptions;
 use crate::options::group::{NEW_GROUP_HINT, other_service};
 use crate::provision::removal::undo_on_servers;
+use crate::provision::servers::fetch_certificate;
 use crate::provision::servers::{self, ProvisionTarget};
 use crate::provision::snippets::{GroupSnippets, is_unreachable};
-use crate::ssh::steps::MeshHandle;
+use crate::provision::steps::MeshHandle;
 use crate::terminal::output::eprint_line;
 
 /// A change that the admin has confirmed, and for which the servers are provisioned.

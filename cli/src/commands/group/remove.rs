@@ -10,24 +10,22 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
 use baton_api::shell::suggest;
+use baton_api::wait::observe_until;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::provision::removal::{is_system_node, undo_on_servers};
 use crate::provision::settings::fetch_group;
 use crate::provision::snippets::server_setups;
-use crate::ssh::steps::MeshHandle;
+use crate::provision::steps::MeshHandle;
 use crate::terminal::output::{confirm_explicitly, print_done};
 
 /// How long to wait for the servers to stop the service. By default, a service has 10 s to exit,
 /// and so has each of its workers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Remove a group, and stop its service on all its servers at once.
 ///
@@ -161,24 +159,13 @@ pub async fn await_stopped(
     client: &ApiClient,
     group: &GroupName,
 ) -> Result<BTreeSet<String>, CommandError> {
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    loop {
-        let mut status = match client.status().await {
-            Ok(status) => status,
-            Err(failed) if Instant::now() >= deadline => return Err(failed),
-            // The local daemon restarts when one of its groups is removed from the mesh.
-            Err(_) => {
-                sleep(POLL_INTERVAL).await;
-                continue;
-            }
-        };
+    let observe = || async {
+        let mut status = client.status().await?;
         let still_running = status.uncleared.remove(group.as_str()).unwrap_or_default();
         let unreachable_servers = status.silent.unwrap_or_default();
-        if still_running.iter().all(|server| unreachable_servers.contains(server))
-            || Instant::now() >= deadline
-        {
-            return Ok(still_running);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+        Ok((still_running.iter().all(|server| unreachable_servers.contains(server)), still_running))
+    };
+    // An error is not final: the local daemon restarts when one of its groups is removed.
+    let result = observe_until(STOP_TIMEOUT, observe, |it| matches!(it, Ok((true, _)))).await;
+    result.map(|(_, still_running)| still_running)
 }

@@ -1,11 +1,7 @@
-//! Restarts servers one at a time after a group change, so that they move to a new port or leave
-//! the group.
-//!
-//! The remaining work is derived from the cluster state and from the servers, so repeating an
-//! interrupted command resumes it.
+//! Carries out the restarts after a group change: see [`baton_rollout::workflow::document_change`].
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::document::{DocumentRequest, DocumentView};
@@ -14,25 +10,23 @@ use baton_api::fix::Fix;
 use baton_api::request::RolloutCommandRequest;
 use baton_api::shell::suggest;
 use baton_api::view::RolloutState;
+use baton_api::wait::{Unmet, observe_until, wait_until};
 use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait_silently;
 use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::document::preview::ChangePreview;
-use tokio::time::sleep;
+use baton_rollout::workflow::document_change::{ADJUST_TIMEOUT, ChangeObservation, ChangeTurn};
+use baton_rollout::workflow::{WorkflowProgress, WorkflowStep};
 
 use super::change::ChangeProposal;
 use super::consent::join_names;
 use super::remove::await_stopped;
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;
-use crate::provision::servers::RELOAD_PAUSE;
-use crate::provision::settings::{POLL_INTERVAL, fetch_group};
+use crate::provision::settings::fetch_group;
 use crate::terminal::output::eprint_line;
-
-/// How long the daemons may take to move their idle slots (where the next release starts) to a new
-/// port, and the balancers to follow.
-const ADJUST_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::workflow;
 
 /// Long enough for a daemon to restart, and for an election.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -63,51 +57,19 @@ pub async fn restart_servers(
     {
         return Ok(messages);
     }
-    let mut restarted_servers = BTreeSet::new();
-    await_active_rollout(globals, group, has_port_changed).await?;
-    loop {
-        let work_left = await_adjusted(globals, group, &initial_work.silent).await?;
-        let Some(server) = work_left.leaves.first().or(work_left.restarts.first()).cloned() else {
-            break;
-        };
-        let view = fetch_group(globals, group).await?;
-        if !restarted_servers.insert(server.clone()) {
-            return Err(unfinished_error(
-                group,
-                &format!(
-                    "{server} has restarted, and has not followed: {}",
-                    suggest(Fix::doctor())
-                ),
-            ));
-        }
-        // Restarting the whole group would also apply the variables that an admin has deferred.
-        let restarts_whole_group = work_left.leaves.is_empty()
-            && work_left.restarts.len() == view.counted
-            && view.settings.pending.is_empty();
-        eprint_line(&match restarts_whole_group {
-            true => format!("the servers of {group} restart in turn, for the change of a port"),
-            false if work_left.leaves.is_empty() => {
-                format!("{server} restarts, for the change of a port")
-            }
-            false => format!("{server} is drained, and leaves {group}"),
-        });
-        let restart_result = baton_deploy::restart(
-            &globals.client_context(),
-            group,
-            (!restarts_whole_group).then_some(server),
-        )
-        .await;
-        await_rollout(
-            globals,
-            group,
-            restart_result.map_err(|failed| unfinished_error(group, &failed.message))?.rollout,
-        )
-        .await?;
-    }
+    await_active_rollout(globals, group, has_port_changed)
+        .await
+        .map_err(|failed| unfinished_error(group, &failed.message))?;
+    let next_step = async |progress: WorkflowProgress<ChangeTurn>| match progress.running.is_empty()
+    {
+        true => Ok(observe(globals, group, &initial_work.silent).await?.next_step(&progress)),
+        false => Ok(WorkflowStep::Join),
+    };
+    workflow::execute(next_step, |turn| restart(globals, group, turn))
+        .await
+        .map_err(|stopped| unfinished_error(group, &stopped.error.message))?;
     let still_running = await_stopped(&globals.client(), group).await?;
-    if !initial_work.leaves.is_empty() {
-        await_reloads(globals, &initial_work.leaves).await;
-    }
+    await_heard(globals, &initial_work.leaves).await;
     messages.extend(initial_work.leaves.iter().map(|server| {
         match still_running.contains(server.as_str()) {
             true => format!(
@@ -127,24 +89,67 @@ pub async fn restart_servers(
     Ok(messages)
 }
 
+async fn observe(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    unreachable: &BTreeSet<NodeName>,
+) -> Result<ChangeObservation, CommandError> {
+    let (work_left, view) =
+        (remaining_work(globals, group).await?, fetch_group(globals, group).await?);
+    let plan = fetch(&globals.client(), group, None).await;
+    let blocker = plan.map_or_else(|failed| Some(failed.message), |plan| plan.blocked);
+    Ok(ChangeObservation {
+        work_left,
+        unreachable: unreachable.clone(),
+        counted: view.counted,
+        has_deferred_settings: !view.settings.pending.is_empty(),
+        restart_blocker: blocker.filter(|_| view.limit.is_some()),
+    })
+}
+
+async fn restart(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    turn: ChangeTurn,
+) -> Result<(), CommandError> {
+    eprint_line(&match &turn {
+        ChangeTurn::MoveAll(_) => {
+            format!("the servers of {group} restart in turn, for the change of a port")
+        }
+        ChangeTurn::Move(server) => format!("{server} restarts, for the change of a port"),
+        ChangeTurn::Leave(server) => format!("{server} is drained, and leaves {group}"),
+    });
+    let accepted =
+        baton_deploy::restart(&globals.client_context(), group, turn.server().cloned()).await?;
+    await_rollout(globals, group, accepted.rollout).await
+}
+
+/// Waits until each daemon but the `unreachable` ones has restarted with the group's new layout.
+pub async fn await_reloads(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    unreachable: &BTreeSet<NodeName>,
+) -> Result<(), CommandError> {
+    let check = || async {
+        let work_left =
+            remaining_work(globals, group).await.map_err(|it| Unmet::NotYet(it.message))?;
+        work_left
+            .arrival_blocker(unreachable)
+            .map_or(Ok(()), |it| Err(Unmet::NotYet(it.to_string())))
+    };
+    wait_until(ADJUST_TIMEOUT, check).await.map_err(|reason| unfinished_error(group, &reason))
+}
+
 /// Waits for the daemons that restart after leaving the group. Until they are back, `baton status`
 /// would report them as unreachable.
-async fn await_reloads(globals: &GlobalOptions, servers: &BTreeSet<NodeName>) {
-    sleep(RELOAD_PAUSE).await;
-    let (start, is_any_unreachable) = (Instant::now(), |unreachable: Vec<String>| {
-        servers.iter().any(|server| unreachable.contains(&server.to_string()))
-    });
-    while start.elapsed() < RELOAD_TIMEOUT
-        && globals
-            .client()
-            .status()
-            .await
-            .ok()
-            .and_then(|status| status.silent)
-            .is_none_or(is_any_unreachable)
-    {
-        sleep(POLL_INTERVAL).await;
-    }
+async fn await_heard(globals: &GlobalOptions, servers: &BTreeSet<NodeName>) {
+    let silent = || async { globals.client().status().await.ok()?.silent };
+    let are_heard = |silent: &Option<Vec<String>>| {
+        servers
+            .iter()
+            .all(|server| silent.as_ref().is_some_and(|it| !it.contains(&server.to_string())))
+    };
+    observe_until(RELOAD_TIMEOUT, silent, are_heard).await;
 }
 
 fn unfinished_error(group: &GroupName, reason: &str) -> CommandError {
@@ -163,47 +168,6 @@ async fn remaining_work(
 ) -> Result<ChangePreview, CommandError> {
     let DocumentView { document, generation, .. } = globals.client().document(group).await?;
     globals.client().replace_document(group, &DocumentRequest::preview(document, generation)).await
-}
-
-/// Waits until the idle slots and the balancers match the document, and returns the remaining work.
-/// Errors are retried, because the daemons restart meanwhile, including the local one.
-async fn await_adjusted(
-    globals: &GlobalOptions,
-    group: &GroupName,
-    unreachable: &BTreeSet<NodeName>,
-) -> Result<ChangePreview, CommandError> {
-    let (start, mut is_reported) = (Instant::now(), false);
-    loop {
-        let has_timed_out = start.elapsed() > ADJUST_TIMEOUT;
-        let blocker = match remaining_work(globals, group).await {
-            Ok(work_left)
-                if work_left.adjusts.is_empty() && work_left.silent.is_subset(unreachable) =>
-            {
-                // If a blocker persists, go on anyway: the restart reports it.
-                let plan = fetch(&globals.client(), group, None).await;
-                let is_alone =
-                    fetch_group(globals, group).await.is_ok_and(|view| view.limit.is_none());
-                match plan.map_or_else(|failed| Some(failed.message), |plan| plan.blocked) {
-                    Some(blocker) if !has_timed_out && !is_alone => blocker,
-                    _ => return Ok(work_left),
-                }
-            }
-            Ok(work_left) => {
-                format!(
-                    "the change has not arrived on {}. There, see: journalctl -u baton",
-                    join_names(work_left.adjusts.union(&work_left.silent))
-                )
-            }
-            Err(failed) => failed.message,
-        };
-        if has_timed_out {
-            return Err(unfinished_error(group, &blocker));
-        }
-        if start.elapsed() > RELOAD_TIMEOUT && !std::mem::replace(&mut is_reported, true) {
-            eprint_line(&format!("{group} waits: {blocker}"));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Waits for the active rollout. If `has_port_changed` is set, first resumes a paused restart,
@@ -226,15 +190,14 @@ async fn await_active_rollout(
             )
             .await?;
     }
-    let start = Instant::now();
-    // Give a blocked rollout time to get going again with the new port.
-    while has_port_changed
-        && start.elapsed() < ADJUST_TIMEOUT
-        && fetch_group(globals, group)
-            .await
-            .map_or(true, |view| view.rollout == Some(RolloutState::Blocked))
-    {
-        sleep(POLL_INTERVAL).await;
+    if has_port_changed {
+        // Give a blocked rollout time to get going again with the new port.
+        let phase = || async { fetch_group(globals, group).await.map(|view| view.rollout) };
+        observe_until(ADJUST_TIMEOUT, phase, |it| {
+            it.as_ref().is_ok_and(|it| *it != Some(RolloutState::Blocked))
+        })
+        .await
+        .ok();
     }
     await_rollout(globals, group, Some(rollout.id)).await
 }
@@ -249,8 +212,5 @@ async fn await_rollout(
     }
     let reason =
         globals.client().rollout(group, &Default::default()).await?.reason.unwrap_or_default();
-    Err(unfinished_error(
-        group,
-        &format!("{reason}\nFor more: {}", suggest(Fix::show_rollout(group))),
-    ))
+    Err(CommandError::error(format!("{reason}\nFor more: {}", suggest(Fix::show_rollout(group)))))
 }

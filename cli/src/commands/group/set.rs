@@ -1,38 +1,32 @@
 //! `baton group set`: changes the rollout policy and other settings of a group.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::settings::SettingsRequest;
 use baton_api::shell::suggest;
 use baton_api::view::GroupView;
+use baton_api::wait::observe_until;
 use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GateName, GroupName, ServiceName};
+use baton_base::id::{GroupName, ServiceName};
 use baton_base::time::UnixTime;
-use baton_files::time_zone;
-use baton_rollout::cluster::absence::ABSENT_AFTER_MIN;
-use baton_rollout::cluster::cap::Cap;
 use baton_rollout::cluster::document::values::normalize_persist_path;
 use baton_rollout::cluster::freeze::FreezeWindow;
-use baton_rollout::cluster::policy::{OnFailure, PolicyChange, RolloutStrategy};
-use baton_rollout::cluster::zones::ZonePolicy;
+use baton_rollout::cluster::policy::{PolicyTable, RolloutStrategy};
 use baton_spec::time_zone::TimeZone;
-use clap::builder::{BoolishValueParser, PossibleValue};
 
 use super::change::{ApprovalOptions, ChangeProposal, ChangeSource, GroupChange};
 use super::options::DocumentOptions;
+use super::policy_options::PolicyOptions;
 use super::submit::AppliedChange;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::value::{
-    Percent, enum_parser, parse_duration, parse_item, parse_percent, percentages,
-};
 use crate::provision::settings::{
-    POLL_INTERVAL, SettingsRolloutOptions, fetch_group, retry_command, warn_of_effects,
+    SettingsRolloutOptions, fetch_group, retry_command, warn_of_effects,
 };
-use crate::ssh::steps::MeshHandle;
+use crate::provision::steps::MeshHandle;
 use crate::terminal::output::{eprint_line, show};
 use crate::views::groups::groups_table;
 
@@ -67,67 +61,11 @@ pub struct SetArguments {
     /// The same as GROUP, as other commands take it.
     #[arg(short = 'g', long = "group", value_name = "GROUP", conflicts_with = "group")]
     named: Option<GroupName>,
-    /// How many services may be down at once: a count (2), a percentage (10%), which is rounded down, or both
-    /// (2,10%), of which the stricter one applies.
-    #[arg(long, help_heading = "Pace of a rollout")]
-    max_unavailable: Option<Cap>,
-    /// How long a service must stay ready before it counts as available.
-    #[arg(long, value_parser = parse_duration, help_heading = "Pace of a rollout")]
-    min_healthy: Option<Duration>,
-    /// Way to the users: server by server (rolling), by shares of the users (canary), or all at once (blue-green,
-    /// with --second-port).
-    #[arg(long, ignore_case = true, value_parser = enum_parser::<RolloutStrategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
-    strategy: Option<RolloutStrategy>,
-    /// Stages of a rollout, as growing percentages: 5,25,100.
-    #[arg(long, value_delimiter = ',', value_parser = parse_percent, help_heading = "Strategy")]
-    stages: Option<Vec<Option<Percent>>>,
-    /// Length of the pause after each stage but the last, or before the switch to green.
-    #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
-    soak: Option<Duration>,
-    /// Gates that a release must pass after each of these pauses, or none. A person passes the gate `approval`, and
-    /// servers measure the others: see [gates.NAME] in /etc/baton/node.toml.
-    #[arg(long, value_delimiter = ',', value_parser = parse_item::<GateName>, help_heading = "Strategy")]
-    gates: Option<Vec<GateName>>,
-    /// How long blue keeps running after the switch to green, for a rollback within seconds.
-    #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
-    keep: Option<Duration>,
-    /// How a rollout reacts when a node or a gate fails.
-    #[arg(long, ignore_case = true, value_parser = enum_parser::<OnFailure>(["rollback", "pause"]), help_heading = "Bad releases")]
-    on_failure: Option<OnFailure>,
-    /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. It is on by default.
-    #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true, help_heading = "Bad releases")]
-    error_guard: Option<bool>,
-    /// How long a rollout stays open after its last server. If the release crashes or fails requests meanwhile, it goes back.
-    #[arg(long, value_parser = parse_duration, help_heading = "Bad releases")]
-    watch: Option<Duration>,
-    /// Silence after which a server that gets no users leaves the count, so that rollouts go on without it, or never [default: 10m].
-    #[arg(long, value_parser = parse_absent_after, help_heading = "Pace of a rollout")]
-    absent_after: Option<Duration>,
-    /// Regard for the `zone` of the servers: keep one server of each zone in service, also go one-by-one through the zones, or ignore them [default: keep].
-    #[arg(long, ignore_case = true, value_parser = enum_parser::<ZonePolicy>(["keep", "one-by-one", "ignore"]), value_name = "RULE", help_heading = "Pace of a rollout")]
-    zones: Option<ZonePolicy>,
-    /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
-    /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
-    #[arg(long, value_delimiter = ',', value_name = "WINDOWS", help_heading = "Times")]
-    freeze: Option<Vec<String>>,
-    /// Time zone of the freeze windows and the jobs, such as Europe/Berlin. A new group has UTC.
-    #[arg(long, value_parser = time_zone::find, help_heading = "Times")]
-    time_zone: Option<TimeZone>,
-    /// Whether the group runs the scheduled jobs of its releases.
-    #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true, help_heading = "Times")]
-    jobs: Option<bool>,
+    #[command(flatten)]
+    policy: PolicyOptions,
     /// Service whose releases the group takes from now on. The next deployment replaces the current service with it.
     #[arg(long, help_heading = "Service")]
     service: Option<ServiceName>,
-    /// Allow half of the group or more to be down at once; `--allow-half=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
-    allow_half: Option<bool>,
-    /// Allow the only node of the group to be down; `--allow-downtime=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
-    allow_downtime: Option<bool>,
-    /// Accept a min-healthy of 0; `--allow-unproven=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
-    allow_unproven: Option<bool>,
     #[command(flatten, next_help_heading = "Service")]
     options: DocumentOptions,
     #[command(flatten, next_help_heading = "Consent")]
@@ -158,41 +96,18 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
         }
         _ => group_option.resolve(&globals.client()).await?,
     };
-    let policy = PolicyChange {
-        max_unavailable: arguments.max_unavailable,
-        allow_half: arguments.allow_half,
-        allow_downtime: arguments.allow_downtime,
-        min_healthy: arguments.min_healthy,
-        allow_unproven: arguments.allow_unproven,
-        strategy: arguments.strategy,
-        stages: arguments
-            .stages
-            .as_deref()
-            .map(percentages)
-            .transpose()
-            .map_err(|reason| CommandError::refused(format!("--stages: {reason}")))?,
-        soak: arguments.soak,
-        keep: arguments.keep,
-        gates: arguments.gates.map(normalize_gates),
-        on_failure: arguments.on_failure,
-        freeze: arguments.freeze.as_deref().map(parse_windows).transpose()?,
-        time_zone: arguments.time_zone,
-        jobs: arguments.jobs,
-        error_guard: arguments.error_guard,
-        watch_ms: arguments
-            .watch
-            .map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
-        absent_after_ms: arguments
-            .absent_after
-            .map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
-        zones: arguments.zones,
-        service: arguments.service,
-    };
+    let policy = arguments.policy;
+    // This also refuses wrong values before anything is changed.
+    let freeze = policy.applied_to(PolicyTable::default())?.freeze;
     let mut vars = arguments.options.vars();
     vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
     let removed_paths =
         arguments.unset_persist.iter().map(|path| normalize_persist_path(path)).collect_set();
-    let source = ChangeSource::Set(Box::new(policy.clone()), removed_paths.clone());
+    let source = ChangeSource::Set {
+        policy: Box::new(policy.clone()),
+        service: arguments.service,
+        removed_paths: removed_paths.clone(),
+    };
     let change = GroupChange::new(group, source, arguments.options, arguments.approval);
     let report =
         async |change: &GroupChange,
@@ -205,7 +120,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
                     suggest(Fix::show_group(group))
                 ))
             });
-            warn_about_past_windows(globals, &policy);
+            warn_about_past_windows(globals, &freeze);
             // If vars change too, that step prints the same warnings.
             if change.options.affects_ports_or_paths() && vars.is_empty() {
                 warn_of_effects(globals, group).await;
@@ -232,11 +147,11 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
     change.run(globals, &mesh, report).await
 }
 
-fn warn_about_past_windows(globals: &GlobalOptions, change: &PolicyChange) {
+fn warn_about_past_windows(globals: &GlobalOptions, freeze: &[FreezeWindow]) {
     // Compare with yesterday in UTC, because no time zone is more than a day away from it.
     let (zone, yesterday) =
         (TimeZone::default(), UnixTime(unix_time().as_secs().saturating_sub(24 * 60 * 60)));
-    for window in change.freeze.iter().flatten().filter(|it| it.is_over(&zone, yesterday)) {
+    for window in freeze.iter().filter(|it| it.is_over(&zone, yesterday)) {
         globals
             .client_context()
             .console
@@ -273,21 +188,19 @@ async fn print_layout_hints(
 async fn print_policy(
     globals: &GlobalOptions,
     group: &GroupName,
-    policy: &PolicyChange,
+    policy: &PolicyOptions,
     serving_before: Option<usize>,
 ) -> CommandResult {
-    let start = Instant::now();
     // The daemons reload to apply a change, and the leader then needs new reports about their
     // services.
     let is_serving_again = |view: &GroupView| {
         view.serving.is_some()
             && view.serving >= serving_before.map(|served| served.min(view.counted))
     };
-    while serving_before.is_some()
-        && start.elapsed() < SERVING_TIMEOUT
-        && !fetch_group(globals, group).await.is_ok_and(|view| is_serving_again(&view))
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    if serving_before.is_some() {
+        let observe = || fetch_group(globals, group);
+        observe_until(SERVING_TIMEOUT, observe, |view| view.as_ref().is_ok_and(is_serving_again))
+            .await?;
     }
     let groups = globals.client().groups().await?;
     let changed_group: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
@@ -308,79 +221,9 @@ async fn print_policy(
     Ok(Exit::Done)
 }
 
-/// Normalizes `--gates`: drops `none`, and accepts `approval` in any case.
-fn normalize_gates(gates: Vec<GateName>) -> Vec<GateName> {
-    let as_approval = |gate: &GateName| {
-        gate.as_str().to_ascii_lowercase().parse().ok().filter(GateName::is_approval)
-    };
-    let gates = gates.into_iter().filter(|gate| !gate.as_str().eq_ignore_ascii_case("none"));
-    gates.map(|gate| as_approval(&gate).unwrap_or(gate)).collect()
-}
-
-/// Parses `--freeze`. The value `none` stands for no window.
-fn parse_windows(texts: &[String]) -> Result<Vec<FreezeWindow>, CommandError> {
-    let parse = |text: &String| {
-        text.parse()
-            .map_err(|reason| CommandError::refused(format!("--freeze \"{text}\": {reason}")))
-    };
-    texts.iter().filter(|text| !text.trim().eq_ignore_ascii_case("none")).map(parse).collect()
-}
-
-/// Parses a duration or `never`, which the API represents as 0.
-fn parse_absent_after(text: &str) -> Result<Duration, String> {
-    if text.trim().eq_ignore_ascii_case("never") {
-        return Ok(Duration::ZERO);
-    }
-    match parse_duration(text) {
-        Ok(time) if time >= ABSENT_AFTER_MIN => Ok(time),
-        _ => Err(format!("write a time of at least {ABSENT_AFTER_MIN:?}, such as 10m, or never")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn parsed(args: &[String]) -> SetArguments {
-        let command = <SetArguments as clap::Args>::augment_args(clap::Command::new("set"));
-        let matches = command.no_binary_name(true).try_get_matches_from(args).unwrap();
-        let mut arguments =
-            <SetArguments as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
-        arguments.gates = arguments.gates.map(normalize_gates);
-        arguments
-    }
-
-    #[test]
-    fn a_decimal_comma_is_not_taken_for_a_list() {
-        let stages =
-            |text: &str| percentages(&parsed(&[format!("--stages={text}")]).stages.unwrap());
-        assert_eq!(stages("10,50,100%,"), Ok(vec![10, 50, 100]));
-        assert!(stages("2,5%,100%").is_err());
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn options_tolerate_case_spaces_and_percent_signs(
-            stages in proptest::collection::vec(1..=100_u8, 1..5),
-            (sign, comma) in ("( ?%)?", " ?, ?"),
-            (strategy, none) in ("(?i-u)canary", "(?i-u)none"),
-            zone in "(?i-u)utc|europe/berlin|america/new[_ ]york",
-        ) {
-            let list = |sign: &str, comma| Vec::from_iter(stages.iter().map(|it| format!("{it}{sign}"))).join(comma);
-            let zones = ["UTC", "Europe/Berlin", "America/New_York"];
-            let clean_zone = zones.into_iter().find(|it| it[..1].eq_ignore_ascii_case(&zone[..1])).unwrap();
-            let options = |values: [&str; 4]| {
-                let names = ["stages", "gates", "strategy", "time-zone"];
-                parsed(&Vec::from_iter(names.iter().zip(values).map(|(name, value)| format!("--{name}={value}"))))
-            };
-            let mut typed = options([&list(&sign, &comma), &format!("Approval{comma}{none}"), &strategy, &zone]);
-            let mut clean = options([&list("", ","), "approval", "canary", clean_zone]);
-            let read = percentages(&typed.stages.take().unwrap());
-            clean.stages = None;
-            proptest::prop_assert_eq!(format!("{typed:?}"), format!("{clean:?}"));
-            proptest::prop_assert_eq!((read, typed.time_zone.unwrap().name), (Ok(stages), clean_zone.to_owned()));
-        }
-    }
 
     #[test]
     fn server_that_is_off_is_counted_but_not_in_service() {
@@ -390,6 +233,9 @@ mod tests {
             "watchers": [],
         });
         let table = groups_table(&[serde_json::from_value(group).unwrap()]);
-        assert!(table.contains(" 1/2 "), "{table}");
+        insta::assert_snapshot!(table, @"
+        GROUP  VERSION  IN SERVICE  MAX UNAVAILABLE  AT MOST DOWN  QUARANTINED  PERMITS  ROLLOUT  BALANCERS
+        web    v1       1/2         1                1 of 2        -            0        -        -
+        ");
     }
 }

@@ -2,14 +2,13 @@
 //! runs on a server.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::document::{DocumentRequest, DocumentView};
-use baton_api::exit::{CommandError, Exit};
+use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::request::{AdminRequest, GroupRequest};
-use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
+use baton_api::settings::{SettingsRequest, SettingsView};
 use baton_api::shell::suggest;
 use baton_api::view::ServiceState;
 use baton_base::collect::CollectTree as _;
@@ -18,22 +17,16 @@ use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::policy::PolicyChange;
 use baton_rollout::cluster::settings::definition::GroupKind;
-use tokio::time::sleep;
 
 use super::change::{ChangeProposal, ChangeSource, GroupChange, check_frontend};
 use super::consent::join_names;
 use super::restarts;
 use crate::options::external_balancer::setup_instructions;
 use crate::options::global::GlobalOptions;
-use crate::provision::settings::{POLL_INTERVAL, await_joined, await_serving, fetch_group};
+use crate::provision::document::{self, retry_conflicts};
+use crate::provision::settings::{await_joined, await_serving, fetch_group};
 use crate::provision::{balancers, proxy_trust};
 use crate::terminal::output::{OutputFormat, eprint_line};
-
-/// Time for a daemon to reload after the ports or paths of one of its groups have changed.
-const RELOAD_DELAY: Duration = Duration::from_secs(3);
-
-/// Limits the retries when someone else changes the document at the same time.
-const ATTEMPTS_MAX: usize = 8;
 
 /// The result of a change that the mesh has applied.
 pub struct AppliedChange {
@@ -53,33 +46,18 @@ impl GroupChange {
         let view = fetch_group(globals, group).await.ok();
         // The service is not part of the document. Change it first, so that a rejection leaves the
         // group unchanged.
-        if let ChangeSource::Set(policy, _) = &self.source
-            && policy.service.is_some()
-        {
-            let change =
-                PolicyChange { service: policy.service.clone(), ..PolicyChange::default() };
+        if let ChangeSource::Set { service: service @ Some(_), .. } = &self.source {
+            let change = PolicyChange { service: service.clone(), ..PolicyChange::default() };
             client.set_group(group, &GroupRequest { change, person: user_name() }).await?;
         }
-        let mut attempts = 1..ATTEMPTS_MAX;
-        let proposal = loop {
+        let proposal = retry_conflicts(|| async {
             let DocumentView { document: before, generation, .. } = client.document(group).await?;
             let after = self.apply_to(&before)?;
             check_frontend(view.as_ref(), &before, &after)?;
-            match self
-                .replace_document(
-                    globals,
-                    before,
-                    after,
-                    self.approval.seen_generation.unwrap_or(generation),
-                )
-                .await
-            {
-                Err(failed) if failed.exit == Exit::Conflict && attempts.next().is_some() => {
-                    sleep(POLL_INTERVAL).await
-                }
-                result => break result?,
-            }
-        };
+            let generation = self.approval.seen_generation.unwrap_or(generation);
+            self.replace_document(globals, before, after, generation).await
+        })
+        .await?;
         let (ChangeProposal { before, after, preview, .. }, mut messages) = (&proposal, Vec::new());
         if options.is_balancer_none() {
             client.forget_balancers(group, &AdminRequest { person: user_name() }).await?;
@@ -89,7 +67,7 @@ impl GroupChange {
         };
         let daemons_reload = !preview.creates && layout(before) != layout(after);
         if daemons_reload {
-            sleep(RELOAD_DELAY).await;
+            restarts::await_reloads(globals, group, &preview.silent).await?;
         }
         // No server may be drained before its replacements serve, even if this command repeats an
         // interrupted one.
@@ -141,18 +119,9 @@ impl GroupChange {
             || options.site.is_any_set()
             || before.served_domains() != after.served_domains()
             || before.site.default_server != after.site.default_server;
-        if has_frontend_change && preview.differences.is_empty() && !after.domains.is_empty() {
-            // Repeating the command makes each balancer check its certificates again.
-            client
-                .define_group(
-                    group,
-                    &DefinitionRequest {
-                        domains: Some(after.served_domains()),
-                        person: user_name(),
-                        ..Default::default()
-                    },
-                )
-                .await?;
+        if has_frontend_change && self.is_file() && preview.differences.is_empty() {
+            // An unchanged file was not submitted, and so has started no check of the certificates.
+            document::check_certificates(globals, group).await?;
         }
         if has_frontend_change
             || (!after.behind.is_empty() && (self.is_file() || options.affects_servers()))
@@ -245,7 +214,7 @@ impl GroupChange {
                 "the adopted unit on {server} runs on, without users. Stop and disable it there"
             )
         }));
-        if matches!(self.source, ChangeSource::Set(..))
+        if matches!(self.source, ChangeSource::Set { .. })
             && !self.options.servers.is_empty()
             && !preview.joined.is_empty()
         {

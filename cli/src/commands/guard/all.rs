@@ -17,11 +17,11 @@ use tokio::sync::Mutex;
 use super::Arguments;
 use super::progress::{GuardProgress, ServerProgress};
 use crate::laptop::relay::RelayedCommand;
-use crate::maintenance::queue::MaintenanceQueue;
 use crate::maintenance::{COMMAND_SUCCEEDED_MESSAGE, PARTLY_BACK_MESSAGE};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::ssh::steps::MeshHandle;
+use crate::provision::queue::MaintenanceQueue;
+use crate::provision::steps::MeshHandle;
 use crate::ssh::{Input, SshSession};
 use crate::terminal::output::{confirm_explicitly, eprint_line, print_done, printable};
 
@@ -51,16 +51,16 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         (&status.mesh, &laptop.directory, &group, arguments.if_required, &arguments.command),
         if arguments.upgrade { "--upgrade" } else { "" }
     ))?;
-    queue.remaining.retain(|server| progress.servers.get(server) != Some(&ServerProgress::Done));
+    queue.plan.order.retain(|server| progress.servers.get(server) != Some(&ServerProgress::Done));
     let total = queue.total;
-    if queue.remaining.len() < total {
+    if queue.plan.order.len() < total {
         eprint_line(&format!(
             "the same command has done {} of {total} already, and goes on",
-            total - queue.remaining.len()
+            total - queue.plan.order.len()
         ));
     }
     let (progress, mut runs) = (Arc::new(Mutex::new(progress)), BTreeMap::new());
-    for name in &queue.remaining {
+    for name in &queue.plan.order {
         if let Some(outage) = status.outage_without(name).filter(|_| arguments.reboot) {
             eprint_line(&format!("warning: {outage}"));
             if std::io::IsTerminal::is_terminal(&std::io::stdin())

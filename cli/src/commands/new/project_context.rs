@@ -11,7 +11,7 @@ use baton_source::project::setup::{self, free_name};
 
 use crate::laptop::{Laptop, projects};
 use crate::options::global::GlobalOptions;
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 
 const RERUN_HINT: &str = "Then baton new --dry-run prints these lines with your servers";
 
@@ -124,7 +124,7 @@ impl ProjectContext {
             .collect_set();
         let mesh_name = project.as_ref().and_then(|project| project.name.clone());
         let laptop =
-            if has_ssh_option { Laptop::find(globals)? } else { project.map(Laptop::from_project) };
+            if has_ssh_option { globals.find_laptop()? } else { project.map(Laptop::from_project) };
         if let Some(laptop) = laptop.as_ref().filter(|_| !is_connected) {
             self.connect_command = Some(format!("baton connect {}", laptop.hosts().join(",")));
             self.hint = mesh_name.filter(|_| !has_ssh_option).map(|name| {

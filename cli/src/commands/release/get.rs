@@ -20,12 +20,12 @@ use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::laptop::relay::RelayedCommand;
-use crate::laptop::transfer;
 use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
 use crate::ssh::SshSession;
 use crate::terminal::output::print_done;
 use crate::terminal::signals::Signals;
+use crate::transfer;
 use crate::views::transfer::{fetch, keep_alive};
 
 /// Fetch a release from the mesh, and copy its files into a directory.
@@ -54,15 +54,17 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         return download(globals, &laptop.connect()?, &arguments, &destination);
     }
     let request = FetchRequest { release: arguments.release };
-    let (transfer, tree) = fetch(globals, &request, arguments.timeout).await?;
+    let (transfer, tree) =
+        fetch((&globals.client(), globals.output), &request, arguments.timeout).await?;
     let (signals, temp_dir) = (Signals::catch()?, temp_dir_next_to(&destination)?);
     let release = transfer.release.parse().map_err(CommandError::error)?;
     let (stop, path) = (Arc::new(AtomicBool::new(false)), temp_dir.path().to_owned());
     let stop_flag = Arc::clone(&stop);
     let copy_task = spawn_blocking(move || copy_release(release, &tree, &path, &stop_flag));
+    let client = globals.client();
     let copy_result = tokio::select! {
         copied = copy_task => copied.map_err(CommandError::error)?,
-        never = keep_alive(globals, &request) => match never {},
+        never = keep_alive(&client, &request) => match never {},
         never = stop_at_signal(signals, &stop) => match never {},
     };
     copy_result.map_err(|error| match error {

@@ -15,13 +15,13 @@ use baton_spec::service;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
 
-use crate::laptop::transfer;
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::source::{AssetArguments, ImageArguments};
 use crate::options::value::parse_duration;
 use crate::provision::settings::find_group;
 use crate::terminal::output::{eprint_line, print_line, show};
+use crate::transfer;
 
 /// Create a release from a directory, a file or an image, and spread it to a group's servers without activating it.
 ///

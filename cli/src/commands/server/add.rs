@@ -9,7 +9,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
 use baton_api::requirements::RequirementsRequest;
-use baton_api::settings::{DefinitionRequest, SettingsEffects};
+use baton_api::settings::SettingsEffects;
 use baton_api::shell::suggest;
 use baton_base::id::{GroupName, NodeName};
 use baton_base::level::Level;
@@ -22,9 +22,9 @@ use crate::options::group::GroupOption;
 use crate::options::value::WAIT_TIMEOUT;
 use crate::provision::servers::{self, ProvisionOptions, ProvisionTarget};
 use crate::provision::settings::{await_joined, await_serving, find_group, warn_of_effects};
+use crate::provision::setup::SetupOptions;
 use crate::provision::snippets::GroupSnippets;
-use crate::ssh::setup::SetupOptions;
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::{parse_destination, without_user};
 use crate::terminal::output::{eprint_line, print_done};
 
@@ -193,14 +193,12 @@ pub async fn run(
     for server in changed.iter().filter(|server| !view.obstacles.contains_key(server.as_str())) {
         restart(globals, group, server).await?;
     }
-    let request = DefinitionRequest {
-        servers: servers.clone(),
-        port,
-        separate_files: separate_files.then_some(true),
-        person: user_name(),
-        ..Default::default()
-    };
-    globals.client().define_group(&group, &request).await?;
+    crate::provision::document::edit(globals, group, |document| {
+        document.servers.extend(servers.iter().cloned());
+        document.port = port.or(document.port);
+        document.separate_files |= separate_files;
+    })
+    .await?;
     await_joined(globals, group, &servers).await?;
     for server in servers.iter().filter(|_| as_is) {
         globals.client().waive_parity(group, server, &AdminRequest { person: user_name() }).await?;

@@ -17,7 +17,7 @@ use crate::options::global::GlobalOptions;
 use crate::provision::removal;
 use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
 use crate::provision::settings::fetch_group;
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{confirm_explicitly, eprint_line, print_done};
 
 /// Prepare this server for a group of containers, a static site or PHP, for an outer balancer, or as the balancer for its domains.

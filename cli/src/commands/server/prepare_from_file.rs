@@ -19,7 +19,7 @@ use crate::options::global::GlobalOptions;
 use crate::provision::removal::{describe_kept, local_roles, undo_local};
 use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
 use crate::provision::settings::await_joined;
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{eprint_line, print_done};
 
 pub struct PrepareFromFile {

@@ -15,14 +15,14 @@ use baton_provision::provisioning::{GroupBlueprint, GroupRole, ProvisionRequest}
 use serde::Serialize;
 use serde_json::json;
 
-use crate::options::domain::fetch_certificate;
 use crate::options::global::GlobalOptions;
 use crate::provision::replacement::{RoleAssignment, open_permit_hint, remove_dead_server};
+use crate::provision::servers::fetch_certificate;
 use crate::provision::servers::{self, ConfirmOptions, ProvisionConfirmation, ProvisionTarget};
+use crate::provision::setup::SetupOptions;
+use crate::provision::setup::server::replace_key;
 use crate::provision::snippets::GroupSnippets;
-use crate::ssh::setup::SetupOptions;
-use crate::ssh::setup::server::replace_key;
-use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::{parse_destination, without_user};
 use crate::terminal::output::{eprint_line, print_done, printable, show};
 

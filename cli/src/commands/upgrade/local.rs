@@ -5,12 +5,13 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
+use baton_api::wait::{Unmet, require, wait_until};
 use baton_base::id::MaintenanceId;
 use baton_files::access;
 use baton_rollout::cluster::maintenance::WorkState;
@@ -38,8 +39,6 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// How long a daemon may take to start and reach the leader, including an election.
 const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(45);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Installs the package, unless its binary is installed already. Resumes an interrupted upgrade.
 pub(super) async fn run(
@@ -270,19 +269,17 @@ async fn install(globals: &GlobalOptions, package: &Package) -> Result<(), Strin
         format!("exec setsid --wait sh -c {}", shell_quote(&package.kind.install_script()));
     let output = tokio::task::block_in_place(|| run_local(&script, input));
     package::check_installed(&output.map_err(|failed| failed.message)?)?;
-    let deadline = Instant::now() + DAEMON_START_TIMEOUT;
-    loop {
-        let reason =
-            match tokio::time::timeout(DAEMON_START_TIMEOUT, globals.client().status()).await {
-                Ok(Ok(status)) if is_seen_by_leader(&status) => return Ok(()),
-                Ok(Ok(_)) => "its daemon does not reach the leader",
-                Ok(Err(_)) | Err(_) => "its daemon does not answer",
-            };
-        if Instant::now() >= deadline {
-            return Err(format!("{reason} (journalctl -u baton)"));
+    let check = || async {
+        match tokio::time::timeout(DAEMON_START_TIMEOUT, globals.client().status()).await {
+            Ok(Ok(status)) => {
+                require(is_seen_by_leader(&status), || "its daemon does not reach the leader")
+            }
+            Ok(Err(_)) | Err(_) => Err(Unmet::NotYet("its daemon does not answer")),
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    };
+    wait_until(DAEMON_START_TIMEOUT, check)
+        .await
+        .map_err(|reason| format!("{reason} (journalctl -u baton)"))
 }
 
 /// Returns whether a leader has responded and has a report from this node. With older versions,

@@ -5,6 +5,8 @@
 
 mod local;
 
+use std::collections::BTreeSet;
+use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,13 +17,16 @@ use baton_api::shell::suggest;
 use baton_api::view::{LevelView, MeshStatus};
 use baton_base::level::Level;
 use baton_files::paths::DATA_DIR;
+use baton_rollout::workflow::turns::TurnPlan;
 use serde_json::json;
 
 use crate::options::global::GlobalOptions;
 use crate::package::{Package, PackageSet, ServerPlatform};
-use crate::ssh::steps::MeshHandle;
+use crate::provision::reloads;
+use crate::provision::steps::MeshHandle;
 use crate::ssh::{self, SshSession, parse_destination};
 use crate::terminal::output::{eprint_line, print_done};
+use crate::workflow::{self, StoppedWorkflow};
 
 /// Script that runs the binary of an unpacked package on a server. A binary that does not work
 /// there fails before anything has changed.
@@ -88,12 +93,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         check_level(globals, &status, package, None)?;
         return local::run(globals, &platform, package).await;
     }
-    let servers = connect_all(
-        globals,
-        (&mesh, &status),
-        upgrade_order(&mesh, &status, &arguments.only).await?,
-        &arguments,
-    )?;
+    let plan = upgrade_plan(&mesh, &status, &arguments.only).await?;
+    let servers = connect_all(globals, (&mesh, &status), plan.order.clone(), &arguments)?;
     let mut packages: Vec<&Package> = Vec::new();
     for (name, remote) in &servers {
         let package = package_set.choose(
@@ -109,17 +110,26 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         packages.push(package);
     }
     let (count, version) = (servers.len(), packages.first().map_or("", |it| &it.version));
-    for (number, ((name, remote), package)) in (1..).zip(servers.iter().zip(&packages)) {
+    let upgrade = async |name: String| {
+        let mut targets = (1..).zip(servers.iter().zip(&packages));
+        let target = targets.find(|(_, ((server, _), _))| *server == name);
+        let Some((number, ((_, remote), package))) = target else { return Ok(()) };
         eprint_line(&format!("{name} ({number} of {count})"));
         upgrade_server(globals, remote.as_deref(), package).map_err(|failed| CommandError {
-            message: format!(
-                "{name}: {}\nThe upgrade has stopped. To go on, repeat this command",
-                failed.message
-            ),
+            message: format!("{name}: {}", failed.message),
             ..failed
+        })
+    };
+    // Each server takes a permit, and returns it only when its new daemon runs.
+    workflow::execute(|progress| ready(Ok(plan.next_step(&progress, &BTreeSet::new()))), upgrade)
+        .await
+        .map_err(|StoppedWorkflow { error, .. }| CommandError {
+            message: format!(
+                "{}\nThe upgrade has stopped. To go on, repeat this command",
+                error.message
+            ),
+            ..error
         })?;
-    }
-    let names: Vec<_> = servers.into_iter().map(|(name, _)| name).collect();
     let level = mesh.status().await?.level;
     let next_raise_hint =
         level.as_ref().and_then(LevelView::describe_next_raise).map(|it| format!("\n{it}"));
@@ -130,7 +140,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     );
     print_done(
         globals.output,
-        json!({"version": version, "servers": names, "level": level}),
+        json!({"version": version, "servers": plan.order, "level": level}),
         &message,
     );
     Ok(Exit::Done)
@@ -193,13 +203,11 @@ fn check_idle(status: &MeshStatus) -> Result<(), CommandError> {
     Err(CommandError { message, exit: Exit::Conflict })
 }
 
-/// Returns the servers in upgrade order: non-voters first and the leader last, so that one election
-/// is enough.
-async fn upgrade_order(
+async fn upgrade_plan(
     mesh: &MeshHandle,
     status: &MeshStatus,
     selected_servers: &[String],
-) -> Result<Vec<String>, CommandError> {
+) -> Result<TurnPlan, CommandError> {
     let mut nodes = mesh.nodes().await?;
     if let Some(name) =
         selected_servers.iter().find(|name| nodes.iter().all(|node| node.name != **name))
@@ -210,8 +218,7 @@ async fn upgrade_order(
         )));
     }
     nodes.retain(|node| selected_servers.is_empty() || selected_servers.contains(&node.name));
-    nodes.sort_by_key(|node| (Some(&node.name) == status.leader.as_ref(), node.votes));
-    Ok(nodes.into_iter().map(|node| node.name).collect())
+    Ok(reloads::daemon_plan(status, nodes))
 }
 
 /// A server's name and its ssh connection, which is `None` for the local server.

@@ -156,10 +156,7 @@ mod tests {
         let log = r#"{"type": "urn:ietf:params:acme:error:connection",
             "detail": "Fetching http://a.example/.well-known/acme-challenge/x7: Timeout during connect", "status": 400}"#;
         let message = acme_problem(log).unwrap();
-        assert!(
-            message.contains("Fetching http://a.example/ Timeout during connect\". Open tcp/80"),
-            "{message}"
-        );
+        insta::assert_snapshot!(message, @r#"the certificate authority says "Fetching http://a.example/ Timeout during connect". Open tcp/80 to everybody, also in your provider's firewall"#);
         assert_eq!(acme_problem(&log.replace("connection", "badNonce")), None);
     }
 

@@ -78,7 +78,13 @@ mod tests {
     #[test]
     fn each_member_gets_a_server_line_with_check_and_agent() {
         let text = render("shop", &view(Some(8080), Some(7401)), &HealthCheck::default()).unwrap();
-        assert!(text.starts_with("backend shop\n"), "{text}");
+        insta::assert_snapshot!(text, @r#"
+        backend shop
+            balance roundrobin
+            option redispatch 1
+            default-server weight 100 inter 1s fall 3 rise 2 agent-inter 500ms init-addr last,libc,none
+            server web1 10.0.0.1:8080 check agent-check agent-port 7401 agent-send "web\n"
+        "#);
         assert!(!text.contains("http"), "{text}");
         let line = "    server web1 10.0.0.1:8080 check agent-check agent-port 7401 agent-send \"web\\n\"\n";
         assert!(text.ends_with(line), "{text}");
@@ -107,7 +113,16 @@ mod tests {
         view.servers[0].name = "web2".to_owned();
         let moved = rewritten(&again, &view);
         assert!(!moved.contains("web1") && moved.contains("server sorry"), "{moved}");
-        assert!(moved.contains("agent-send \"web\\n\" proto h2 cookie web2\n"), "{moved}");
+        insta::assert_snapshot!(moved, @r#"
+        backend web
+            option redispatch 1
+            balance leastconn
+            mode tcp # for gRPC
+            timeout server 1h
+            default-server weight 100 inter 1s fall 3 rise 2 agent-inter 500ms init-addr last,libc,none fall 5 maxconn 20
+            server web2 10.0.0.1:8080 check agent-check agent-port 7401 agent-send "web\n" proto h2 cookie web2
+            server sorry 10.0.0.9:80 backup
+        "#);
     }
 
     #[test]

@@ -2,8 +2,9 @@
 //! first report.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use baton_api::wait::{Unmet, observe_until, wait_until};
 use baton_base::id::GroupName;
 
 use baton_api::client::ApiClient;
@@ -23,9 +24,6 @@ const SERVERS_SEEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time for the leader to request and receive the node's first report.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Matches the interval at which the node polls the balancer.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns whether [`configure_node`] can change the configuration of the node on this machine.
 pub fn can_configure_node(context: &ClientContext) -> bool {
@@ -73,8 +71,7 @@ pub async fn wait_until_seen(
     client: &ApiClient,
     written_view: &BalancerView,
 ) -> Result<(), CommandError> {
-    let deadline = Instant::now() + SERVERS_SEEN_TIMEOUT;
-    loop {
+    let check = || async {
         let view = client.balancer(&written_view.group).await?;
         let is_written = |name: &str| written_view.servers.iter().any(|server| server.name == name);
         let unseen =
@@ -84,12 +81,10 @@ pub async fn wait_until_seen(
             None => "the mesh does not know yet that this server reads the balancer".to_owned(),
             Some(unseen) => format!("the balancer has reported no state of {}", unseen.name),
         };
-        if Instant::now() >= deadline {
-            let message = format!("not within {SERVERS_SEEN_TIMEOUT:?}: {waiting_for}");
-            return Err(CommandError { message, exit: Exit::TimedOut });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        let message = format!("not within {SERVERS_SEEN_TIMEOUT:?}: {waiting_for}");
+        Err(Unmet::NotYet(CommandError { message, exit: Exit::TimedOut }))
+    };
+    wait_until(SERVERS_SEEN_TIMEOUT, check).await
 }
 
 /// Gives the leader time to get the node's first report on the balancer. A deployment that started
@@ -99,13 +94,9 @@ pub async fn wait_until_reported(
     client: &ApiClient,
     group: &GroupName,
 ) -> Result<(), CommandError> {
-    let deadline = Instant::now() + FIRST_REPORT_TIMEOUT;
-    loop {
+    let all_serve = || async {
         let status = client.status().await?;
-        let group = status.group(group);
-        if group.is_some_and(|it| it.serving == Some(it.counted)) || Instant::now() >= deadline {
-            return Ok(());
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Ok(status.group(group).is_some_and(|it| it.serving == Some(it.counted)))
+    };
+    observe_until(FIRST_REPORT_TIMEOUT, all_serve, |it| !matches!(it, Ok(false))).await.map(drop)
 }

@@ -80,12 +80,13 @@ fn servers_are_found_by_their_addresses_and_new_ones_are_added() {
     let add = |backend| edit_in(&SurroundingFiles::default(), before, backend, &view(3));
     assert!(add(None).unwrap_err().contains("has only some servers"));
     let after = add(Some("shop")).unwrap().text;
-    assert!(
-        after.contains(
-            "  server web2 10.0.0.2:80 cookie b maxconn 9 track a/b weight 100 agent-check"
-        ),
-        "{after}"
-    );
+    insta::assert_snapshot!(after, @r#"
+    backend shop
+        option redispatch 1
+      server web1 10.0.0.1:80 cookie a check weight 100 agent-check agent-port 7401 agent-inter 500ms agent-send "web\n"
+      server web2 10.0.0.2:80 cookie b maxconn 9 track a/b weight 100 agent-check agent-port 7401 agent-inter 500ms agent-send "web\n"
+      server web3 10.0.0.3:80 cookie web3 maxconn 9 check weight 100 agent-check agent-port 7401 agent-inter 500ms agent-send "web\n"
+    "#);
     assert!(
         after.contains(&format!(
             "  server web3 10.0.0.3:80 cookie web3 maxconn 9 check weight 100 {AGENT}\n"

@@ -1,50 +1,43 @@
 //! The table `[groups.NAME.container]`: the network, volumes and resources that this server grants
 //! to a group's containers.
 
-use serde::Serialize;
-
 use baton_files::engine::ContainerEngine;
+use serde::{Deserialize, Serialize};
+
+use super::values;
 
 /// Placeholder for the port of a slot, which is one of the two instances of a service that can run
 /// side by side.
 pub const PORT_VARIABLE: &str = "${port}";
 
-/// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 11] = [
-    "engine",
-    "name",
-    "network",
-    "ip",
-    "aliases",
-    "ports",
-    "volumes",
-    "user",
-    "memory",
-    "cpus",
-    "arguments",
-];
-
 /// Settings of this server for the containers of a group. The values are those of `docker run`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table such as [groups.web.container]")]
 pub struct ContainerConfig {
+    #[serde(deserialize_with = "values::engine")]
     pub engine: ContainerEngine,
     /// Name of the service's container in the first slot. With `None`, it is named after its unit.
+    #[serde(default, deserialize_with = "values::container_name")]
     pub name: Option<String>,
     /// Network; `None` for the engine's default.
     pub network: Option<String>,
     /// Address of the service in that network.
     pub ip: Option<String>,
     /// Further names of the service in that network.
+    #[serde(default, deserialize_with = "values::texts")]
     pub aliases: Vec<String>,
     /// Published ports. If empty, the port in the variable `port` is published.
+    #[serde(default, deserialize_with = "values::texts")]
     pub ports: Vec<String>,
     /// Named volumes and bind mounts.
+    #[serde(default, deserialize_with = "values::texts")]
     pub volumes: Vec<String>,
     /// User inside the containers.
     pub user: Option<String>,
     pub memory: Option<String>,
     pub cpus: Option<String>,
     /// Extra options for the engine.
+    #[serde(default, deserialize_with = "values::engine_arguments")]
     pub arguments: Vec<String>,
 }
 

@@ -123,7 +123,7 @@ impl GroupSources {
             ("directory", table.directory.as_ref().map(display_path)),
             ("persist", join_non_empty(table.persist.iter().map(display_path).collect())),
             ("user", table.user.clone()),
-            ("env_file", table.environment.file.as_ref().map(display_path)),
+            ("env_file", table.env_file.as_ref().map(display_path)),
             ("engine", table.container.as_ref().map(|it| it.engine.to_string())),
             ("site", table.site.map(|it| format!("{it:?}").to_lowercase())),
         ];

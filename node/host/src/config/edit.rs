@@ -337,7 +337,16 @@ mod tests {
         let both = with_missing_keys(own, &web, other).unwrap();
         let desired = "[balancer]\n[groups.web]\nuser = 'a'\nvars = { port = '80', b = '2' }\ncontainer.engine = 'docker'";
         assert_eq!(both.parse::<toml::Table>(), desired.parse(), "{both}");
-        assert!(both.starts_with("# mine\n"));
+        insta::assert_snapshot!(both, @"
+        # mine
+        [groups.web]
+        vars = { port = '80' , b = '2' }
+        user = 'a'
+
+        [groups.web.container]
+        engine = 'docker'
+        [balancer]
+        ");
         assert_eq!(with_missing_keys(&both, &web, other).unwrap(), both);
         assert!(extract_group(other, &web).unwrap().unwrap().starts_with("[groups.web]\nuser"));
         assert_eq!(extract_group("", &web).unwrap(), None);
@@ -350,9 +359,12 @@ mod tests {
         assert_eq!(text, "# mine\n\n[balancer]\ngroups = [\"web\"]\n");
         let text = text.replace("[\"web\"]", "[\"api\", \"web\"]");
         let text = with_balancer(&text, &web, "shop", Some(Path::new("/run/lb.sock"))).unwrap();
-        assert!(
-            text.contains("groups = [\"api\", \"web=shop\"]\nhaproxy = \"/run/lb.sock\""),
-            "{text}"
-        );
+        insta::assert_snapshot!(text, @r#"
+        # mine
+
+        [balancer]
+        groups = ["api", "web=shop"]
+        haproxy = "/run/lb.sock"
+        "#);
     }
 }

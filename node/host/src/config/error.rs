@@ -3,7 +3,7 @@
 use core::fmt;
 use std::path::PathBuf;
 
-use crate::config::key_table::KEYS;
+use baton_spec::toml_reader::UnknownKey;
 
 /// Where a setting comes from. A later variant overrides an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,20 +39,14 @@ pub enum ConfigError {
         at: SettingSource,
         message: String,
     },
-    #[error("{at}: unknown key \"{key}\"{}", hint(*nearest))]
-    UnknownKey {
-        at: SettingSource,
-        /// The key as written, including its parent tables.
-        key: String,
-        /// Most similar known key.
-        nearest: Option<&'static str>,
-    },
+    #[error("{at}: unknown key \"{}\": {}", key.with_section(&key.name), hint(key))]
+    UnknownKey { at: SettingSource, key: Box<UnknownKey> },
     #[error("{at}: {key} is {found}, and must be {expected}")]
     Type {
         at: SettingSource,
         key: String,
         /// Expected type, with an example.
-        expected: &'static str,
+        expected: String,
         found: String,
     },
     /// A value has the right type, but is invalid.
@@ -65,12 +59,11 @@ pub enum ConfigError {
     },
 }
 
-fn hint(nearest: Option<&str>) -> String {
-    match nearest {
-        Some(known_key) => format!(": did you mean \"{known_key}\"?"),
-        None => {
-            let keys: Vec<_> = KEYS.iter().map(|key| key.name).collect();
-            format!(": the keys are {} and groups", keys.join(", "))
-        }
+fn hint(key: &UnknownKey) -> String {
+    // In a group, the likely mistake is a variable outside of `vars`.
+    let vars = key.known_keys.iter().map(String::as_str).find(|known| *known == "vars");
+    match key.nearest().or(vars) {
+        Some(known_key) => format!("did you mean \"{known_key}\"?"),
+        None => format!("the keys are {}", key.known_keys.join(", ")),
     }
 }

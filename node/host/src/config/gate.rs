@@ -7,8 +7,12 @@ use std::time::Duration;
 
 use baton_base::limits::GATE_TIMEOUT_MAX;
 use baton_spec::duration;
+use serde::Deserialize;
 
-#[derive(Clone, Debug, PartialEq)]
+use super::values;
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(try_from = "RawGateConfig")]
 pub struct GateConfig {
     pub check: GateCheck,
     /// Timeout of one measurement.
@@ -105,31 +109,26 @@ impl fmt::Display for Threshold {
 }
 
 /// The keys of `[gates.NAME]` as written, before validation.
-#[derive(Default)]
-pub(super) struct RawGateConfig {
-    pub(super) prometheus: Option<String>,
-    pub(super) query: Option<String>,
-    pub(super) pass: Option<Threshold>,
-    pub(super) fail: Option<Threshold>,
-    pub(super) requests: Option<String>,
-    pub(super) min_requests: Option<f64>,
-    pub(super) command: Vec<String>,
-    pub(super) http: Option<String>,
-    pub(super) timeout: Option<Duration>,
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table such as [gates.errors]")]
+struct RawGateConfig {
+    #[serde(deserialize_with = "values::url")]
+    prometheus: Option<String>,
+    query: Option<String>,
+    #[serde(deserialize_with = "values::threshold")]
+    pass: Option<Threshold>,
+    #[serde(deserialize_with = "values::threshold")]
+    fail: Option<Threshold>,
+    requests: Option<String>,
+    #[serde(deserialize_with = "values::count")]
+    min_requests: Option<f64>,
+    #[serde(deserialize_with = "values::command")]
+    command: Vec<String>,
+    #[serde(deserialize_with = "values::url")]
+    http: Option<String>,
+    #[serde(deserialize_with = "values::duration")]
+    timeout: Option<Duration>,
 }
-
-/// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 9] = [
-    "prometheus",
-    "query",
-    "pass",
-    "fail",
-    "requests",
-    "min_requests",
-    "command",
-    "http",
-    "timeout",
-];
 
 /// Default timeout of a Prometheus query or an HTTP request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -137,23 +136,25 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default timeout of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl RawGateConfig {
+impl TryFrom<RawGateConfig> for GateConfig {
+    type Error = &'static str;
+
     /// Validates the keys and applies the defaults. Fails if keys are missing or contradict each
     /// other.
-    pub(super) fn resolve(self) -> Result<GateConfig, &'static str> {
-        let has_query_keys = [&self.query, &self.requests].into_iter().any(Option::is_some)
-            || [self.pass, self.fail].into_iter().any(|it| it.is_some())
-            || self.min_requests.is_some();
+    fn try_from(raw: RawGateConfig) -> Result<Self, Self::Error> {
+        let has_query_keys = [&raw.query, &raw.requests].into_iter().any(Option::is_some)
+            || [raw.pass, raw.fail].into_iter().any(|it| it.is_some())
+            || raw.min_requests.is_some();
         let missing_key_error = "a gate with prometheus also needs query, pass, fail and requests";
-        let (check, default_timeout) = match (self.prometheus, self.http, self.command.as_slice()) {
+        let (check, default_timeout) = match (raw.prometheus, raw.http, raw.command.as_slice()) {
             (Some(server), None, []) => {
                 let check = PrometheusCheck {
                     server,
-                    query: self.query.ok_or(missing_key_error)?,
-                    pass: self.pass.ok_or(missing_key_error)?,
-                    fail: self.fail.ok_or(missing_key_error)?,
-                    requests: self.requests.ok_or(missing_key_error)?,
-                    min_requests: self.min_requests.unwrap_or(1.0),
+                    query: raw.query.ok_or(missing_key_error)?,
+                    pass: raw.pass.ok_or(missing_key_error)?,
+                    fail: raw.fail.ok_or(missing_key_error)?,
+                    requests: raw.requests.ok_or(missing_key_error)?,
+                    min_requests: raw.min_requests.unwrap_or(1.0),
                 };
                 (GateCheck::Prometheus(check), REQUEST_TIMEOUT)
             }
@@ -161,14 +162,14 @@ impl RawGateConfig {
                 return Err("query, pass, fail, requests and min_requests need prometheus");
             }
             (None, Some(address), []) => (GateCheck::Http(address), REQUEST_TIMEOUT),
-            (None, None, [_, ..]) => (GateCheck::Command(self.command), COMMAND_TIMEOUT),
+            (None, None, [_, ..]) => (GateCheck::Command(raw.command), COMMAND_TIMEOUT),
             _ => return Err("a gate has one of prometheus, command and http"),
         };
-        let timeout = self.timeout.unwrap_or(default_timeout);
+        let timeout = raw.timeout.unwrap_or(default_timeout);
         if timeout.is_zero() || timeout > GATE_TIMEOUT_MAX {
             return Err("timeout must be between 1ms and 1h");
         }
-        Ok(GateConfig { check, timeout })
+        Ok(Self { check, timeout })
     }
 }
 

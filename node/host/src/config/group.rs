@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
 use baton_rollout::slot::{SideBySide, Slot};
+use serde::{Deserialize, Deserializer};
 
 use super::container::ContainerConfig;
 use super::hooks::HooksConfig;
 use super::unit::{UnitConfig, UnitEnvironment, UnitOrigin, generated_unit_name};
+use super::values;
 use crate::site::SiteKind;
 
 /// Settings of one node for one group.
@@ -141,57 +143,56 @@ impl GroupConfig {
 }
 
 /// The keys of `[groups.NAME]` as written, before defaults are applied.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table such as [groups.web]")]
 pub(super) struct RawGroupConfig {
-    pub(super) vars: BTreeMap<String, String>,
+    /// Short form of `units`, into which [`Self::checked`] moves it.
+    #[serde(deserialize_with = "values::unit_name")]
+    pub(super) unit: Option<String>,
     /// Unit of the service, and then those of its workers.
+    #[serde(deserialize_with = "values::unit_names")]
     pub(super) units: Vec<String>,
+    #[serde(deserialize_with = "values::unit_names")]
     pub(super) together: Vec<String>,
     pub(super) show_release: Option<bool>,
+    #[serde(deserialize_with = "values::file_path")]
     pub(super) converted: Option<PathBuf>,
-    pub(super) port_owner: Option<String>,
     pub(super) container: Option<ContainerConfig>,
+    #[serde(deserialize_with = "values::directory")]
     pub(super) directory: Option<PathBuf>,
+    #[serde(deserialize_with = "values::persist_paths")]
     pub(super) persist: Vec<PathBuf>,
+    #[serde(deserialize_with = "values::unit_names")]
+    pub(super) reload: Vec<String>,
+    #[serde(deserialize_with = "values::activate")]
+    pub(super) activate: Option<String>,
+    #[serde(deserialize_with = "values::site")]
+    pub(super) site: Option<SiteKind>,
+    #[serde(deserialize_with = "values::user")]
     pub(super) user: Option<String>,
-    pub(super) environment: UnitEnvironment,
+    #[serde(deserialize_with = "values::file_path")]
+    pub(super) env_file: Option<PathBuf>,
+    #[serde(deserialize_with = "values::command")]
+    pub(super) env_command: Vec<String>,
+    pub(super) group_env: Option<bool>,
+    #[serde(deserialize_with = "values::credentials")]
+    pub(super) credentials: BTreeMap<String, PathBuf>,
+    #[serde(deserialize_with = "values::variables")]
+    pub(super) vars: BTreeMap<String, String>,
     pub(super) hooks: HooksConfig,
+    #[serde(deserialize_with = "values::port_owner")]
+    pub(super) port_owner: Option<String>,
+    #[serde(deserialize_with = "values::port")]
     pub(super) second_port: Option<u16>,
     pub(super) socket: bool,
-    pub(super) reload: Vec<String>,
-    pub(super) activate: Option<String>,
-    pub(super) site: Option<SiteKind>,
-    pub(super) group_env: Option<bool>,
+    #[serde(skip)]
     pub(super) overridden_keys: Vec<&'static str>,
+    #[serde(skip)]
     pub(super) mesh_persist_paths: Vec<PathBuf>,
     /// Whether the mesh has chosen `directory`, and not the administrator.
+    #[serde(skip)]
     pub(super) is_directory_from_mesh: bool,
 }
-
-/// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 21] = [
-    "unit",
-    "units",
-    "together",
-    "show_release",
-    "converted",
-    "container",
-    "directory",
-    "persist",
-    "reload",
-    "activate",
-    "site",
-    "user",
-    "env_file",
-    "env_command",
-    "group_env",
-    "credentials",
-    "vars",
-    "hooks",
-    "port_owner",
-    "second_port",
-    "socket",
-];
 
 pub(super) fn parse_port_owner(text: &str) -> Result<String, String> {
     match text.trim() {
@@ -208,6 +209,14 @@ pub(super) fn parse_activate(text: &str) -> Result<String, String> {
 }
 
 impl RawGroupConfig {
+    /// Deserializes a group whose keys do not contradict each other.
+    pub(super) fn checked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut group = Self::deserialize(deserializer)?;
+        group.units.splice(..0, group.unit.take());
+        group.check().map_err(serde::de::Error::custom)?;
+        Ok(group)
+    }
+
     /// Rejects keys that contradict each other.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_container()?;
@@ -318,7 +327,12 @@ impl RawGroupConfig {
             directory: self.directory.unwrap_or_else(default_directory),
             persist: self.persist,
             origin,
-            environment: self.environment,
+            environment: UnitEnvironment {
+                group_file: None,
+                file: self.env_file,
+                command: self.env_command,
+                credentials: self.credentials,
+            },
         };
         GroupConfig {
             takes_group_env: self.group_env.unwrap_or(!unit.is_adopted()),

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::controller::TrafficHook;
+use serde::Deserialize;
 
-/// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 4] = ["before_drain", "before_start", "after_ready", "timeout"];
+use super::values;
 
 /// Shorter than the drain timeout, so that a failed drain can report the hook's error.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,14 +26,6 @@ pub enum Hook {
     BeforeStart,
     /// The service is ready, and about to receive requests.
     AfterReady,
-}
-
-impl Hook {
-    pub(super) fn from_key(key: &str) -> Option<Self> {
-        [Self::BeforeDrain, Self::BeforeStart, Self::AfterReady]
-            .into_iter()
-            .find(|hook| hook.to_string() == key)
-    }
 }
 
 impl fmt::Display for Hook {
@@ -54,7 +47,8 @@ impl From<TrafficHook> for Hook {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "RawHooks")]
 pub struct HooksConfig {
     /// The command line of each hook.
     pub commands: BTreeMap<Hook, Vec<String>>,
@@ -64,12 +58,40 @@ pub struct HooksConfig {
     pub activation_timeout: Duration,
 }
 
+/// The keys of `[groups.NAME.hooks]` as written.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table such as [groups.web.hooks]")]
+struct RawHooks {
+    #[serde(deserialize_with = "values::command")]
+    before_drain: Option<Vec<String>>,
+    #[serde(deserialize_with = "values::command")]
+    before_start: Option<Vec<String>>,
+    #[serde(deserialize_with = "values::command")]
+    after_ready: Option<Vec<String>>,
+    #[serde(deserialize_with = "values::duration")]
+    timeout: Option<Duration>,
+}
+
+impl From<RawHooks> for HooksConfig {
+    fn from(raw: RawHooks) -> Self {
+        let commands = [
+            (Hook::BeforeDrain, raw.before_drain),
+            (Hook::BeforeStart, raw.before_start),
+            (Hook::AfterReady, raw.after_ready),
+        ];
+        Self {
+            commands: commands
+                .into_iter()
+                .filter_map(|(hook, args)| Some((hook, args?)))
+                .collect_map(),
+            timeout: raw.timeout.unwrap_or(DEFAULT_TIMEOUT),
+            activation_timeout: raw.timeout.unwrap_or(DEFAULT_ACTIVATION_TIMEOUT),
+        }
+    }
+}
+
 impl Default for HooksConfig {
     fn default() -> Self {
-        Self {
-            commands: BTreeMap::new(),
-            timeout: DEFAULT_TIMEOUT,
-            activation_timeout: DEFAULT_ACTIVATION_TIMEOUT,
-        }
+        RawHooks::default().into()
     }
 }

@@ -129,7 +129,7 @@ fn parse_value(key: &ConfigKey, text: &str, source: &SettingSource) -> Result<Va
         (ValueType::Switch, other) => Err(ConfigError::Type {
             at: source.clone(),
             key: key.name.to_owned(),
-            expected: key.value_type.expected(),
+            expected: key.value_type.expected().to_owned(),
             found: format!("\"{other}\""),
         }),
         (ValueType::List, text) => {

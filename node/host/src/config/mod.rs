@@ -20,6 +20,7 @@ mod notification;
 #[cfg(test)]
 mod tests;
 mod unit;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -47,7 +48,7 @@ pub use notification::{EmailConfig, NotificationChannel, NotificationConfig, Web
 pub use unit::generated_unit_name;
 pub use unit::{UnitConfig, UnitEnvironment, UnitOrigin};
 
-use file::NamedTables;
+use file::{ConfigFile, NamedTables};
 use layers::Layers;
 
 /// Maximum length of a Unix socket path: the size of `sun_path`, minus the terminating NUL.
@@ -162,23 +163,23 @@ impl Config {
         flag: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
         let mut layers = Layers::defaults()?;
-        let tables = path.map(|path| file::apply(path, &mut layers)).transpose()?;
+        let apply_file = |path: &Path| {
+            let text =
+                read(path).map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
+            ConfigFile { path, text: &text }.apply(&mut layers)
+        };
+        let tables = path.map(apply_file).transpose()?;
         layers.apply_env(env)?;
         layers.apply_flags(flag)?;
         Self::build(&layers, tables.unwrap_or_default())
     }
 
     /// Parses and validates the text of a `node.toml` as the daemon would.
-    pub fn from_text(text: &str) -> Result<Self, String> {
-        let temp_file_error = |error: io::Error| format!("a temporary file: {error}");
-        let file = baton_files::access::temporary_file(std::env::temp_dir(), "node")
-            .map_err(temp_file_error)?;
-        baton_files::access::FileAccess::Private.write(&file, text).map_err(temp_file_error)?;
-        Self::load(Some(file.path()), |_| None, |_| None).map_err(|error| {
-            error
-                .to_string()
-                .replace(&*file.path().to_string_lossy(), baton_files::paths::DEFAULT_CONFIG)
-        })
+    pub fn from_text(text: &str) -> Result<Self, ConfigError> {
+        let mut layers = Layers::defaults()?;
+        let path = Path::new(baton_files::paths::DEFAULT_CONFIG);
+        let tables = ConfigFile { path, text }.apply(&mut layers)?;
+        Self::build(&layers, tables)
     }
 
     /// Returns the groups whose service runs under a unit that the administrator wrote.

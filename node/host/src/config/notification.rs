@@ -7,8 +7,12 @@ use std::path::PathBuf;
 use baton_base::collect::CollectTree as _;
 use baton_base::text::nearest;
 use baton_rollout::monitor::event::EventKind;
+use serde::Deserialize;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+use super::values;
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "RawNotificationConfig")]
 pub struct NotificationConfig {
     pub channel: NotificationChannel,
     pub events: BTreeSet<EventKind>,
@@ -64,43 +68,52 @@ impl NotificationChannel {
 }
 
 /// The keys of `[notifications.NAME]` as written, before validation.
-#[derive(Default)]
-pub(super) struct RawNotificationConfig {
-    pub(super) webhooks: Vec<(WebhookFormat, String)>,
-    pub(super) headers: Vec<String>,
-    pub(super) email: Vec<String>,
-    pub(super) from: Option<String>,
-    pub(super) smtp: Option<String>,
-    pub(super) user: Option<String>,
-    pub(super) password_file: Option<PathBuf>,
-    pub(super) command: Vec<String>,
-    pub(super) events: Option<Vec<Vec<EventKind>>>,
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table such as [notifications.chat]")]
+struct RawNotificationConfig {
+    #[serde(deserialize_with = "values::webhook")]
+    webhook: Option<String>,
+    #[serde(deserialize_with = "values::webhook")]
+    slack: Option<String>,
+    #[serde(deserialize_with = "values::webhook")]
+    teams: Option<String>,
+    #[serde(deserialize_with = "values::headers")]
+    headers: Vec<String>,
+    #[serde(deserialize_with = "values::recipients")]
+    email: Vec<String>,
+    #[serde(deserialize_with = "values::sender")]
+    from: Option<String>,
+    #[serde(deserialize_with = "values::mail_server")]
+    smtp: Option<String>,
+    user: Option<String>,
+    #[serde(deserialize_with = "values::file_path")]
+    password_file: Option<PathBuf>,
+    #[serde(deserialize_with = "values::command")]
+    command: Vec<String>,
+    #[serde(deserialize_with = "values::events")]
+    events: Option<Vec<Vec<EventKind>>>,
 }
-
-/// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 11] = [
-    "webhook",
-    "slack",
-    "teams",
-    "headers",
-    "email",
-    "from",
-    "smtp",
-    "user",
-    "password_file",
-    "command",
-    "events",
-];
 
 /// The default mail server.
 const LOCAL_SMTP: &str = "smtp://localhost:25";
 
-impl RawNotificationConfig {
+impl TryFrom<RawNotificationConfig> for NotificationConfig {
+    type Error = &'static str;
+
     /// Validates the keys and applies the defaults. Fails if keys are missing or contradict each
     /// other.
-    pub(super) fn resolve(self) -> Result<NotificationConfig, &'static str> {
-        let Self { webhooks, headers, email, from, smtp, user, password_file, command, events } =
-            self;
+    fn try_from(raw: RawNotificationConfig) -> Result<Self, Self::Error> {
+        let RawNotificationConfig {
+            headers, email, from, smtp, user, password_file, command, ..
+        } = raw;
+        let addresses = [
+            (WebhookFormat::Event, raw.webhook),
+            (WebhookFormat::Slack, raw.slack),
+            (WebhookFormat::Teams, raw.teams),
+        ];
+        let webhooks = Vec::from_iter(
+            addresses.into_iter().filter_map(|(format, address)| Some((format, address?))),
+        );
         if email.is_empty() && (from.is_some() || smtp.is_some() || user.is_some()) {
             return Err("from, smtp and user need email");
         }
@@ -125,9 +138,10 @@ impl RawNotificationConfig {
         };
         let default_events =
             || EventKind::ALL.into_iter().filter(|kind| kind.notifies_by_default()).collect_set();
-        let events =
-            events.map_or_else(default_events, |kinds| kinds.into_iter().flatten().collect_set());
-        Ok(NotificationConfig { channel, events })
+        let events = raw
+            .events
+            .map_or_else(default_events, |kinds| kinds.into_iter().flatten().collect_set());
+        Ok(Self { channel, events })
     }
 }
 

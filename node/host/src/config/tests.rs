@@ -203,10 +203,7 @@ fn the_balancer_has_a_table_of_its_own() {
     );
     assert_eq!(error("balancer = 1"), ":1: balancer is the number 1, and must be a table of keys");
     let injected = error("balancer.groups = [\"web=a;shutdown\"]");
-    assert!(
-        injected.starts_with(":1: balancer.groups: \"a;shutdown\" is not the name of a backend"),
-        "{injected}"
-    );
+    insta::assert_snapshot!(injected, @r#":1: balancer.groups: "a;shutdown" is not the name of a backend: use a-z A-Z 0-9 - _ . :"#);
 }
 
 #[test]
@@ -227,9 +224,10 @@ fn wrong_types_say_what_is_expected() {
         error("[groups.web]\nvars = { port = 80.5 }"),
         ":2: groups.web.vars.port is a float, and must be a text in quotes, such as \"8080\""
     );
+    assert_eq!(error("groups = 1"), ":1: groups is the number 1, and must be a table");
     assert_eq!(
-        error("groups = 1"),
-        ":1: groups is the number 1, and must be tables such as [groups.web]"
+        error("[groups]\nweb = 1"),
+        ":2: groups.web is the number 1, and must be a table such as [groups.web]"
     );
     let env = |name: &str| (name == "BATON_WITNESS").then(|| "maybe".to_owned());
     let env = load_with("", env, NONE).unwrap_err().to_string();
@@ -268,7 +266,7 @@ fn overlong_socket_path_is_rejected() {
         shown.starts_with(":1: api_socket: "),
         "the line of the data_dir that it is in: {shown}"
     );
-    assert!(shown.ends_with("108 bytes, and the system takes 107: set a shorter path"), "{shown}");
+    insta::assert_snapshot!(shown, @":1: api_socket: /xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx/baton.sock has 108 bytes, and the system takes 107: set a shorter path");
     assert!(load(&long.replace("/x", "/")).is_ok());
 }
 
@@ -288,7 +286,7 @@ fn invalid_token_is_reported_but_never_printed() {
 fn missing_file_error_includes_the_path() {
     let none = Config::load(Some(Path::new("/nowhere/b.toml")), NONE, NONE);
     let none = none.unwrap_err().to_string();
-    assert!(none.starts_with("/nowhere/b.toml: the config file cannot be read: No such file"));
+    insta::assert_snapshot!(none, @"/nowhere/b.toml: the config file cannot be read: No such file or directory (os error 2)");
 }
 
 #[test]
@@ -308,12 +306,46 @@ fn syntax_error_includes_the_line_number() {
 #[test]
 fn the_example_shows_each_key_of_each_table() {
     let example = Config::example();
-    let lists: [&[&str]; 5] =
-        [&group::KEYS, &hooks::KEYS, &container::KEYS, &gate::KEYS, &notification::KEYS];
-    for key in lists.concat() {
+    let known_keys = |table| match load(&format!("[{table}]\nnothing = 1")) {
+        Err(ConfigError::UnknownKey { key, .. }) => key.known_keys,
+        other => panic!("{other:?}"),
+    };
+    let tables = ["groups.a", "groups.a.hooks", "groups.a.container", "gates.a", "notifications.a"];
+    for key in tables.into_iter().flat_map(known_keys) {
         assert!(
             [format!("\n#{key} = "), format!(".{key}]\n")].iter().any(|it| example.contains(it)),
             "{key}"
         );
     }
+}
+
+#[test]
+fn mistake_in_a_named_table_has_its_line_and_its_remedy() {
+    for (text, expected) in [
+        ("[groups.a]\nunits = [\n'a.service',\n'b c']", ":4: groups.a.units: "),
+        ("\n[groups.a]\nunit = 'a.service'", ":2: groups.a: a service that a unit runs needs both"),
+        ("[groups.a]\nzone = 'b'", ":2: groups.a.zone: this is a key of the server. Move it"),
+        (
+            "[groups.a.hooks]\nactivate = 'b'",
+            ":2: groups.a.hooks.activate: this is a key of the group",
+        ),
+        ("[groups.a.container]\nip = 'b'", ":1: groups.a.container: name the engine: engine = "),
+        (
+            "[groups.a]\nsecond_port = 0",
+            ":2: groups.a.second_port is the number 0, and must be a port",
+        ),
+        ("[groups.a]\nvars = { mask = 0o22 }", ":2: vars.mask: write this number in quotes"),
+        (
+            "[gates.a]\nreplicas = 1",
+            ":2: unknown key \"gates.a.replicas\": the keys are prometheus,",
+        ),
+        (
+            "[notifications.a]\nheaders = 'Key: secret'",
+            ":2: notifications.a.headers is a text, and",
+        ),
+    ] {
+        assert!(error(text).starts_with(expected), "{text}: {}", error(text));
+    }
+    let forgiving = "[groups.a]\nvars.port = 1\nsecond_port = '2'\n[notifications.a]\nemail = 'a@b'\nfrom = 'c@d'";
+    assert!(load(forgiving).is_ok());
 }

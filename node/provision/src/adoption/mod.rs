@@ -15,8 +15,9 @@ mod target;
 pub mod unadopt;
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use baton_api::wait::{Unmet, require, wait_until};
 use baton_base::id::{GroupName, ReleaseId};
 use baton_rollout::cluster::command::RolloutDirection;
 use baton_rollout::cluster::group::MemberState;
@@ -45,8 +46,6 @@ use target::AdoptionTarget;
 
 /// Version of the files that a service had before its adoption.
 const FIRST_VERSION: &str = "0";
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the node may take to join the group. With a quorum this needs a second.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -331,25 +330,19 @@ impl Adoption<'_> {
 
     /// Waits until the log has the group, which this node joins after the start of its daemon.
     async fn wait_until_joined(&self) -> Result<(), CommandError> {
-        let deadline = Instant::now() + JOIN_TIMEOUT;
-        loop {
+        wait_until(JOIN_TIMEOUT, || async {
             let status = self.context.client.status().await?;
-            if status.groups.iter().any(|view| view.name == self.group.as_str() && view.members > 0)
-            {
-                return Ok(());
-            }
-            if Instant::now() >= deadline {
+            require(status.group(self.group).is_some_and(|view| view.members > 0), || {
                 let message = format!("the mesh has no quorum: {}", suggest(Fix::status()));
-                return Err(CommandError { message, exit: Exit::NoQuorum });
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+                CommandError { message, exit: Exit::NoQuorum }
+            })
+        })
+        .await
     }
 
     /// Waits for the group's release, and returns it with the directory of its files.
     async fn wait_for_release(&self, version: &str) -> Result<(ReleaseId, PathBuf), CommandError> {
-        let deadline = Instant::now() + FETCH_TIMEOUT;
-        loop {
+        let check = || async {
             let status = self.context.client.status().await?;
             let group = status.group(self.group);
             let service = group.and_then(|group| group.service.clone());
@@ -359,17 +352,17 @@ impl Adoption<'_> {
                     && release.version == version
                     && Some(&release.service) == service.as_ref()
             });
-            if let Some(local_release) = local_release {
-                return Ok((
-                    parse_release_id(&local_release.id)?,
-                    release_tree_path(&self.data_dir, local_release),
-                ));
-            }
-            if Instant::now() >= deadline {
-                return Err(CommandError::error(format!("release {version} has not arrived here")));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            let local_release = local_release.ok_or_else(|| {
+                Unmet::NotYet(CommandError::error(format!(
+                    "release {version} has not arrived here"
+                )))
+            })?;
+            Ok((
+                parse_release_id(&local_release.id)?,
+                release_tree_path(&self.data_dir, local_release),
+            ))
+        };
+        wait_until(FETCH_TIMEOUT, check).await
     }
 
     /// Records which release the service's existing files correspond to, so that the daemon knows
@@ -393,21 +386,16 @@ async fn wait_until_counted(
     context: &ClientContext,
     group: &GroupName,
 ) -> Result<(), CommandError> {
-    let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
     let local_name = daemon::await_admission(context).await?;
-    loop {
+    let check = || async {
         let rollout = context.client.rollout(&group, &RolloutQuery::default()).await?;
         let local_node = rollout.nodes.iter().find(|node| node.name == local_name);
-        if local_node.is_some_and(|node| node.standing == MemberState::Counted) {
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
+        require(local_node.is_some_and(|node| node.standing == MemberState::Counted), || {
             let condition = local_node.and_then(|node| node.condition.clone()).unwrap_or_default();
-            let text = format!("the service is not a member of {group} yet: {condition}");
-            return Err(CommandError::error(text));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+            CommandError::error(format!("the service is not a member of {group} yet: {condition}"))
+        })
+    };
+    wait_until(MEMBERSHIP_TIMEOUT, check).await
 }
 
 /// Completes an adoption whose files differ from the release, by restarting the service with the

@@ -8,6 +8,8 @@ use baton_host::config::{Config, GroupConfig};
 use baton_rollout::cluster::document::activation::Activation;
 use baton_service::directory::GroupDirectory;
 
+use super::machine::{EntryKind, Machine};
+
 /// Effect of the group's values on this server.
 #[derive(Default)]
 pub(super) struct ActivationChange {
@@ -27,6 +29,7 @@ fn values_of(settings: Option<&GroupConfig>) -> Activation {
 impl ActivationChange {
     /// Compares the configurations before and after `desired` was written into `node.toml`.
     pub(super) fn new(
+        machine: &dyn Machine,
         group: &GroupName,
         desired: &Activation,
         configs: [&Config; 2],
@@ -45,7 +48,7 @@ impl ActivationChange {
             format!("node.toml has its own {key}, which overrides that of the group")
         }));
         if let Some(path) = new_values.directory.as_deref().map(Path::new) {
-            if current_link(Path::new(DATA_DIR), group).exists() {
+            if machine.exists(&current_link(Path::new(DATA_DIR), group)) {
                 return Err(format!(
                     "it has a release of {group} in another directory. Create another group for this one"
                 ));
@@ -61,13 +64,13 @@ impl ActivationChange {
                     other.unit.directory.display()
                 ));
             }
-            if path.is_file() {
+            if machine.target(path) == Some(EntryKind::File) {
                 return Err(format!(
                     "{} is a file. Name the directory that is to hold the files of a release",
                     path.display()
                 ));
             }
-            if path.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+            if !machine.list(path).is_empty() {
                 let data_path =
                     GroupDirectory::new(path, &[]).user_data_path().display().to_string();
                 notes.push(format!(

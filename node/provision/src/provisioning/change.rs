@@ -5,12 +5,13 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::machine::Machine;
 use super::snippets::SnippetsChange;
 use baton_api::systemctl::systemctl;
+use baton_api::wait::{block_until, require};
 use baton_balancer::haproxy_config::files::diff;
 use baton_base::id::GroupName;
 use baton_base::text::shorten;
@@ -110,7 +111,16 @@ impl PlanStep {
         }
     }
 
-    pub(super) fn describe(&self) -> String {
+    /// Returns the file that this step creates only once, so that the admin may delete it.
+    pub(super) fn new_file(&self, machine: &dyn Machine) -> Option<PathBuf> {
+        match self {
+            Self::File(file) => Some(file.path.clone()),
+            Self::Settings(change, _) => change.restored_preset(machine).map(|(file, _)| file),
+            _ => None,
+        }
+    }
+
+    pub(super) fn describe(&self, machine: &dyn Machine) -> String {
         match self {
             Self::Start(unit) => format!("run systemctl enable --now {unit}"),
             Self::Snippets(_, description) | Self::Settings(_, description) => description.clone(),
@@ -134,8 +144,8 @@ impl PlanStep {
             Self::Replace { description, .. } | Self::Configure { description, .. } => {
                 description.clone()
             }
-            Self::Site { path, text, .. } => match fs::read_to_string(path) {
-                Ok(old_text) if old_text != *text => {
+            Self::Site { path, text, .. } => match machine.text(path) {
+                Some(old_text) if old_text != *text => {
                     format!(
                         "update {}, and reload nginx:{}",
                         path.display(),
@@ -310,20 +320,16 @@ fn make_directory(path: &Path, ownership: &FileOwnership) -> io::Result<()> {
 /// even if nginx keeps its old config.
 pub(super) fn reload_nginx() -> Result<(), String> {
     run_command(&["nginx", "-t", "-q"])?;
-    let (old_processes, started) = (nginx_processes(), Instant::now());
+    let old_processes = nginx_processes();
     systemctl(&["try-reload-or-restart", "nginx"])?;
-    while !old_processes.is_empty()
-        && nginx_processes().iter().all(|process| old_processes.contains(process))
-    {
-        if started.elapsed() > super::SETTLE_TIMEOUT {
-            return Err(
-                "nginx goes on with its old files. For the cause: tail /var/log/nginx/error.log"
-                    .to_owned(),
-            );
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
+    block_until(super::SETTLE_TIMEOUT, || {
+        let has_new_worker =
+            nginx_processes().iter().any(|process| !old_processes.contains(process));
+        require(old_processes.is_empty() || has_new_worker, || {
+            "nginx goes on with its old files. For the cause: tail /var/log/nginx/error.log"
+                .to_owned()
+        })
+    })
 }
 
 /// Returns the processes of the system's nginx, without those in containers.

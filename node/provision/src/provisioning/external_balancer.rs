@@ -11,12 +11,11 @@ use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH, IpNetwork}
 use serde::{Deserialize, Serialize};
 
 use super::ProvisioningPlan;
-use super::change::{DEFAULT_SITE, PlanStep, run_command};
+use super::change::{DEFAULT_SITE, PlanStep};
 use super::frontend::{
     add_preset_snippets, add_running_nginx, describe_cdn, describe_site_upgrade, granted_cdn,
     store_grant,
 };
-use baton_balancer::binary;
 use baton_balancer::domains::SiteGrant;
 use baton_balancer::nginx::NginxSurvey;
 use baton_host::site::SiteEdition;
@@ -36,11 +35,11 @@ pub struct ExternalBalancerSite {
 impl ExternalBalancerSite {
     pub(super) fn add_to(
         &self,
-        plan: &mut ProvisioningPlan,
+        plan: &mut ProvisioningPlan<'_>,
         group: &GroupName,
         cdn: Option<&BTreeSet<IpNetwork>>,
     ) -> Result<(), String> {
-        let old_grant = SiteGrant::load(group)?;
+        let old_grant = plan.machine.json::<SiteGrant>(&SiteGrant::path(group))?;
         let Some(balancer) = &self.balancer else {
             let external_grant = old_grant.filter(|grant| grant.external_balancer.is_some());
             return external_grant.map_or(Ok(()), |grant| withdraw_site(plan, group, grant));
@@ -72,7 +71,7 @@ impl ExternalBalancerSite {
             let old_external_grant =
                 old_grant.as_ref().filter(|before| before.external_balancer.is_some());
             let upgrade_text = old_external_grant
-                .and_then(|before| describe_site_upgrade(group, before, &grant))
+                .and_then(|before| describe_site_upgrade(plan.machine, group, before, &grant))
                 .unwrap_or_default();
             let cdn_line = describe_cdn(old_grant.as_ref(), &grant).map(|line| line + "\n");
             plan.changes.push(store_grant(
@@ -90,33 +89,32 @@ impl ExternalBalancerSite {
 /// Plans an nginx in which the group can have the default site on a port, and returns the file for
 /// that site. The site of a group that is not among the mesh's `groups` is withdrawn.
 pub(super) fn claim_port(
-    plan: &mut ProvisioningPlan,
+    plan: &mut ProvisioningPlan<'_>,
     group: &GroupName,
     (port, remedy): (u16, &str),
     groups: Option<&BTreeSet<GroupName>>,
 ) -> Result<PathBuf, String> {
-    let nginx_config = if binary::find("nginx").is_some() && !plan.packages.contains("nginx") {
-        NginxSurvey::read(group, &[])?
+    let nginx_config = if plan.machine.has_binary("nginx") && !plan.packages.contains("nginx") {
+        plan.machine.survey_nginx(group, &[])?
     } else {
         NginxSurvey::debian_default(group)
     };
     let port_listeners = Vec::from_iter(nginx_config.ports.iter().filter(|(it, ..)| *it == port));
+    let is_welcome_page =
+        |file: &Path| file == Path::new(DEFAULT_SITE) && plan.machine.has_welcome_page();
     match port_listeners.iter().find(|(_, file, _)| !is_welcome_page(file)) {
         Some((.., line)) => {
             return Err(format!("your own site has port {port}, in {line}. {remedy}"));
         }
         None => plan.changes.extend(port_listeners.first().map(|_| PlanStep::DropDefaultSite)),
     }
-    for other_group in SiteGrant::groups().iter().filter(|it| *it != group) {
-        let Some(grant) =
-            SiteGrant::load(other_group)?.filter(|grant| default_port(grant) == Some(port))
-        else {
-            continue;
-        };
-        if groups.is_none_or(|groups| groups.contains(other_group)) {
+    let mut other_grants = plan.machine.other_grants(group)?;
+    other_grants.retain(|(_, grant)| default_port(grant) == Some(port));
+    for (other_group, grant) in other_grants {
+        if groups.is_none_or(|groups| groups.contains(&other_group)) {
             return Err(format!("the group {other_group} has port {port}. {remedy}"));
         }
-        withdraw_site(plan, other_group, grant)?;
+        withdraw_site(plan, &other_group, grant)?;
     }
     add_running_nginx(plan, &[port], None)?;
     Ok(nginx_config.file)
@@ -132,7 +130,7 @@ fn default_port(grant: &SiteGrant) -> Option<u16> {
 }
 
 fn withdraw_site(
-    plan: &mut ProvisioningPlan,
+    plan: &mut ProvisioningPlan<'_>,
     group: &GroupName,
     grant: SiteGrant,
 ) -> Result<(), String> {
@@ -143,18 +141,4 @@ fn withdraw_site(
         format!("stop passing port {port} to {group}"),
     )?);
     Ok(())
-}
-
-/// Returns whether a file is the unmodified default site of Debian's package, with no pages added.
-pub(super) fn is_welcome_page(file: &Path) -> bool {
-    let is_custom_page = |entry: &std::fs::DirEntry| entry.file_name() != "index.nginx-debian.html";
-    file == Path::new(DEFAULT_SITE)
-        && file.is_symlink()
-        && !std::fs::read_dir("/var/www/html")
-            .into_iter()
-            .flatten()
-            .flatten()
-            .any(|it| is_custom_page(&it))
-        && run_command(&["dpkg", "--verify", "nginx-common"])
-            .is_ok_and(|it| !it.contains("sites-available/default"))
 }

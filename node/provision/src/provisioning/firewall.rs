@@ -154,7 +154,7 @@ mod tests {
         let networks = ["10.0.0.0/16".parse().unwrap()].into();
         let rules = [IngressRule { port: 80, source: IngressSource::ExternalBalancer(networks) }];
         let note = closed_ports_note("Status: active\n", &rules).unwrap();
-        assert!(note.ends_with(": ufw allow proto tcp from 10.0.0.0/16 to any port 80"), "{note}");
+        insta::assert_snapshot!(note, @"ufw is active, and closes what the group needs. To open it: ufw allow proto tcp from 10.0.0.0/16 to any port 80");
         let opened = "Status: active\n80/tcp  ALLOW IN  10.0.0.0/16";
         assert_eq!(closed_ports_note(opened, &rules), None);
     }

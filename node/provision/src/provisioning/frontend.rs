@@ -4,10 +4,8 @@
 //! The grant is a file that allows the daemon to write the group's nginx site.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 
-use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
@@ -15,23 +13,21 @@ use baton_rollout::external_balancer::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::ProvisioningPlan;
-use super::change::{FileOwnership, NewFile, PlanStep, indented, nginx_processes};
+use super::change::{FileOwnership, NewFile, PlanStep, indented};
 use super::external_balancer::claim_port;
 use super::kind::add_nginx;
+use super::machine::{Machine, PortUser, UnitFact};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
-use baton_api::systemctl::systemctl;
 use baton_api::view::format_local_time;
-use baton_balancer::binary;
 use baton_balancer::domains::certificate::{CertificateBundle, FILE_BYTES_MAX};
 use baton_balancer::domains::{SiteGrant, certbot, custom_certificate_path, own_lines};
 use baton_balancer::haproxy_config::files::diff;
-use baton_balancer::nginx::{NginxSurvey, preview};
+use baton_balancer::nginx::NginxSurvey;
 use baton_files::access::FileAccess;
 use baton_files::text_file;
 use baton_host::site::SiteEdition;
 use baton_host::snippet_files::{BALANCER_UPLOAD_LIMIT, PresetSnippet, local_path};
-use baton_host::{clock, processes, tcp_table};
 
 /// Timers by which the packages of certbot renew certificates.
 const CERTBOT_TIMERS: [&str; 3] =
@@ -69,15 +65,17 @@ pub fn local_certificate(group: &GroupName) -> Option<CertificateBundle> {
 impl FrontendSite {
     pub(super) fn add_to(
         &self,
-        plan: &mut ProvisioningPlan,
+        plan: &mut ProvisioningPlan<'_>,
         group: &GroupName,
         cdn: Option<&BTreeSet<IpNetwork>>,
     ) -> Result<(), String> {
-        let (names, old_grant) = (&self.domains.names, SiteGrant::load(group)?);
+        let (names, old_grant) =
+            (&self.domains.names, plan.machine.json::<SiteGrant>(&SiteGrant::path(group))?);
+        let machine = plan.machine;
         let dropped_domains =
             old_grant.iter().flat_map(|it| &it.domains.names).filter(|it| !names.contains(it));
-        for domain in
-            dropped_domains.filter(|domain| certbot::certificate_files(domain).chain.exists())
+        for domain in dropped_domains
+            .filter(|domain| machine.exists(&certbot::certificate_files(domain).chain))
         {
             plan.notes.push(format!("certbot goes on renewing {domain}. To end that afterwards: certbot delete --cert-name {}", certbot::certificate_name(domain)));
         }
@@ -104,7 +102,7 @@ impl FrontendSite {
             edition: SiteEdition::Second,
         };
         if old_grant.as_ref() != Some(&grant) {
-            plan.changes.push(grant_change(group, old_grant.as_ref(), &grant)?);
+            plan.changes.push(grant_change(machine, group, old_grant.as_ref(), &grant)?);
         }
         // In this order, a domain that moves is never without a site.
         self.take_from_others(plan, group)
@@ -113,10 +111,10 @@ impl FrontendSite {
     /// Adds an nginx whose port 80 is free. Returns the file for the site.
     fn add_default_server(
         &self,
-        plan: &mut ProvisioningPlan,
+        plan: &mut ProvisioningPlan<'_>,
         group: &GroupName,
     ) -> Result<PathBuf, String> {
-        if is_active("haproxy") {
+        if plan.machine.unit_is("haproxy", UnitFact::Active) {
             return Err("HAProxy runs there, and --default-server writes a site for nginx. Keep your frontend in HAProxy".to_owned());
         }
         let remedy = format!(
@@ -131,24 +129,27 @@ impl FrontendSite {
     /// site.
     fn add_nginx_and_certbot(
         &self,
-        plan: &mut ProvisioningPlan,
+        plan: &mut ProvisioningPlan<'_>,
         group: &GroupName,
     ) -> Result<PathBuf, String> {
-        if is_active("haproxy") {
+        if plan.machine.unit_is("haproxy", UnitFact::Active) {
             return Err("HAProxy runs there, and --domain writes a site for nginx. Keep your frontend in HAProxy, and leave --domain out".to_owned());
         }
-        let lacks_certbot = !self.domains.has_own_certificate && binary::find("certbot").is_none();
+        let lacks_certbot =
+            !self.domains.has_own_certificate && !plan.machine.has_binary("certbot");
         add_running_nginx(plan, &[80, 443], lacks_certbot.then_some("certbot"))?;
         let nginx_config = if !plan.packages.contains("nginx") {
-            NginxSurvey::read(group, &self.domains.names)?
+            plan.machine.survey_nginx(group, &self.domains.names)?
         } else {
             NginxSurvey::debian_default(group)
         };
         if !self.domains.has_own_certificate
             && !plan.packages.contains("certbot")
-            && !CERTBOT_TIMERS.into_iter().any(is_active)
+            && !CERTBOT_TIMERS
+                .into_iter()
+                .any(|timer| plan.machine.unit_is(timer, UnitFact::Active))
         {
-            match CERTBOT_TIMERS.into_iter().find(|it| systemctl(&["cat", it]).is_ok()) {
+            match CERTBOT_TIMERS.into_iter().find(|it| plan.machine.unit_is(it, UnitFact::Exists)) {
                 Some(timer) => plan.changes.push(PlanStep::Start(timer)),
                 None => plan.notes.push("certbot has no timer. Unless cron runs `certbot renew`, only a running baton renews certificates".to_owned()),
             }
@@ -170,11 +171,10 @@ impl FrontendSite {
     /// longer has those groups.
     fn take_from_others(
         &self,
-        plan: &mut ProvisioningPlan,
+        plan: &mut ProvisioningPlan<'_>,
         group: &GroupName,
     ) -> Result<(), String> {
-        for other_group in SiteGrant::groups().iter().filter(|it| *it != group) {
-            let Some(old_grant) = SiteGrant::load(other_group)? else { continue };
+        for (other_group, old_grant) in &plan.machine.other_grants(group)? {
             let Some(domain) =
                 old_grant.domains.names.iter().find(|it| self.domains.names.contains(it))
             else {
@@ -193,29 +193,32 @@ impl FrontendSite {
                 .names
                 .retain(|name| other_group_exists && !self.domains.names.contains(name));
             grant.domains.has_own_certificate &= !grant.domains.names.is_empty();
-            plan.changes.push(grant_change(other_group, Some(&old_grant), &grant)?);
+            plan.changes.push(grant_change(plan.machine, other_group, Some(old_grant), &grant)?);
         }
         Ok(())
     }
 
     fn add_certificate(
         &self,
-        plan: &mut ProvisioningPlan,
+        plan: &mut ProvisioningPlan<'_>,
         group: &GroupName,
     ) -> Result<(), String> {
         if !self.domains.has_own_certificate || self.domains.names.is_empty() {
-            let unused_certificate = Some(custom_certificate_path(group)).filter(|it| it.exists());
+            let unused_certificate =
+                Some(custom_certificate_path(group)).filter(|it| plan.machine.exists(it));
             plan.notes.extend(unused_certificate.map(|file| format!("{} keeps your earlier certificate and its key. Delete it once no site shows it", file.display())));
             return Ok(());
         }
-        let (path, current_bundle) = (custom_certificate_path(group), local_certificate(group));
+        let path = custom_certificate_path(group);
+        let current_bundle =
+            plan.machine.text(&path).and_then(|text| CertificateBundle::from_pem(&text).ok());
         let advice = "Add --certificate FILE, or --certificate none to let certbot get one";
         let bundle = self.certificate.as_ref().or(current_bundle.as_ref());
         let bundle = bundle.ok_or_else(|| {
             format!("{group} has a certificate of your own, which this server lacks. {advice}")
         })?;
         let expires_at = bundle
-            .check(&self.domains.names, clock::wall())
+            .check(&self.domains.names, plan.machine.now())
             .map_err(|reason| format!("{reason}. {advice}"))?;
         if bundle.is_missing_chain() {
             plan.notes.push("the certificate comes without its chain, and clients refuse it unless they know its issuer. Use fullchain.pem, or add the intermediate's file".to_owned());
@@ -237,10 +240,6 @@ impl FrontendSite {
     }
 }
 
-fn is_active(unit: &str) -> bool {
-    systemctl(&["is-active", "--quiet", unit]).is_ok()
-}
-
 fn new_file(path: PathBuf, text: &str) -> PlanStep {
     PlanStep::File(NewFile {
         path,
@@ -252,21 +251,20 @@ fn new_file(path: PathBuf, text: &str) -> PlanStep {
 
 /// Plans a running nginx that can listen on these ports, and optionally another package.
 pub(super) fn add_running_nginx(
-    plan: &mut ProvisioningPlan,
+    plan: &mut ProvisioningPlan<'_>,
     ports: &[u16],
     package: Option<&'static str>,
 ) -> Result<(), String> {
     for &port in ports {
-        if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() && !nginx_listens_on(port) {
+        if plan.machine.port_user(port) == PortUser::Other {
             return Err(format!(
                 "another program than nginx has port {port}. To find it: ss -ltnp 'sport = {port}'"
             ));
         }
     }
     add_nginx(plan, package)?;
-    if binary::find("nginx").is_none()
-        || !is_active("nginx")
-        || baton_api::systemctl::is_disabled("nginx")
+    if !plan.machine.unit_is("nginx", UnitFact::Active)
+        || plan.machine.unit_is("nginx", UnitFact::Disabled)
     {
         plan.changes.push(PlanStep::Start("nginx"));
     }
@@ -276,15 +274,18 @@ pub(super) fn add_running_nginx(
 /// Adds the initial config snippets of a site, and the `extra_presets` presets. The user may delete
 /// or rename them.
 pub(super) fn add_preset_snippets(
-    plan: &mut ProvisioningPlan,
+    plan: &mut ProvisioningPlan<'_>,
     group: &GroupName,
     extra_presets: &[PresetSnippet],
 ) {
-    let presets =
-        [BALANCER_UPLOAD_LIMIT].iter().chain(extra_presets).filter(|_| !own_lines(group).exists());
-    plan.changes.extend(
-        presets.filter_map(|preset| Some(new_file(local_path(group, preset.path)?, preset.text))),
-    );
+    let is_new = !plan.machine.exists(&own_lines(group));
+    for preset in [BALANCER_UPLOAD_LIMIT].iter().chain(extra_presets) {
+        let file = local_path(group, preset.path)
+            .filter(|file| is_new || plan.pending_files.contains(file));
+        let file = file
+            .filter(|_| !super::snippets::is_overridden_by_settings(plan.machine, group, preset));
+        plan.changes.extend(file.map(|file| new_file(file, preset.text)));
+    }
 }
 
 /// Returns the CDN for a new grant: the `desired` one, or else that of the old grant.
@@ -321,29 +322,22 @@ pub(super) fn store_grant(
 
 /// Describes the upgrade of a site from an earlier edition to the current one, with a diff.
 pub(super) fn describe_site_upgrade(
+    machine: &dyn Machine,
     group: &GroupName,
     old_grant: &SiteGrant,
     grant: &SiteGrant,
 ) -> Option<String> {
     let old_edition_grant = (old_grant.edition != grant.edition)
         .then(|| SiteGrant { edition: old_grant.edition, ..grant.clone() })?;
-    let lines = diff(&preview(group, &old_edition_grant), &preview(group, grant));
+    let lines =
+        diff(&machine.preview_site(group, &old_edition_grant), &machine.preview_site(group, grant));
     Some(format!("\nupdate the site in {}:{}", grant.file.display(), indented(&lines)))
-}
-
-/// Returns whether nginx listens on a port. Looks at its sockets, because it may not have read its
-/// current config files.
-pub(super) fn nginx_listens_on(port: u16) -> bool {
-    let inodes =
-        nginx_processes().into_iter().filter_map(processes::sockets).flatten().collect_set();
-    tcp_table::listening().is_ok_and(|sockets| {
-        sockets.iter().any(|socket| socket.local.port() == port && inodes.contains(&socket.inode))
-    })
 }
 
 /// Returns the change that stores a grant. For a first grant, the description shows the site as it
 /// will be with its certificates.
 fn grant_change(
+    machine: &dyn Machine,
     group: &GroupName,
     old_grant: Option<&SiteGrant>,
     grant: &SiteGrant,
@@ -363,14 +357,14 @@ fn grant_change(
             "serve {group} by HTTP at port 80, for each name that no other site has, and note that in {}\nkeep {} up to date:{}",
             path.display(),
             grant.file.display(),
-            indented(&preview(group, grant))
+            indented(&machine.preview_site(group, grant))
         )),
         _ => {}
     }
     if !names.is_empty() && !has_own_certificate {
         lines.push(format!(
             "let certbot get certificates, for which you agree to {}",
-            certbot::terms()
+            machine.certificate_terms()
         ));
     }
     if !names.is_empty() {
@@ -382,14 +376,15 @@ fn grant_change(
     }
     let mut description = lines.join("\n");
     if !names.is_empty() && old_domains.is_empty() {
-        let site = indented(&preview(group, grant));
+        let site = indented(&machine.preview_site(group, grant));
         description += &format!(
             "\nkeep {} up to date, with a site for each domain:{site}",
             grant.file.display()
         );
     } else if !names.is_empty() {
-        description
-            .extend(old_grant.and_then(|old_grant| describe_site_upgrade(group, old_grant, grant)));
+        description.extend(
+            old_grant.and_then(|old_grant| describe_site_upgrade(machine, group, old_grant, grant)),
+        );
     }
     store_grant(group, grant, description)
 }

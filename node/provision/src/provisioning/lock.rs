@@ -4,8 +4,9 @@
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use baton_api::wait::{block_until, require};
 use baton_files::access::FileAccess;
 
 use super::change::path_error;
@@ -31,17 +32,15 @@ pub(crate) fn acquire() -> Result<File, String> {
         .open_or_create(LOCK_PATH)
         .and_then(|_| File::open(LOCK_PATH))
         .map_err(to_error)?;
-    let started = Instant::now();
     if file.try_lock().is_err() {
         print_progress("waits for an earlier command that changes this server");
     }
-    while file.try_lock().is_err() {
-        if started.elapsed() > LOCK_TIMEOUT {
-            return Err(format!(
+    block_until(LOCK_TIMEOUT, || {
+        require(file.try_lock().is_ok(), || {
+            format!(
                 "another command still changes this server. To find it: lslocks | grep {LOCK_PATH}"
-            ));
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
+            )
+        })
+    })?;
     Ok(file)
 }

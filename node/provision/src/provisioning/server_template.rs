@@ -13,6 +13,7 @@ use baton_base::id::GroupName;
 use serde::{Deserialize, Serialize};
 
 use super::change::{FileOwnership, NewFile, PlanStep, getent, run_command};
+use super::machine::{Machine, UnitFact};
 use super::{ProvisioningPlan, config_text, parse_config};
 use baton_api::systemctl::systemctl;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG, is_database};
@@ -243,12 +244,15 @@ impl ServerTemplate {
 
     /// Returns the owner and mode for a new entry on this server. A parent that exists here stays
     /// as it is, and may be more open than the template's.
-    fn ownership_on_this_server(&self, path: &Path, ownership: &FileOwnership) -> FileOwnership {
+    fn ownership_on_this_server(
+        &self,
+        machine: &dyn Machine,
+        path: &Path,
+        ownership: &FileOwnership,
+    ) -> FileOwnership {
         let differing_parents = self.directories.iter().filter(|(parent, template_ownership)| {
             path.starts_with(parent)
-                && parent.metadata().is_ok_and(|metadata| {
-                    FileOwnership::from_metadata(&metadata) != *template_ownership
-                })
+                && machine.ownership(parent).is_some_and(|it| it != *template_ownership)
         });
         differing_parents
             .fold(ownership.clone(), |ownership, (_, parent)| ownership.restricted_by(parent))
@@ -268,8 +272,10 @@ impl ServerTemplate {
     }
 
     /// Adds the changes that this server needs.
-    pub(super) fn add_to(&self, plan: &mut ProvisioningPlan) -> Result<(), String> {
-        let missing = Vec::from_iter(self.programs.iter().filter(|it| !it.exists()).cloned());
+    pub(super) fn add_to(&self, plan: &mut ProvisioningPlan<'_>) -> Result<(), String> {
+        let machine = plan.machine;
+        let missing =
+            Vec::from_iter(self.programs.iter().filter(|it| !machine.exists(it)).cloned());
         if !missing.is_empty() {
             return Err(format!(
                 "it lacks {}, which the service starts. baton copies no programs: install that",
@@ -277,12 +283,15 @@ impl ServerTemplate {
             ));
         }
         self.add_accounts(plan);
-        let is_missing = |path: &PathBuf| path.symlink_metadata().is_err();
+        let is_missing = |path: &PathBuf| machine.entry(path).is_none();
         let mut directories =
             Vec::from_iter(self.directories.iter().filter(|(path, _)| is_missing(path)).cloned());
         directories.sort_by(|a, b| a.0.cmp(&b.0));
         plan.changes.extend(directories.into_iter().map(|(path, ownership)| {
-            PlanStep::Directory(path.clone(), self.ownership_on_this_server(&path, &ownership))
+            PlanStep::Directory(
+                path.clone(),
+                self.ownership_on_this_server(machine, &path, &ownership),
+            )
         }));
         for file in &self.files {
             // A unit may come from a package, and then lies elsewhere.
@@ -300,11 +309,15 @@ impl ServerTemplate {
                     plan.copied_files.insert(file.path.clone());
                     plan.changes.push(PlanStep::File(NewFile {
                         is_secret: self.may_hide(file),
-                        ownership: self.ownership_on_this_server(&file.path, &file.ownership),
+                        ownership: self.ownership_on_this_server(
+                            machine,
+                            &file.path,
+                            &file.ownership,
+                        ),
                         ..file.clone()
                     }))
                 }
-                Some(existing) if read(existing).is_ok_and(|(_, text)| text == file.text) => {}
+                Some(existing) if machine.text(existing).is_some_and(|text| text == file.text) => {}
                 Some(existing) => plan.notes.push(format!(
                     "{} differs from that of the other server, and stays as it is",
                     existing.display()
@@ -319,7 +332,7 @@ impl ServerTemplate {
             plan.changes.push(PlanStep::run(&["systemctl", "daemon-reload"]));
         }
         for unit in
-            self.enabled_units.iter().filter(|name| systemctl(&["is-enabled", "--", name]).is_err())
+            self.enabled_units.iter().filter(|name| !machine.unit_is(name, UnitFact::Enabled))
         {
             plan.changes.push(PlanStep::run(&["systemctl", "enable", "--", unit]));
         }
@@ -349,12 +362,14 @@ impl ServerTemplate {
 
     /// Plans the missing users and groups. Shared storage identifies users by id, so each account
     /// keeps its id if that is free.
-    fn add_accounts(&self, plan: &mut ProvisioningPlan) {
+    fn add_accounts(&self, plan: &mut ProvisioningPlan<'_>) {
+        let machine = plan.machine;
         let mut add =
             |database: &str, name: &str, (option, number): (&str, &str), command: &[&str]| {
-                if getent(database, name).is_none() {
-                    let number =
-                        [option, number].into_iter().filter(|_| getent(database, number).is_none());
+                if !machine.has_account(database, name) {
+                    let number = [option, number]
+                        .into_iter()
+                        .filter(|_| !machine.has_account(database, number));
                     plan.changes.push(PlanStep::run(&Vec::from_iter(
                         command.iter().copied().chain(number).chain(["--", name]),
                     )));

@@ -13,12 +13,15 @@ use baton_host::nginx::site_settings::{HopSettings, SETTINGS_FILE_PREFIX};
 use baton_host::provisioning_records::WrittenSnippets;
 use baton_host::site;
 use baton_host::snippet_files::{
-    self, BALANCER_UPLOAD_LIMIT, SITE_UPLOAD_LIMIT, local_path, read_snippet,
+    self, BALANCER_UPLOAD_LIMIT, PresetSnippet, SITE_UPLOAD_LIMIT, local_path, read_snippet,
 };
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::proxy_chain::NginxHop;
 
 use super::change::{PlanStep, delete, indented, path_error, run_command};
+use super::local_machine::LocalMachine;
+use super::machine::Machine;
+use super::snippets::is_overridden_by_settings;
 use super::{ProvisionRequest, ProvisioningPlan};
 
 /// Directives of the settings that a block may have only once.
@@ -36,25 +39,36 @@ pub(super) struct SiteSettingsChange {
     group: GroupName,
     hop: NginxHop,
     settings: SiteSettings,
+    /// Whether an interrupted command has removed the upload limit, and not yet restored the preset.
+    is_preset_pending: bool,
 }
 
 pub(super) fn add_to(
-    plan: &mut ProvisioningPlan,
+    plan: &mut ProvisioningPlan<'_>,
     request: &ProvisionRequest,
 ) -> Result<(), String> {
     let Some((settings, hops)) = &request.site else { return Ok(()) };
-    let group = &request.group;
+    let (group, machine) = (&request.group, plan.machine);
     settings.check()?;
     for &hop in hops {
         let hop_settings = HopSettings { group, hop, settings };
-        let files = hop_settings.outdated_files();
+        let is_preset_pending = local_path(group, upload_preset(hop).path)
+            .is_some_and(|file| plan.pending_files.contains(&file));
+        let change = SiteSettingsChange {
+            group: group.clone(),
+            hop,
+            settings: settings.clone(),
+            is_preset_pending,
+        };
+        let mut files = outdated_files(machine, hop_settings);
+        files.extend(change.restored_preset(machine).filter(|_| is_preset_pending));
         if files.is_empty() {
             continue;
         }
-        check_snippet_conflicts(request, hop_settings)?;
-        if site::php_socket(group).exists()
+        check_snippet_conflicts(machine, request, hop_settings)?;
+        if machine.exists(&site::php_socket(group))
             && files.iter().any(|(path, _)| {
-                path.ends_with(format!("{SETTINGS_FILE_PREFIX}fastcgi")) && path.exists()
+                path.ends_with(format!("{SETTINGS_FILE_PREFIX}fastcgi")) && machine.exists(path)
             })
         {
             plan.notes.push(format!(
@@ -66,22 +80,33 @@ pub(super) fn add_to(
             Some(text) => format!("write {}:{}", path.display(), indented(text)),
             None => format!("delete {}", path.display()),
         });
-        plan.changes.push(PlanStep::Settings(
-            SiteSettingsChange { group: group.clone(), hop, settings: settings.clone() },
-            Vec::from_iter(descriptions).join("\n"),
-        ));
+        plan.changes.push(PlanStep::Settings(change, Vec::from_iter(descriptions).join("\n")));
     }
     Ok(())
 }
 
+fn upload_preset(hop: NginxHop) -> PresetSnippet {
+    if matches!(hop, NginxHop::Files { .. }) { SITE_UPLOAD_LIMIT } else { BALANCER_UPLOAD_LIMIT }
+}
+
+fn outdated_files(
+    machine: &dyn Machine,
+    settings: HopSettings<'_>,
+) -> Vec<(PathBuf, Option<String>)> {
+    settings.files().into_iter().filter(|(path, text)| machine.text(path) != *text).collect()
+}
+
 /// Rejects a setting that one of the user's config snippets would duplicate or override.
 fn check_snippet_conflicts(
+    machine: &dyn Machine,
     request: &ProvisionRequest,
     settings: HopSettings<'_>,
 ) -> Result<(), String> {
     let (group, setting_directives) = (&request.group, settings.server_directives());
-    let (mut snippets, written_snippets) =
-        (snippet_files::read_local(group).0, WrittenSnippets::load(group)?);
+    let mut snippets =
+        snippet_files::collect(group, |it| machine.list(it), |it| machine.text(it)).0;
+    let written_snippets: WrittenSnippets =
+        machine.json(&WrittenSnippets::path(group))?.unwrap_or_default();
     if let Some(desired) = &request.snippets {
         snippets.retain(|path, text| !written_snippets.contains(path, &text.0));
         snippets.extend(desired.files.0.clone());
@@ -106,27 +131,34 @@ fn check_snippet_conflicts(
 
 impl SiteSettingsChange {
     /// Returns the new texts, in an order in which nginx never finds a directive twice.
-    fn edits(&self) -> Vec<(PathBuf, Option<String>)> {
-        let Self { group, hop, settings } = self;
-        let mut edits = HopSettings { group, hop: *hop, settings }.outdated_files();
-        let preset = if matches!(self.hop, NginxHop::Files { .. }) {
-            SITE_UPLOAD_LIMIT
-        } else {
-            BALANCER_UPLOAD_LIMIT
-        };
-        let Some(file) = local_path(&self.group, preset.path) else { return edits };
-        match (self.settings.max_upload, read_snippet(&file)) {
-            (Some(_), Some(text)) if text == preset.text => edits.insert(0, (file, None)),
-            (None, None) if snippet_files::is_overridden(&self.group, &preset) => {
-                edits.push((file, Some(preset.text.to_owned())))
-            }
-            _ => {}
+    pub(super) fn edits(&self, machine: &dyn Machine) -> Vec<(PathBuf, Option<String>)> {
+        let Self { group, hop, settings, .. } = self;
+        let mut edits = outdated_files(machine, HopSettings { group, hop: *hop, settings });
+        let preset = upload_preset(*hop);
+        if let Some(file) = local_path(group, preset.path).filter(|_| settings.max_upload.is_some())
+            && machine.text(&file).is_some_and(|text| text == preset.text)
+        {
+            edits.insert(0, (file, None));
         }
+        edits.extend(self.restored_preset(machine));
         edits
     }
 
+    /// Returns the preset of the upload limit, if it takes the place of a setting that goes.
+    pub(super) fn restored_preset(
+        &self,
+        machine: &dyn Machine,
+    ) -> Option<(PathBuf, Option<String>)> {
+        let preset = upload_preset(self.hop);
+        let file = local_path(&self.group, preset.path).filter(|file| !machine.exists(file))?;
+        let was_displaced =
+            self.is_preset_pending || is_overridden_by_settings(machine, &self.group, &preset);
+        (self.settings.max_upload.is_none() && was_displaced)
+            .then(|| (file, Some(preset.text.to_owned())))
+    }
+
     pub(super) fn apply(&self) -> Result<(), String> {
-        let edits = self.edits();
+        let edits = self.edits(&LocalMachine);
         let undo_edits =
             Vec::from_iter(edits.iter().rev().map(|(path, _)| (path.clone(), read_snippet(path))));
         let write_all = |files: &[(PathBuf, Option<String>)]| {

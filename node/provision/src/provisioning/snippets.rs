@@ -3,23 +3,23 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
+use baton_api::wait::{Unmet, block_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_files::access::FileAccess;
 use baton_files::file::replace_private;
 use baton_host::provisioning_records::{WrittenSnippets, hash, store};
 use baton_host::site;
-use baton_host::snippet_files::{
-    self, PRESETS, PresetSnippet, is_preset, local_path, read_snippet,
-};
+use baton_host::snippet_files::{self, PRESETS, PresetSnippet, is_preset, local_path};
 use baton_rollout::cluster::settings::snippets::{
     ConfigSnippets, SNIPPETS_BYTES_MAX, SnippetTarget,
 };
 use serde::{Deserialize, Serialize};
 
 use super::change::{FileOwnership, NewFile, delete, indented, path_error, run_command};
+use super::local_machine::LocalMachine;
+use super::machine::{EntryKind, Machine};
 
 /// Directory with the files that baton has removed, or replaced after the admin had changed them.
 pub(super) const BACKUPS: &str = "/var/backups/baton";
@@ -36,13 +36,21 @@ pub struct DesiredSnippets {
     pub files: ConfigSnippets,
 }
 
-struct FileEdit {
+/// The writes of a [`SnippetsChange`], in their order.
+pub(super) struct SnippetWrites {
+    /// Files to back up, with their texts.
+    pub(super) backups: Vec<(PathBuf, String)>,
+    pub(super) record: WrittenSnippets,
+    pub(super) edits: Vec<FileEdit>,
+}
+
+pub(super) struct FileEdit {
     /// Path among the group's snippets. Empty for the pool file.
     path: String,
     /// Path on this server.
-    file: PathBuf,
+    pub(super) file: PathBuf,
     before: Option<String>,
-    after: Option<String>,
+    pub(super) after: Option<String>,
 }
 
 impl FileEdit {
@@ -59,7 +67,7 @@ pub(super) struct SnippetsChange {
 }
 
 impl SnippetsChange {
-    fn edits(&self, written: &WrittenSnippets) -> Vec<FileEdit> {
+    fn edits(&self, machine: &dyn Machine, written: &WrittenSnippets) -> Vec<FileEdit> {
         let DesiredSnippets { files, targets: parts, .. } = &self.desired;
         let paths = files
             .0
@@ -71,11 +79,11 @@ impl SnippetsChange {
             let local_file = local_path(&self.group, path).filter(|_| {
                 SnippetTarget::parse_path(path).is_some_and(|(target, _)| parts.contains(&target))
             })?;
-            let before = read_snippet(&local_file);
+            let before = machine.text(&local_file);
             let preset = PRESETS.iter().find(|preset| {
                 preset.path == path
                     && !is_overridden(preset, files)
-                    && !snippet_files::is_overridden(&self.group, preset)
+                    && !is_overridden_by_settings(machine, &self.group, preset)
             });
             let after = match (files.0.get(path), &before) {
                 (Some(text), _) => Some(text.0.clone()),
@@ -99,10 +107,10 @@ impl SnippetsChange {
         edits.collect()
     }
 
-    fn pool_edit(&self) -> Option<FileEdit> {
+    fn pool_edit(&self, machine: &dyn Machine) -> Option<FileEdit> {
         let local_file = Some(site::pool_file(&self.group))
             .filter(|_| self.desired.targets.contains(&SnippetTarget::Php))?;
-        let before = std::fs::read_to_string(&local_file).ok()?;
+        let before = machine.text(&local_file)?;
         let after =
             pool_with_include(&self.group, &before, self.desired.files.0.contains_key("php.conf"));
         (before != after).then(|| FileEdit {
@@ -114,12 +122,12 @@ impl SnippetsChange {
     }
 
     /// Returns a description of each difference, and whether any of them concerns a snippet file.
-    pub(super) fn differences(&self) -> Result<(Vec<String>, bool), String> {
-        let written = WrittenSnippets::load(&self.group)?;
-        let edits = self.edits(&written);
+    pub(super) fn differences(&self, machine: &dyn Machine) -> Result<(Vec<String>, bool), String> {
+        let written = machine.json(&WrittenSnippets::path(&self.group))?.unwrap_or_default();
+        let edits = self.edits(machine, &written);
         // Such a file could not be restored as it was.
         let is_unsupported = |edit: &&FileEdit| {
-            edit.file.is_symlink()
+            machine.entry(&edit.file) == Some(EntryKind::Symlink)
                 || edit.before.as_ref().is_some_and(|text| {
                     text.len() > SNIPPETS_BYTES_MAX || text.contains(char::REPLACEMENT_CHARACTER)
                 })
@@ -153,30 +161,30 @@ impl SnippetsChange {
                 }
             });
         let pool = self
-            .pool_edit()
+            .pool_edit(machine)
             .map(|edit| format!("update the lines `include` in {}", edit.file.display()));
         Ok((descriptions.chain(pool).collect(), !edits.is_empty()))
     }
 
     /// Whether PHP needs a restart for this change.
-    pub(super) fn changes_php(&self) -> bool {
+    pub(super) fn changes_php(&self, machine: &dyn Machine) -> bool {
         self.desired.targets.contains(&SnippetTarget::Php)
-            && site::php_socket(&self.group).exists()
-            && read_snippet(&snippet_files::php_snippet_file(&self.group)).as_ref()
+            && machine.exists(&site::php_socket(&self.group))
+            && machine.text(&snippet_files::php_snippet_file(&self.group)).as_ref()
                 != self.desired.files.0.get("php.conf").map(|text| &text.0)
     }
 
-    pub(super) fn apply(&self) -> Result<(), String> {
-        let (record_path, mut written) =
-            (WrittenSnippets::path(&self.group), WrittenSnippets::load(&self.group)?);
-        let mut edits = self.edits(&written);
+    /// Returns what to write, in order.
+    pub(super) fn writes(&self, machine: &dyn Machine) -> Result<SnippetWrites, String> {
+        let mut written = machine.json(&WrittenSnippets::path(&self.group))?.unwrap_or_default();
+        let (mut edits, mut backups) = (self.edits(machine, &written), Vec::new());
         for FileEdit { path, file: local_file, before, after } in &edits {
             match before {
                 Some(text) if is_preset(path, text) => {
                     _ = written.replaced_presets.insert(path.clone())
                 }
                 Some(text) if !written.contains(path, text) || after.is_none() => {
-                    self.back_up(local_file, text)?
+                    backups.push((local_file.clone(), text.clone()))
                 }
                 _ => {}
             }
@@ -190,17 +198,23 @@ impl SnippetsChange {
             if let Some(local_file) =
                 local_path(&self.group, path).filter(|_| !written.contains(path, &text.0))
             {
-                self.back_up(&local_file, &text.0)?;
+                backups.push((local_file, text.0.clone()));
             }
             written.files.entry(path.clone()).or_default().insert(hash(&text.0));
         }
-        store(&record_path, &written)?;
-        edits.extend(self.pool_edit());
+        edits.extend(self.pool_edit(machine));
         // The daemon may reload nginx at any time, so a file that closes a path is deleted only
         // after its replacement exists.
         edits.sort_by_key(|edit| {
             (edit.is_for_domain(), edit.after.is_none(), is_configuration(&edit.path))
         });
+        Ok(SnippetWrites { backups, record: written, edits })
+    }
+
+    pub(super) fn apply(&self) -> Result<(), String> {
+        let SnippetWrites { backups, record, edits } = self.writes(&LocalMachine)?;
+        backups.iter().try_for_each(|(file, text)| self.back_up(file, text))?;
+        store(&WrittenSnippets::path(&self.group), &record)?;
         let old_ownerships = Vec::from_iter(edits.iter().map(|edit| {
             edit.file.metadata().ok().map(|metadata| FileOwnership::from_metadata(&metadata))
         }));
@@ -270,15 +284,16 @@ impl SnippetsChange {
     }
 
     fn test_config(&self) -> Result<(), String> {
-        let started = Instant::now();
-        while let Err(reason) = run_command(&["nginx", "-t", "-q"]) {
+        block_until(super::SETTLE_TIMEOUT, || {
             // The daemon removes a default from its own files once it sees a snippet that sets the
             // same directive.
-            if !reason.contains("is duplicate") || started.elapsed() > super::SETTLE_TIMEOUT {
-                return Err(reason);
-            }
-            std::thread::sleep(Duration::from_millis(250));
-        }
+            run_command(&["nginx", "-t", "-q"]).map_err(|reason| {
+                match reason.contains("is duplicate") {
+                    true => Unmet::NotYet(reason),
+                    false => Unmet::Failed(reason),
+                }
+            })
+        })?;
         let Some(program) =
             site::php_fpm().filter(|_| self.desired.files.0.contains_key("php.conf"))
         else {
@@ -309,6 +324,15 @@ pub fn display_text(path: &str, text: &str) -> String {
     } else {
         format!(" ({} bytes, which may be secret)", text.len())
     }
+}
+
+pub(super) fn is_overridden_by_settings(
+    machine: &dyn Machine,
+    group: &GroupName,
+    preset: &PresetSnippet,
+) -> bool {
+    let settings = preset.settings_file(group).and_then(|file| machine.text(&file));
+    settings.is_some_and(|text| text.contains(preset.directive))
 }
 
 /// Whether nginx would find the directive of a preset twice in one block.

@@ -29,6 +29,8 @@ use baton_service::{home, systemd};
 use serde::{Deserialize, Serialize};
 
 use super::change::{delete, path_error, reload_nginx, run_command};
+use super::local_machine::LocalMachine;
+use super::machine::Machine as _;
 use super::snippets::{BACKUPS, pool_with_include};
 use super::{apt, config_text, kind, parse_config, reload_daemon};
 
@@ -92,7 +94,7 @@ pub fn undo(
         remaining.service || cleanup.remove_site()?,
         remaining.frontend || cleanup.remove_frontend()?,
     );
-    if !included_files(group).is_empty() && kind::has_binary("nginx") {
+    if !included_files(group).is_empty() && LocalMachine.has_binary("nginx") {
         cleanup.note_package("nginx");
         reload_nginx()?;
     }
@@ -417,7 +419,8 @@ impl Cleanup<'_> {
             let kinds = [GroupKind::Static, GroupKind::Php, GroupKind::Docker, GroupKind::Podman];
             if activation::has_only_activation(&config_before, group)
                 || kinds.iter().any(|kind| {
-                    kind::config_table(group, *kind).parse::<toml::Table>() == table.parse()
+                    kind::config_table(group, *kind, site::web_user()).parse::<toml::Table>()
+                        == table.parse()
                 })
             {
                 config_after =
@@ -461,7 +464,7 @@ fn siblings(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 /// Returns all files that nginx reads, each after a line with its name.
 fn dump_nginx_config() -> Result<String, String> {
-    if kind::has_binary("nginx") { run_command(&["nginx", "-T"]) } else { Ok(String::new()) }
+    if LocalMachine.has_binary("nginx") { run_command(&["nginx", "-T"]) } else { Ok(String::new()) }
 }
 
 /// Returns an nginx config file, other than the group's `excluded` files, in which a name ends with

@@ -267,7 +267,7 @@ mod tests {
         );
         let missing =
             run_probe(ReadinessProbe::Command(vec!["/no/such".into()])).await.unwrap_err();
-        assert!(missing.starts_with("/no/such: No such file"), "{missing}");
+        insta::assert_snapshot!(missing, @"/no/such: No such file or directory (os error 2)");
     }
 
     #[tokio::test]

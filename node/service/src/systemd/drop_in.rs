@@ -121,8 +121,18 @@ mod tests {
         let unit = UnitConfig::adopted("shop.service", "/srv/shop", &persist).unwrap();
         let link = Path::new("/var/lib/baton/current/web");
         let text = render(&unit, Some(link), ExportHandling::Stripped);
-        assert!(text.contains("\nBindReadOnlyPaths=/var/lib/baton/current/web:/srv/shop\n"));
-        assert!(text.ends_with("\nBindPaths=/srv/shop/uploads\n"), "{text}");
+        insta::assert_snapshot!(text, @"
+        # Written by baton. `baton unadopt` removes it.
+        [Unit]
+        Before=baton.service
+        After=baton-boot.service
+        ConditionPathExists=!/run/baton-boot/%n
+        RequiresMountsFor=/var/lib/baton/current/web
+
+        [Service]
+        BindReadOnlyPaths=/var/lib/baton/current/web:/srv/shop
+        BindPaths=/srv/shop/uploads
+        ");
         assert!(!render(&unit, None, ExportHandling::Stripped).contains("Bind"));
     }
 

@@ -118,7 +118,13 @@ mod tests {
         let (old, new) = ("TimeoutSec=660000ms\n", "TimeoutSec=70000ms\n");
         assert_eq!(for_old_process(old, "a", old), "");
         let first = new.to_owned() + &for_old_process(old, "a", new);
-        assert!(first.ends_with("[Service]\nTimeoutStopSec=660000ms\n"), "{first}");
+        insta::assert_snapshot!(first, @"
+        TimeoutSec=70000ms
+
+        # Until it has ended, the process of the previous release keeps its own settings. Its start: a
+        [Service]
+        TimeoutStopSec=660000ms
+        ");
         assert_eq!(new.to_owned() + &for_old_process(&first, "a", new), first);
         assert_eq!(for_old_process(&first, "b", new), "");
     }

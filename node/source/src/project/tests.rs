@@ -425,7 +425,7 @@ fn suggested_import_uses_the_production_env_file() {
     let (proposal, _) =
         propose_for(&[("artisan", ""), ("public/index.php", ""), (".env", "APP_DEBUG=true")]);
     let import = setup(&proposal).commands.pop().unwrap();
-    assert!(import.contains("env import") && import.ends_with("<.env.production"), "{import}");
+    insta::assert_snapshot!(import, @"test ! -s .env.production || baton env import -g my-shop-2 <.env.production");
     assert!(proposal.notes(&setup(&proposal)).concat().contains("values for production"));
 }
 

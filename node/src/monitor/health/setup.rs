@@ -161,7 +161,8 @@ impl ExpectedGroup {
     /// Returns whether a site believes the scheme of a client, or does not believe that of the CDN.
     fn has_outdated_site(&self, group: &GroupName) -> bool {
         self.hops.iter().any(|hop| match hop {
-            NginxHop::Files { .. } => site::believes_any_scheme(group),
+            NginxHop::Files { .. } => std::fs::read_to_string(site::nginx_file(group))
+                .is_ok_and(|text| site::believes_any_scheme(&text)),
             NginxHop::Balancer | NginxHop::Server => {
                 let grant = SiteGrant::load(group).ok().flatten();
                 !self.site.cdn.is_empty() && grant.is_some_and(|grant| grant.cdn.is_empty())

@@ -13,6 +13,7 @@ use baton_rollout::cluster::settings::consistency::{
     Consistency, ConsistencyReport, Inconsistency,
 };
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_rollout::shared_storage::without_evidence;
 use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -142,13 +143,6 @@ impl ConsistencyCheck {
                 Consistency::Equal
             });
         }
-        // A known inconsistency does not end just because the other servers do not respond. For
-        // missing files, the leader ends it once no other server is serving.
-        let keeps_waiting = in_grace_period
-            || matches!(
-                self.logged_report.consistency,
-                Consistency::Lacks(Inconsistency::Storage(_) | Inconsistency::Files(_))
-            );
         let (group, new_server) = (&self.logged_report.group, self.logged_report.node);
         let result = match (
             shared_storage::compare(node, group, new_server, &self.compared_servers).await,
@@ -160,7 +154,7 @@ impl ConsistencyCheck {
             }
             (comparison, _) => comparison,
         };
-        result.or((!keeps_waiting).then_some(Consistency::Equal))
+        result.or(without_evidence(&self.logged_report.consistency, in_grace_period))
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use baton_api::wait::observe_until;
 use baton_balancer::domains::SiteGrant;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
@@ -30,8 +31,6 @@ use crate::monitor::query::NodeQuery;
 /// The server may have to wait for a container engine.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
 const CONCURRENT_QUERIES_MAX: usize = 32;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -52,15 +51,11 @@ impl DefinitionPreflightQuery {
         retry_timeout: Duration,
     ) -> BTreeMap<NodeId, ServerPreflight> {
         let query = &NodeQuery::DefinitionPreflight(Box::new(self));
-        let started = std::time::Instant::now();
+        let deadline = std::time::Instant::now() + retry_timeout;
         let responses = stream::iter(servers).map(|server| async move {
-            loop {
-                let preflight = node.ask(server, query, QUERY_TIMEOUT).await;
-                if preflight.is_some() || started.elapsed() >= retry_timeout {
-                    return Some((server, preflight?));
-                }
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
+            let ask = || node.ask(server, query, QUERY_TIMEOUT);
+            let time_left = deadline.saturating_duration_since(std::time::Instant::now());
+            Some((server, observe_until(time_left, ask, Option::is_some).await?))
         });
         responses
             .buffer_unordered(CONCURRENT_QUERIES_MAX)
@@ -95,7 +90,13 @@ impl DefinitionPreflightQuery {
             .map(|service| service.slot)
             .unwrap_or_default();
         let has_current_log = node.agent().has_current_log();
+        let mut sources = config.sources.clone();
+        let desired = crate::reload::desired_definitions(node, now, &sources);
+        sources.definitions = desired.unwrap_or(sources.definitions);
+        let is_log_behind = old_definition.layout != new_definition.layout;
         async move {
+            let is_loaded = sources.resolve(&config.data_dir).get(&self.group)
+                == config.groups.get(&self.group);
             let data_locations = match config.groups.get(&self.group).filter(|_| leaves_data) {
                 Some(settings) => {
                     baton_service::user_data::group_locations(&self.group, settings).await
@@ -107,6 +108,7 @@ impl DefinitionPreflightQuery {
                 .ok()??;
             has_current_log.then_some(ServerPreflight {
                 slot,
+                awaits_reload: serves && (is_log_behind || !is_loaded),
                 data_paths: data_locations,
                 ..preflight
             })

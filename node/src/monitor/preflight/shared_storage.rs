@@ -1,5 +1,5 @@
 //! Checks whether the servers of a group share the directories in `persist`: one server writes a
-//! marker file there, and the others look for it.
+//! marker file there, and the others look for it. [`shared_storage`] judges what they see.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId};
-use baton_rollout::cluster::settings::consistency::{Consistency, Inconsistency};
+use baton_rollout::cluster::settings::consistency::Consistency;
+use baton_rollout::shared_storage::{self, MarkerTrial, PathSharing, PersistPathStatus};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -20,7 +21,7 @@ use baton_api::shell::suggest;
 use baton_api::text::list_paths;
 use baton_api::wall_clock::unix_time;
 use baton_host::config::Config;
-use baton_service::shared_storage::{CheckedPaths, PersistPathStatus, StorageMarker};
+use baton_service::shared_storage::{CheckedPaths, StorageMarker};
 use baton_service::user_data::volumes_have_data;
 
 /// These queries have their own limit, so that storage that hangs blocks no other queries.
@@ -137,20 +138,10 @@ struct ServerView {
     dir: PersistPathStatus,
 }
 
-enum Sharing {
-    Shared,
-    /// These servers do not see the files of the others, which have mounted storage at
-    /// `mount_point`. An empty list means that no two servers share the directory.
-    Separate {
-        servers: Vec<String>,
-        mount_point: Option<PathBuf>,
-    },
-}
-
 /// Result for each directory that several servers have. A directory in which no marker can be
-/// written has no entry.
+/// written has no entry. The second value is where an admin would mount shared storage.
 #[derive(Default)]
-pub(super) struct SharingResults(BTreeMap<PathBuf, Sharing>);
+pub(super) struct SharingResults(BTreeMap<PathBuf, (PathSharing, Option<PathBuf>)>);
 
 /// Finds out which directories the servers share. No marker is written where no server has mounted
 /// anything.
@@ -169,23 +160,17 @@ pub(super) async fn check(
             _ => continue,
         };
         let Some(writer) = views.iter().find(|it| it.dir.is_mounted).map(|it| it.id) else {
-            results.0.insert(path, Sharing::Separate { servers: Vec::new(), mount_point });
+            results.0.insert(path, (PathSharing::Separate(Vec::new()), mount_point));
             continue;
         };
         let responding = Vec::from_iter(views.iter().map(|it| (it.id, it.name.clone())));
         query.send(node, writer, MarkerStep::Put(path.clone())).await;
         let views = query.collect_views(node, &responding).await.remove(&path).unwrap_or_default();
         query.send(node, writer, MarkerStep::Remove(path.clone())).await;
-        let (with_marker, without_marker): (Vec<_>, Vec<_>) =
-            views.into_iter().partition(|it| it.dir.has_marker);
-        let servers = Vec::from_iter(without_marker.into_iter().map(|it| it.name));
-        let sharing_result = match with_marker.len() {
-            0 => continue,
-            _ if servers.is_empty() => Sharing::Shared,
-            1 => Sharing::Separate { servers: Vec::new(), mount_point },
-            _ => Sharing::Separate { servers, mount_point },
-        };
-        results.0.insert(path, sharing_result);
+        let markers = views.into_iter().map(|it| (it.name, it.dir.has_marker));
+        results.0.extend(
+            PathSharing::from_marker(markers.collect()).map(|it| (path, (it, mount_point))),
+        );
     }
     results
 }
@@ -213,9 +198,7 @@ pub(super) async fn compare(
         )
     };
     let (first_responses, mut mounted_dirs) = (look_at_others().await, BTreeMap::new());
-    let required_responses = others.len().min(2);
-    let mut is_certain = first_responses.len() >= required_responses
-        || first_responses.iter().flat_map(|(_, dirs)| dirs).any(|dir| dir.is_mounted);
+    let (responding_servers, mut trials) = (first_responses.len(), Vec::new());
     for (other, dirs) in first_responses {
         mounted_dirs.extend(
             dirs.into_iter()
@@ -228,30 +211,18 @@ pub(super) async fn compare(
         let (other_responses, new_server_dirs) =
             tokio::join!(look_at_others(), query.send(node, new_server, MarkerStep::Look));
         query.send(node, writer, MarkerStep::Remove(path.clone())).await;
-        let marker_count = other_responses
-            .iter()
-            .flat_map(|(_, dirs)| dirs)
-            .filter(|dir| dir.path == path && dir.has_marker)
-            .count();
-        let new_server_dir =
-            new_server_dirs.unwrap_or_default().into_iter().find(|dir| dir.path == path);
-        if new_server_dir.as_ref().is_some_and(|dir| dir.has_marker) {
-            continue;
-        }
-        // If only one of two servers is left, it has nobody to share with, so its type of file
-        // system decides.
-        if marker_count > usize::from(!writer_dir.is_remote) {
-            let mount_point = new_server_dir
-                .and_then(|dir| dir.mount_path)
-                .or(writer_dir.mount_path)
-                .unwrap_or(path);
-            return Some(Consistency::Lacks(Inconsistency::Storage(
-                mount_point.display().to_string(),
-            )));
-        }
-        is_certain &= marker_count > 0 && other_responses.len() >= required_responses;
+        let has_marker =
+            |dirs: &[PersistPathStatus]| dirs.iter().any(|dir| dir.path == path && dir.has_marker);
+        trials.push(MarkerTrial {
+            writer: writer_dir,
+            new_server: new_server_dirs
+                .unwrap_or_default()
+                .into_iter()
+                .find(|dir| dir.path == path),
+            in_service: other_responses.iter().map(|(_, dirs)| has_marker(dirs)).collect(),
+        });
     }
-    is_certain.then_some(Consistency::Equal)
+    shared_storage::compare_with_group(&trials, others.len(), responding_servers)
 }
 
 /// Returns the paths in `persist` at which a server has data, or `None` if it does not respond.
@@ -279,6 +250,7 @@ pub(super) async fn compare_with_only_server(
         let dirs = query.send(node, new_server, MarkerStep::Look).await?;
         Some(dirs.into_iter().find(|dir| dir.path == path))
     };
+    let mut trials = Vec::new();
     for existing_dir in paths_with_data(node, group, only_server).await? {
         let mut new_server_dir = dir_on_new_server(&existing_dir.path).await?;
         // Either server may export its directory, in which case the other one has mounted it.
@@ -288,30 +260,27 @@ pub(super) async fn compare_with_only_server(
             query.send(node, only_server, MarkerStep::Remove(existing_dir.path.clone())).await;
             new_server_dir = dir_after_marking?;
         }
-        if !new_server_dir.as_ref().is_some_and(|dir| dir.has_marker) {
-            let mount_point = new_server_dir
-                .and_then(|dir| dir.mount_path)
-                .or(existing_dir.mount_path)
-                .unwrap_or(existing_dir.path);
-            return Some(Consistency::Lacks(Inconsistency::Files(
-                mount_point.display().to_string(),
-            )));
-        }
+        trials.push(MarkerTrial {
+            writer: existing_dir,
+            new_server: new_server_dir,
+            in_service: Vec::new(),
+        });
     }
-    Some(Consistency::Equal)
+    Some(shared_storage::compare_with_only_server(&trials))
 }
 
 impl SharingResults {
     pub(super) fn is_shared(&self, path: &str) -> bool {
-        matches!(self.0.get(Path::new(path)), Some(Sharing::Shared))
+        matches!(self.0.get(Path::new(path)), Some((PathSharing::Shared, _)))
     }
 
     /// Describes which files users will miss, and how to fix that.
     pub(super) fn describe(&self, group: &GroupName) -> Option<String> {
-        let separate = Vec::from_iter(self.0.iter().filter_map(|(path, sharing)| match sharing {
-            Sharing::Shared => None,
-            Sharing::Separate { servers, mount_point: place } => Some((path, servers, place)),
-        }));
+        let separate =
+            Vec::from_iter(self.0.iter().filter_map(|(path, (sharing, place))| match sharing {
+                PathSharing::Shared => None,
+                PathSharing::Separate(servers) => Some((path, servers, place)),
+            }));
         let paths = list_paths(&Vec::from_iter(separate.iter().map(|(path, ..)| (*path).clone())));
         let (_, servers, place) = separate.first()?;
         let problem = match servers.as_slice() {

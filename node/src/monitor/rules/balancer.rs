@@ -265,12 +265,10 @@ mod tests {
         let advice = "web1 at 10.0.0.1: a firewall blocks tcp/7401\n    on web1: ufw allow proto tcp from 10.0.0.7 to any port 7401,8000\n";
         assert!(closed.contains(advice), "{closed}");
         let problems = &problem_texts(at("10.0.0.9"), &[])[0];
-        assert!(
-            problems.contains(
-                "HAProxy has 10.0.0.9, and the server has 10.0.0.1\n    on lb1: baton lb"
-            ),
-            "{problems}"
-        );
+        insta::assert_snapshot!(problems, @"
+        lb1: web1 has changed its address: HAProxy has 10.0.0.9, and the server has 10.0.0.1
+            on lb1: baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
+        ");
     }
 
     #[test]

@@ -424,9 +424,6 @@ pub(super) mod tests {
     fn changed_settings_are_advice_with_their_command() {
         let status = status(json!({"outdated": ["web1 (COLOR)"]}));
         let advice = status.messages_at(MessageLevel::Advice).next().unwrap();
-        assert!(
-            advice.ends_with("on web1 (COLOR); to apply them: baton restart -g web"),
-            "{advice}"
-        );
+        insta::assert_snapshot!(advice, @"web: settings have changed since the service was started on web1 (COLOR); to apply them: baton restart -g web");
     }
 }

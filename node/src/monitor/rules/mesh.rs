@@ -111,9 +111,13 @@ mod tests {
         observations.health.silent = vec!["lb1".to_owned(), "web2".to_owned()];
         observations.health.nodes.retain(|it| it.node == "web1");
         let found = text(&check(&observations)[0]);
-        assert!(found.starts_with("no quorum: 2 of 3 voters do not answer"), "{found}");
-        assert!(found.contains("on web2: systemctl start baton"), "{found}");
-        assert!(found.ends_with("lost for good, on web1: baton recover"), "{found}");
+        insta::assert_snapshot!(found, @"
+        no quorum: 2 of 3 voters do not answer, so nothing can be deployed or rolled back from here. If only this server is cut off, the others still work
+            on lb1: systemctl start baton
+            on web2: systemctl start baton
+            if this server was down or cut off, first run baton server list on another server. If this server is not listed there, it was removed: stop its daemon, delete /var/lib/baton, and add it again
+            otherwise, if they are lost for good, on web1: baton recover
+        ");
     }
 
     #[test]

@@ -122,3 +122,14 @@ fn page_that_is_broken_since_a_deployment_gets_the_rollback() {
     assert!(report_with("v1").contains("baton rollback -g web --to v1"));
     assert!(!report_with("v2").contains("rollback"));
 }
+
+#[test]
+fn stopped_nginx_comes_before_its_symptoms() {
+    let group = json!({"counted": 1, "states": {"web2": "down"}, "unavailable": {"web2": "not ready: connection refused"}});
+    let report = report(&observe(&group, &json!({"stopped_sites": ["web"]})));
+    insta::assert_snapshot!(report, @"
+    web2: nginx does not run, so nothing serves the files of web
+        on web2: systemctl start nginx
+    web: web2 is out of service: not ready: connection refused
+    ");
+}

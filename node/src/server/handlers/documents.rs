@@ -1,12 +1,13 @@
 //! Handlers that show and replace a group's document, which holds its whole configuration.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::error::{ApiError, ApiErrorKind};
 use baton_api::fix::Fix;
+use baton_api::wait::{require, wait_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
@@ -50,7 +51,15 @@ pub(crate) async fn replace(
     Path(group): Path<String>,
     Body(body): Body<DocumentRequest>,
 ) -> Reply<ChangePreview> {
-    let DocumentRequest { document, replaces, dry_run, without_key, person } = body;
+    let DocumentRequest {
+        document,
+        replaces,
+        dry_run,
+        without_key,
+        as_is,
+        checks_certificates,
+        person,
+    } = body;
     if document.name.as_str() != group {
         return Err(ApiError::refused(format!(
             "the document is that of {}, and not of {group}",
@@ -62,8 +71,9 @@ pub(crate) async fn replace(
     let validation = inspect(&node, move |node_state, _| {
         let (cluster, old_document) =
             (node_state.cluster(), node_state.cluster().document(&document.name));
-        let replacement =
+        let mut replacement =
             cluster.build_replacement((&document, replaces), |_| time_zone, person)?;
+        replacement.checks_certificates = checks_certificates;
         let commands = cluster.commands_for(&replacement)?;
         if !(dry_run && without_key) {
             commands.iter().try_for_each(|command| node_state.check_may_submit(command))?;
@@ -116,7 +126,7 @@ pub(crate) async fn replace(
             LeaderQuery::PolicyBlockers { group: name, policy: Box::new(policy), has_balancers };
         let blockers = node.ask_leader::<Vec<String>>(&NodeQuery::Leader(query)).await;
         preview.warnings.extend(blockers.unwrap_or_default());
-    } else if let Some(refusal) = preview.unlike_refusal(&name) {
+    } else if let Some(refusal) = preview.unlike_refusal(&name).filter(|_| !as_is) {
         return Err(OperationError::Refused(refusal).into());
     }
     for command in if dry_run { Vec::new() } else { commands } {
@@ -127,18 +137,19 @@ pub(crate) async fn replace(
 
 /// A comparison with an outdated log could miss a change.
 async fn wait_for_current_log(node: &NodeHandle) -> Result<(), ApiError> {
-    let started = Instant::now();
-    while !inspect(node, |node_state, _| node_state.agent().has_current_log()).await?.0 {
-        if started.elapsed() > LOG_CATCH_UP_TIMEOUT {
-            return Err(ApiError::new(
-                ApiErrorKind::NoQuorum,
-                "no quorum: this server has reached no majority of the voters since its start",
-            )
-            .suggest("; see ", Fix::status()));
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    Ok(())
+    wait_until(LOG_CATCH_UP_TIMEOUT, || async {
+        require(
+            inspect(node, |node_state, _| node_state.agent().has_current_log()).await?.0,
+            || {
+                ApiError::new(
+                    ApiErrorKind::NoQuorum,
+                    "no quorum: this server has reached no majority of the voters since its start",
+                )
+                .suggest("; see ", Fix::status())
+            },
+        )
+    })
+    .await
 }
 
 fn to_api_error(rejection: CommandRejection) -> ApiError {

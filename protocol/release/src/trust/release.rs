@@ -236,7 +236,7 @@ mod tests {
     fn a_release_of_another_service_is_refused() {
         let signed = signer_for(&root(), 1, only("web")).sign(&header("billing"));
         let error = verified(&signed).unwrap_err().to_string();
-        assert!(error.starts_with("the key key1 may sign releases of web, and not of billing"));
+        insta::assert_snapshot!(error, @"the key key1 may sign releases of web, and not of billing; to make a key for it: baton credential new NAME --service billing");
     }
 
     #[test]

@@ -420,11 +420,10 @@ mod tests {
         assert_eq!(mesh.submit_as(2, Some(&web), mesh.set_cap("2")), Ok(()));
         // A whole server may be in any group.
         let refused = mesh.submit_as(2, Some(&web), maintenance_of(3)).unwrap_err().to_string();
-        assert!(refused.contains("baton credential new NAME --all-groups"), "{refused}");
+        insta::assert_snapshot!(refused, @"the key bob of this server may sign orders about web, and not this order; where the mesh was founded, make a key with the old rights and the new one (baton credential new NAME --all-groups ...), and store it here in place of bob: baton credential use. If the founding server is lost: baton recover");
         let db = operator(only("db"));
         let refused = mesh.submit_as(2, Some(&db), mesh.set_cap("3")).unwrap_err().to_string();
-        assert!(refused.contains("bob of this server may sign orders about db"), "{refused}");
-        assert!(refused.contains("baton credential new NAME --group web"), "{refused}");
+        insta::assert_snapshot!(refused, @"the key bob of this server may sign orders about db, and not this order; where the mesh was founded, make a key with the old rights and the new one (baton credential new NAME --group web ...), and store it here in place of bob: baton credential use. If the founding server is lost: baton recover");
         assert_eq!(mesh.submit_as(2, Some(&operator(Scope::All)), maintenance_of(3)), Ok(()));
         assert_eq!(mesh.cap(), "2");
     }

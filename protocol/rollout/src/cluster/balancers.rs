@@ -351,7 +351,7 @@ mod tests {
     fn two_groups_share_a_domain_only_on_different_balancers() {
         let mut mesh = mesh_with_balancer_on_n3();
         let refusal = mesh.submit(1, define("blog", 3)).outcome.unwrap_err().to_string();
-        assert!(refusal.contains("web has shop.example on n3"), "{refusal}");
+        insta::assert_snapshot!(refusal, @"the group web has shop.example on n3");
         mesh.submit_ok(1, define("blog", 2));
     }
 

@@ -111,6 +111,12 @@ impl Cap {
         }
     }
 
+    /// Returns whether a group has one server, which may never be down. That server gets no permit
+    /// for maintenance, so work that stops no service, such as an upgrade, must not wait for one.
+    pub fn keeps_only_server(&self, members: usize) -> bool {
+        self.limit(members) == Err(CapError::SingleServer)
+    }
+
     fn checked_limit(&self, members: u32) -> Result<u32, CapError> {
         let limit = self.stricter_limit(members)?;
         let half_or_more = limit.saturating_mul(2) >= members;
@@ -492,6 +498,11 @@ mod tests {
         let cap = Cap { allow_half: true, ..("2".parse().unwrap()) };
         assert_eq!(cap.limit(4), Ok(2));
         assert_eq!(limit("1", 1), Err(CapError::SingleServer));
+        assert_eq!(
+            [0, 1, 2].map(|members| Cap::default().keeps_only_server(members)),
+            [false, true, false]
+        );
+        assert!(!Cap { allow_downtime: true, ..Cap::default() }.keeps_only_server(1));
     }
 
     #[test]

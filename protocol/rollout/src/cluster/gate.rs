@@ -152,7 +152,7 @@ mod tests {
         let mut mesh = TestCluster::new(4, "1");
         set(&mut mesh, gated(&["errors"], &[25, 100])).unwrap();
         let refused = mesh.steer(RolloutOperation::Promote).unwrap_err().to_string();
-        assert!(refused.contains("stage 1 is not complete yet"), "{refused}");
+        insta::assert_snapshot!(refused, @"stage 1 is not complete yet: wait until its servers run the release");
         mesh.update(2);
         mesh.steer(RolloutOperation::Promote).unwrap();
         mesh.steer(RolloutOperation::Pause).unwrap();
@@ -168,7 +168,7 @@ mod tests {
     fn gates_need_a_stage_after_which_they_are_measured() {
         let mut mesh = TestCluster::new(4, "1");
         let refused = set(&mut mesh, gated(&["errors"], &[100])).unwrap_err();
-        assert!(refused.contains("--stages"), "{refused}");
+        insta::assert_snapshot!(refused, @"gates are measured between two stages: add --stages, such as 10,100, or remove them: --gates none");
         assert!(set(&mut mesh, gated(&["errors", "errors"], &[25, 100])).is_err());
         set(&mut mesh, gated(&[], &[100])).unwrap();
     }

@@ -150,9 +150,9 @@ mod tests {
         let watch = ClusterCommand::WatchBalancer { group, on: true, incarnation };
         mesh.submit_ok(21, join("db"));
         let refused = mesh.submit(21, join("web")).outcome.unwrap_err().to_string();
-        assert!(refused.ends_with("baton nodes allow n21 --group web"), "{refused}");
+        insta::assert_snapshot!(refused, @"the join token of n21 does not allow that; to allow it, on a server that may give orders: baton nodes allow n21 --group web");
         let refused = mesh.submit(21, watch.clone()).outcome.unwrap_err().to_string();
-        assert!(refused.ends_with("baton nodes allow n21 --balancer web"), "{refused}");
+        insta::assert_snapshot!(refused, @"the join token of n21 does not allow that; to allow it, on a server that may give orders: baton nodes allow n21 --balancer web");
 
         let rights = ServerRights { groups: only("web"), balancers: only("web") };
         let (node, person) = (node(21), String::new());

@@ -145,10 +145,7 @@ mod tests {
     fn permit_for_last_server_of_a_zone_is_rejected_unless_zones_are_ignored() {
         let refusal =
             in_zones(Some(ZonePolicy::Keep)).grant(&[1], Restart, &[2]).unwrap_err().to_string();
-        assert!(
-            refusal.contains("n1 is the last server of web that serves in zone a"),
-            "{refusal}"
-        );
+        insta::assert_snapshot!(refusal, @"n1 is the last server of web that serves in zone a");
         assert_eq!(in_zones(Some(ZonePolicy::Keep)).grant(&[1], Restart, &[3]), Ok(()));
         assert_eq!(in_zones(None).grant(&[1], Restart, &[2]), Ok(()));
     }

@@ -394,7 +394,7 @@ mod tests {
     fn voter_needed_for_the_quorum_is_not_removed() {
         let (mesh, mut voters) = manager_with(&[1, 3]);
         let refused = voters.remove_voter(Instant::ZERO, &mesh.cluster, node(3)).unwrap_err();
-        assert!(refused.contains("while n2 is away"), "{refused}");
+        insta::assert_snapshot!(refused, @"the server is a voter, and the others have no majority without it while n2 is away; bring n2 back first");
         assert_eq!(
             voters.next_step(
                 Instant::ZERO,

@@ -76,6 +76,7 @@ impl BuildSpec {
 }
 
 #[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct RawBuild {
     #[serde(default, deserialize_with = "values::command")]
     command: Option<Vec<String>>,

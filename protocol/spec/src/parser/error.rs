@@ -4,8 +4,8 @@ use super::MINIMAL_FILE;
 use crate::container::ContainerError;
 use crate::duration::DurationError;
 use crate::http_probe::HttpProbeError;
-use crate::keys::UnknownKey;
 use crate::template::TemplateError;
+use crate::toml_reader::UnknownKey;
 use baton_base::id::{IdError, WorkerName};
 use baton_base::limits::{JOBS_MAX, SERVICE_FILE_BYTES_MAX, TASKS_MAX, WORKERS_MAX};
 

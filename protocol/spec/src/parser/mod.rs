@@ -23,13 +23,14 @@ use serde::Deserialize;
 use super::container::ContainerSpec;
 use super::http_probe::HttpProbeOptions;
 use super::job::{JobSpec, JobSummary};
-use super::runtime::{self, RuntimeSpec};
+use super::runtime::RuntimeSpec;
 use super::service::{
     DRAIN_TIMEOUT, DrainSpec, OnTimeout, ProcessSpec, Readiness, ReadinessProbe, ServiceSpec,
 };
 use super::site::SiteRules;
 use super::task::{TaskSpec, TaskSummary, TaskTime};
-use super::{duration, keys, template};
+use super::toml_reader::{self, TomlError, TomlMistake};
+use super::{duration, template};
 use crate::intended::IntendedResponses;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{IdError, ServiceName, WorkerName};
@@ -95,6 +96,7 @@ impl ServiceFile {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawFile {
     service: Option<String>,
     #[serde(default)]
@@ -123,6 +125,7 @@ struct RawFile {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawFiles {
     #[serde(default, deserialize_with = "values::variables")]
     env: BTreeMap<String, String>,
@@ -133,15 +136,22 @@ struct RawFiles {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawWorker {
     name: WorkerName,
     #[serde(default)]
     once: bool,
-    #[serde(flatten)]
-    run: RawRun,
+    // The keys of `[run]`. A flattened struct could not deny unknown keys.
+    #[serde(default, deserialize_with = "values::command")]
+    command: Vec<String>,
+    #[serde(default, deserialize_with = "values::variables")]
+    env: BTreeMap<String, String>,
+    stop_signal: Option<RawSignal>,
+    stop_timeout: Option<String>,
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawRun {
     #[serde(default, deserialize_with = "values::command")]
     command: Vec<String>,
@@ -159,19 +169,20 @@ enum RawStatus {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawReady {
     http: Option<String>,
-    host: Option<String>,
-    #[serde(default)]
-    headers: BTreeMap<String, String>,
-    status: Option<RawStatus>,
-    socket: Option<String>,
     #[serde(default, deserialize_with = "values::address")]
     tcp: Option<String>,
     #[serde(default, deserialize_with = "values::address")]
     grpc: Option<String>,
     #[serde(default, deserialize_with = "values::command")]
     command: Option<Vec<String>>,
+    host: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    status: Option<RawStatus>,
+    socket: Option<String>,
     interval: Option<String>,
     timeout: Option<String>,
     deadline: Option<String>,
@@ -182,6 +193,7 @@ struct RawReady {
 }
 
 #[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawDrain {
     #[serde(default, deserialize_with = "values::address")]
     listen: Option<String>,
@@ -193,6 +205,7 @@ struct RawDrain {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawTask {
     name: String,
     #[serde(deserialize_with = "values::command")]
@@ -205,6 +218,7 @@ struct RawTask {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawJob {
     name: String,
     schedule: String,
@@ -223,66 +237,6 @@ const FILES_DEADLINE: Duration = Duration::from_secs(10);
 /// Variable that holds the service's port. Balancers are configured with it as well.
 const PORT_VARIABLE: &str = "port";
 
-/// Sections of the file and their keys. The first one is the top level.
-const SECTIONS: [(&str, &[&str]); 11] = [
-    (
-        "",
-        &[
-            "service",
-            "assets",
-            "exclude",
-            "include",
-            "migrations",
-            "writable",
-            "run",
-            "files",
-            "ready",
-            "drain",
-            "task",
-            "job",
-            "build",
-            "runtime",
-            "worker",
-            "container",
-        ],
-    ),
-    ("run", &["command", "env", "stop_signal", "stop_timeout"]),
-    ("files", &["root", "closed", "fallback", "env"]),
-    (
-        "ready",
-        &[
-            "http", "tcp", "grpc", "command", "host", "headers", "status", "socket", "interval",
-            "timeout", "deadline", "pages", "intended",
-        ],
-    ),
-    ("drain", &["listen", "timeout", "on_timeout", "balancer_delay", "return_delay"]),
-    ("task", &["name", "command", "when", "each_server", "timeout"]),
-    ("job", &["name", "schedule", "command", "timeout"]),
-    (
-        "build",
-        &[
-            "install",
-            "install_from",
-            "command",
-            "output",
-            "packages",
-            "root",
-            "dockerfile",
-            "context",
-            "target",
-            "args",
-            "placeholders",
-            "timeout",
-        ],
-    ),
-    ("runtime", &runtime::KEYS),
-    ("worker", &["name", "command", "once", "env", "stop_signal", "stop_timeout"]),
-    (
-        "container",
-        &["port", "entrypoint", "bypass_entrypoint", "user", "memory", "cpus", "arguments"],
-    ),
-];
-
 /// Keys of a container that only a server's configuration may have.
 const SERVER_KEYS: [&str; 4] = ["engine", "network", "ports", "volumes"];
 
@@ -294,10 +248,7 @@ pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
     if text.len() > SERVICE_FILE_BYTES_MAX {
         return Err(SpecError::TooLarge(text.len()));
     }
-    let toml_error = |error: toml::de::Error| SpecError::Toml(error.to_string());
-    check_keys(&text.parse().map_err(toml_error)?)?;
-    values::check_env_numbers(text)?;
-    let mut raw: RawFile = toml::from_str(text).map_err(toml_error)?;
+    let mut raw: RawFile = toml_reader::from_str(text).map_err(|error| spec_error(*error))?;
     let service = raw
         .service
         .take()
@@ -356,23 +307,12 @@ impl RawFile {
     }
 }
 
-fn check_keys(file: &toml::Table) -> Result<(), SpecError> {
-    let is_given = |key: &&str| file.get("container").is_some_and(|it| it.get(key).is_some());
-    if let Some(key) = SERVER_KEYS.into_iter().find(is_given) {
-        return Err(SpecError::ServerOnlySetting(key));
+fn spec_error(error: TomlError) -> SpecError {
+    let TomlMistake::UnknownKey(key) = error.mistake else { return SpecError::Toml(error.excerpt) };
+    match SERVER_KEYS.into_iter().find(|name| key.section == "container" && key.name == *name) {
+        Some(name) => SpecError::ServerOnlySetting(name),
+        None => key.into(),
     }
-    for (section, known_keys) in SECTIONS {
-        let tables = match file.get(section) {
-            _ if section.is_empty() => vec![file],
-            Some(toml::Value::Table(table)) => vec![table],
-            Some(toml::Value::Array(items)) => {
-                items.iter().filter_map(toml::Value::as_table).collect()
-            }
-            _ => Vec::new(),
-        };
-        tables.into_iter().try_for_each(|table| keys::check(table, section, known_keys))?;
-    }
-    Ok(())
 }
 
 fn parse_tasks(raw: Vec<RawTask>) -> Result<Vec<TaskSpec>, SpecError> {
@@ -423,8 +363,8 @@ fn parse_workers(
     main_process: &ProcessSpec,
 ) -> Result<BTreeMap<WorkerName, ProcessSpec>, SpecError> {
     let mut workers = BTreeMap::new();
-    for RawWorker { name, run, .. } in raw {
-        let mut run = parse_run(run)?;
+    for RawWorker { name, command, env, stop_signal, stop_timeout, .. } in raw {
+        let mut run = parse_run(RawRun { command, env, stop_signal, stop_timeout })?;
         run.env = main_process.env.clone().into_iter().chain(run.env).collect_map();
         if run.command.first().is_none_or(String::is_empty)
             || workers.insert(name.clone(), run).is_some()

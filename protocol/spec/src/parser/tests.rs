@@ -161,7 +161,7 @@ fn example_lists_every_key_and_shows_the_defaults() {
     };
     let (rest, runtime) = cut(&rest, "[runtime]", "[build]");
     let (rest, build) = cut(&rest, "packages =", "timeout = \"30m\"");
-    assert_eq!(parse(&runtime).unwrap().runtime.tools.len() + 1, runtime::KEYS.len());
+    assert_eq!(parse(&runtime).unwrap().runtime.tools.len() + 1, crate::runtime::KEYS.len());
     assert_eq!(
         parse(&format!("{all}[container]\n[build]\n{build}"))
             .unwrap()
@@ -173,13 +173,19 @@ fn example_lists_every_key_and_shows_the_defaults() {
     let (defaults, _) = rest.split_once("[[worker]]").unwrap();
     assert_eq!(shown(defaults), shown(minimal));
     assert_eq!(shown(&rest).spec.unwrap().workers.len(), 1);
-    for (section, keys) in SECTIONS {
+    let tables = ["run", "files", "ready", "drain", "build", "runtime", "container"];
+    let headers = tables.map(|name| format!("[{name}]")).into_iter();
+    for header in headers.chain(["", "[[task]]", "[[job]]", "[[worker]]"].map(str::to_owned)) {
+        let Err(SpecError::UnknownKey(unknown)) = parse(&format!("{header}\nnothing = 1")) else {
+            panic!("{header} takes any key")
+        };
+        let (section, keys) = (unknown.section, unknown.known_keys);
         let start =
             if section.is_empty() { 0 } else { EXAMPLE.find(&format!("[{section}]")).unwrap() };
         for key in keys {
             let named = |line: &str| {
                 let line = line.trim_start_matches('#');
-                line.starts_with(&format!("{key} =")) || line.trim_matches(['[', ']']) == *key
+                line.starts_with(&format!("{key} =")) || line.trim_matches(['[', ']']) == key
             };
             assert!(EXAMPLE[start..].lines().any(named), "{section}.{key}");
         }
@@ -241,7 +247,7 @@ fn build_needs_a_command_and_an_output_inside_the_repository() {
     assert_eq!(build("timeout = '366d'"), Err(SpecError::DurationTooLong("build.timeout")));
     assert_eq!(parse("[build]\ncommand = []"), Err(SpecError::NoBuildCommand));
     let message = parse_error("[build]\ncommand = ['make']\noutptu = 'dist'");
-    assert!(message.contains("did you mean \"build.output\"?"), "{message}");
+    insta::assert_snapshot!(message, @r#"unknown key "build.outptu"; did you mean "build.output"? [build] may have command, install, install_from, output, dockerfile, context, target, args, timeout, packages, root, placeholders"#);
 }
 
 #[test]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::de::IntoDeserializer as _;
 use serde::{Deserialize, Deserializer};
-use toml::de::DeTable;
 
 use super::SpecError;
 
@@ -143,25 +142,6 @@ pub(super) fn optional_case_insensitive<'de, D: Deserializer<'de>, T: Deserializ
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     case_insensitive(deserializer).map(Some)
-}
-
-/// Refuses a variable such as `UMASK = 0o22`, which the service would get as 18.
-pub(super) fn check_env_numbers(text: &str) -> Result<(), SpecError> {
-    let Ok(file) = DeTable::parse(text) else { return Ok(()) };
-    let sections = file.get_ref().values().flat_map(|section| {
-        section.get_ref().as_array().map_or(core::slice::from_ref(section), |items| items)
-    });
-    let mut variables =
-        sections.filter_map(|section| section.get_ref().get("env")?.get_ref().as_table()).flatten();
-    match variables
-        .find(|(_, value)| value.get_ref().as_integer().is_some_and(|it| it.radix() != 10))
-    {
-        Some((name, _)) => Err(SpecError::Toml(format!(
-            "env.{}: write this number in quotes, as the service is to get it",
-            name.get_ref()
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Expands a bare port to `0.0.0.0:PORT`, for the address at which connections are counted.

@@ -70,7 +70,7 @@ impl Mesh {
 fn the_level_rises_only_once_every_member_is_upgraded() {
     let mut mesh = Mesh::upgraded(&[FOUNDER, MEMBER]);
     let failure = mesh.raise_level().unwrap();
-    assert!(failure.contains("web-13 needs the upgrade first"), "{failure}");
+    insta::assert_snapshot!(failure, @"no quorum: web-13 needs the upgrade first; nothing was changed that this node knows of. Chunks still spread; permits wait until a majority of the voters is back");
     assert_eq!(mesh.levels(), [Level::LOWEST; 3]);
     mesh.upgrade(ATTACKER);
     assert_eq!(mesh.raise_level(), None);
@@ -83,7 +83,7 @@ fn unreachable_member_keeps_the_level_from_rising() {
     mesh.lose(ATTACKER);
     mesh.advance(10);
     let failure = mesh.raise_level().unwrap();
-    assert!(failure.contains("web-13 does not answer"), "{failure}");
+    insta::assert_snapshot!(failure, @"no quorum: web-13 does not answer, so its level is unknown; nothing was changed that this node knows of. Chunks still spread; permits wait until a majority of the voters is back");
     assert_eq!(mesh.levels(), [Level::LOWEST; 2]);
 }
 
@@ -115,7 +115,7 @@ fn release_of_a_higher_level_is_rejected_until_the_level_rises() {
     let header = operator()
         .sign_frame(codec::encode_with_min_level(Level::THIRD, &release(ROOT).header().unwrap()));
     let failure = mesh.try_operation(Operation::Register { header: header.clone() }).unwrap();
-    assert!(failure.contains("level"), "{failure}");
+    insta::assert_snapshot!(failure, @"this needs level 3, and the mesh is at level 2, at which its servers may run an older baton. For the servers that need the upgrade, and for the order that raises the level: baton level");
     mesh.raise_level();
     assert_eq!(mesh.try_operation(Operation::Register { header }), None);
 }

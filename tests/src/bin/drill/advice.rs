@@ -13,9 +13,43 @@ const IGNORED_PHRASES: [&str; 8] = [
     "baton status",
 ];
 
-/// Returns the suggested commands in a text, in order. Skips commands with an uppercase
-/// placeholder, which an admin would have to fill in.
+/// A refusal with one of these phrases needs no fix, because there is nothing that the command
+/// could do.
+const NOTHING_TO_DO_PHRASES: [&str; 1] = ["nothing to"];
+
+/// What a refusal tells the operator to do.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RefusalAdvice {
+    Run(String),
+    /// The only commands have a placeholder.
+    NeedsAdmin,
+    NothingToDo,
+    Missing,
+}
+
+pub fn for_refusal(text: &str) -> RefusalAdvice {
+    let fixes = Vec::from_iter(all_commands(text).into_iter().filter(|fix| !is_diagnostic(fix)));
+    match fixes.iter().find(|fix| !has_placeholder(fix)) {
+        _ if NOTHING_TO_DO_PHRASES.iter().any(|phrase| text.contains(phrase)) => {
+            RefusalAdvice::NothingToDo
+        }
+        Some(fix) => RefusalAdvice::Run(fix.clone()),
+        None if fixes.is_empty() => RefusalAdvice::Missing,
+        None => RefusalAdvice::NeedsAdmin,
+    }
+}
+
+/// Returns a line that runs a command at a terminal, and confirms its prompt.
+pub fn confirmed(command: &str) -> String {
+    format!("echo y | TERM=dumb script -qec \"{command}\" /dev/null")
+}
+
+/// Returns the suggested commands in a text that run as they are, in order.
 pub fn suggested_commands(text: &str) -> Vec<String> {
+    all_commands(text).into_iter().filter(|command| !has_placeholder(command)).collect()
+}
+
+fn all_commands(text: &str) -> Vec<String> {
     // A command follows a colon, or has a line of its own.
     let text = text.replace("\n    ", "\n: ");
     let sentences =
@@ -26,12 +60,17 @@ pub fn suggested_commands(text: &str) -> Vec<String> {
     let commands = parts.filter(|part| part.starts_with("baton ") || part.starts_with("ssh "));
     let commands = commands
         .map(|part| part.split([',', '(', ')']).next().unwrap().trim_end_matches(['.', ' ']));
+    commands.map(str::to_owned).collect()
+}
+
+/// Returns whether a command has a word in capitals, which an admin would have to fill in.
+fn has_placeholder(command: &str) -> bool {
     let is_placeholder = |word: &str| {
         word.rsplit('@')
             .next()
             .is_some_and(|end| end.len() > 2 && end.chars().all(|sign| sign.is_ascii_uppercase()))
     };
-    commands.filter(|command| !command.split(' ').any(is_placeholder)).map(str::to_owned).collect()
+    command.split(' ').any(is_placeholder)
 }
 
 /// Returns whether a command only prints further advice.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::advice;
+use crate::advice::{self, RefusalAdvice};
 use crate::environment::{DrillEnvironment, PACKAGE};
 use crate::plan::{CommandMode, DrillServiceKind, DrillStrategy, OperatorAction, ReleaseDefect};
 use crate::project::{FATAL_COLOR, SECRET_SUFFIX};
@@ -57,6 +57,9 @@ pub struct Operator<'a> {
     before_delete: &'a (dyn Fn(&str) + Sync),
     /// Servers of the mesh, as baton last listed them.
     members: Mutex<BTreeSet<String>>,
+    /// Refusals whose advice has not helped. `None` while a fault or another command may be the
+    /// reason for a refusal.
+    dead_ends: Mutex<Option<Vec<String>>>,
 }
 
 impl<'a> Operator<'a> {
@@ -65,7 +68,18 @@ impl<'a> Operator<'a> {
         accept_failures: &'a (dyn Fn() + Sync),
         forget: &'a (dyn Fn(&str) + Sync),
     ) -> Self {
-        Self { site, accept_failures, before_delete: forget, members: Mutex::default() }
+        let (members, dead_ends) = Default::default();
+        Self { site, accept_failures, before_delete: forget, members, dead_ends }
+    }
+
+    /// Follows the advice of each refusal from now on, until [`Self::take_dead_end`].
+    pub fn follow_refusals(&self) {
+        *self.dead_ends.lock().unwrap() = Some(Vec::new());
+    }
+
+    /// Returns the first refusal that has named no working fix.
+    pub fn take_dead_end(&self) -> Option<String> {
+        self.dead_ends.lock().unwrap().take()?.into_iter().next()
     }
 
     /// Returns the servers of the mesh.
@@ -81,13 +95,13 @@ impl<'a> Operator<'a> {
     pub fn act(&self, action: OperatorAction, mode: CommandMode) -> ActionOutcome {
         let run_plain = |line: &str| ActionOutcome {
             change: None,
-            unexpected: unexpected_exit(&self.run_with_consent(line, mode), &[]),
+            unexpected: unexpected_exit(&self.run(line, mode), &[]),
         };
         match action {
             OperatorAction::Deploy => self.deploy(None, mode),
             OperatorAction::DeployBad(flaw) => self.deploy(Some(flaw), mode),
             OperatorAction::Rollback => {
-                let result = self.run_with_consent("baton rollback -g web", mode);
+                let result = self.run("baton rollback -g web", mode);
                 outcome(
                     &result,
                     Facet::Release,
@@ -99,13 +113,12 @@ impl<'a> Operator<'a> {
             OperatorAction::SetVariable => self.set_variable(self.site.next_number(), mode),
             OperatorAction::SetFatalVariable => self.set_variable(FATAL_COLOR, mode),
             OperatorAction::UndoVariable => {
-                outcome(&self.run_with_consent("baton env undo -g web", mode), Facet::Color, None)
+                outcome(&self.run("baton env undo -g web", mode), Facet::Color, None)
             }
             OperatorAction::MovePort => {
                 let (old, new) =
                     if self.settings()["port"] == 8000 { (8000, 9000) } else { (9000, 8000) };
-                let result =
-                    self.run_with_consent(&format!("baton group set web --port {new} --yes"), mode);
+                let result = self.run(&format!("baton group set web --port {new} --yes"), mode);
                 outcome(&result, Facet::Port, Some(PageClaim::None("port", old.to_string())))
             }
             OperatorAction::ToggleSecondPort => {
@@ -127,7 +140,7 @@ impl<'a> Operator<'a> {
             )),
             OperatorAction::ShowMaintenancePage => {
                 (self.accept_failures)();
-                self.run_with_consent("baton group maintenance web --reason drill", mode);
+                self.run("baton group maintenance web --reason drill", mode);
                 self.undo("baton group maintenance web --end")
             }
             OperatorAction::AddServer => self.add_server(mode),
@@ -145,9 +158,9 @@ impl<'a> Operator<'a> {
             }
             OperatorAction::Upgrade => {
                 let line = format!("baton upgrade {PACKAGE}");
-                let mut result = self.run_with_consent(&line, mode);
+                let mut result = self.run(&line, mode);
                 if result.code == Some(ABANDONED) {
-                    result = self.run_with_consent(&line, CommandMode::Whole);
+                    result = self.run(&line, CommandMode::Whole);
                 }
                 ActionOutcome {
                     change: None,
@@ -172,14 +185,7 @@ impl<'a> Operator<'a> {
         if flaw.is_some() {
             (self.accept_failures)();
         }
-        let mut result = self.run_with_consent(&line, mode);
-        if let Some(fix) = advice::suggested_commands(&result.text)
-            .first()
-            .filter(|_| result.code == Some(2) && !self.site.has_fault())
-        {
-            self.run_with_consent(fix, CommandMode::Whole);
-            result = self.run_with_consent(&line, CommandMode::Whole);
-        }
+        let result = self.run(&line, mode);
         let mut outcome =
             outcome(&result, Facet::Release, Some(PageClaim::All("release", release)));
         if let Some(previous) =
@@ -198,10 +204,8 @@ impl<'a> Operator<'a> {
         if number == FATAL_COLOR {
             (self.accept_failures)();
         }
-        let result = self.run_with_consent(
-            &format!("printf %s {number}{SECRET_SUFFIX} | baton env set COLOR -g web"),
-            mode,
-        );
+        let result = self
+            .run(&format!("printf %s {number}{SECRET_SUFFIX} | baton env set COLOR -g web"), mode);
         // In a paused rollout, the command says that it restarts nothing.
         let is_shown =
             self.site.setup.kind != DrillServiceKind::Static && result.text.contains("done:");
@@ -236,7 +240,7 @@ impl<'a> Operator<'a> {
         let is_shown =
             matches!(self.site.setup.kind, DrillServiceKind::Process | DrillServiceKind::Php);
         outcome(
-            &self.run_with_consent(&line, mode),
+            &self.run(&line, mode),
             Facet::Server(name.clone()),
             is_shown.then(|| PageClaim::Some("server", name.clone())),
         )
@@ -260,7 +264,7 @@ impl<'a> Operator<'a> {
         let is_needed = self.site.is_balancer(name) || servers.len() == 1;
         match action {
             OperatorAction::Leave(_) if !self.site.is_balancer(name) => {
-                let result = self.run_with_consent(&format!("baton --ssh dev@{name} leave"), mode);
+                let result = self.run(&format!("baton --ssh dev@{name} leave"), mode);
                 if result.code == Some(0) && !self.site.is_broken(name) {
                     (self.before_delete)(name);
                     self.site.recreate_machine(name);
@@ -274,16 +278,13 @@ impl<'a> Operator<'a> {
                 ActionOutcome {
                     change: None,
                     unexpected: unexpected_exit(
-                        &self.run_with_consent(
-                            &format!("baton --ssh dev@{name} guard --reboot"),
-                            mode,
-                        ),
+                        &self.run(&format!("baton --ssh dev@{name} guard --reboot"), mode),
                         &[],
                     ),
                 }
             }
             OperatorAction::DrainAndReturn(_) => {
-                self.run_with_consent(&format!("baton drain {name}"), mode);
+                self.run(&format!("baton drain {name}"), mode);
                 self.undo(&format!("baton return {name}"))
             }
             _ => {
@@ -294,7 +295,7 @@ impl<'a> Operator<'a> {
                     return ActionOutcome::default();
                 }
                 let others = others.join(",");
-                gone(&self.run_with_consent(
+                gone(&self.run(
                     &format!("baton group set web --servers {others} --yes --allow-removal"),
                     mode,
                 ))
@@ -306,7 +307,7 @@ impl<'a> Operator<'a> {
     fn undo(&self, line: &str) -> ActionOutcome {
         ActionOutcome {
             change: None,
-            unexpected: unexpected_exit(&self.run_with_consent(line, CommandMode::Whole), &[]),
+            unexpected: unexpected_exit(&self.run(line, CommandMode::Whole), &[]),
         }
     }
 
@@ -332,6 +333,42 @@ impl<'a> Operator<'a> {
             );
         }
         (result.code != Some(0)).then(|| format!("`{line}` fails twice:\n{}", result.text))
+    }
+
+    /// Runs a command. If baton refuses it although all is well, runs the fix that it names, and
+    /// then the command again.
+    fn run(&self, line: &str, mode: CommandMode) -> TerminalOutput {
+        let refusal = self.run_with_consent(line, mode);
+        if refusal.code != Some(2) || self.dead_ends.lock().unwrap().is_none() {
+            return refusal;
+        }
+        let record_dead_end = |reason: &str| {
+            let text = format!("`{line}` is refused, and {reason}:\n{}", refusal.text);
+            self.dead_ends.lock().unwrap().get_or_insert_default().push(text);
+        };
+        let fix = match advice::for_refusal(&refusal.text) {
+            RefusalAdvice::Run(fix) => fix,
+            RefusalAdvice::NeedsAdmin | RefusalAdvice::NothingToDo => return refusal,
+            RefusalAdvice::Missing => {
+                record_dead_end("the message names no fix");
+                return refusal;
+            }
+        };
+        let allows_downtime = fix.contains("group set web --allow-downtime");
+        if allows_downtime {
+            (self.accept_failures)();
+        }
+        let confirmed = advice::confirmed(&fix);
+        let fixed = self.run_in_mode(&confirmed, CommandMode::Whole);
+        let result = self.run_with_consent(line, CommandMode::Whole);
+        if allows_downtime {
+            // Otherwise later commands would fail requests, and the judge would not know why.
+            self.run_in_mode("baton group set web --allow-downtime=false", CommandMode::Whole);
+        }
+        if fixed.code != Some(0) || result.text == refusal.text {
+            record_dead_end(&format!("`{fix}` does not help"));
+        }
+        result
     }
 
     /// Runs a command. If baton asks for consent through an option, repeats the command with that

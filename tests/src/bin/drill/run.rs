@@ -54,7 +54,11 @@ pub fn run_drill(
         let verdict = run.run_steps(&plan.steps, deadline, counts);
         (counts.requests, counts.failed) = judge.counts();
         counts.faults = site.faults_caused();
-        verdict.map_err(|violation| violation.to_string())
+        verdict.map_err(|violation| violation.to_string())?;
+        match counts.skipped_steps == plan.steps.len() {
+            true => Err("has run no step, and so has shown nothing".to_owned()),
+            false => Ok(()),
+        }
     });
     let result = std::panic::catch_unwind(whole)
         .unwrap_or_else(|_| Err("cannot go on: see the panic above".to_owned()));
@@ -115,6 +119,9 @@ impl Run<'_> {
         } else {
             Vec::new()
         };
+        if steps.len() == 1 && !self.site.has_fault() {
+            self.operator.follow_refusals();
+        }
         let outcomes = std::thread::scope(|scope| {
             let mut running = Vec::new();
             for step in steps {
@@ -140,6 +147,9 @@ impl Run<'_> {
             }
             self.await_all(running)
         })?;
+        if let Some(dead_end) = self.operator.take_dead_end() {
+            return Err(Violation(Rule::WayOut, dead_end));
+        }
         self.judge.record_claims(&Vec::from_iter(
             outcomes.iter().filter_map(|outcome| outcome.change.clone()),
         ));

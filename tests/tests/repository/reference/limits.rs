@@ -103,7 +103,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/service/src/env_files/mod.rs", "FILE_BYTES_MAX", Bytes, "size of an `env_file` whose lines baton checks"),
         ("node/files/src/file.rs", "SECRET_BYTES_MAX", Bytes, "size of a file with a token, a key or a password"),
         ("node/provision/src/provisioning/server_template.rs", "FILE_BYTES_MAX", Bytes, "size of a file that `server add --like` copies"),
-        ("cli/src/ssh/setup/inventory/source.rs", "INVENTORY_BYTES_MAX", Bytes, "size of an inventory"),
+        ("cli/src/provision/setup/inventory/source.rs", "INVENTORY_BYTES_MAX", Bytes, "size of an inventory"),
         ("node/balancer/src/haproxy_config/installation.rs", "FILE_BYTES_MAX", Bytes, "size of a file of HAProxy's configuration"),
         ("node/host/src/config/mod.rs", "SOCKET_PATH_BYTES_MAX", Bytes, "length of the path of the API's socket"),
         ("node/service/src/secrets/mod.rs", "FILE_BYTES_MAX", Bytes, "part of a file with secrets whose values are hidden in reports"),

@@ -33,10 +33,6 @@ fn single_server_changes_its_port_and_drops_its_local_nginx() {
     );
     start_users(&lab, "http://web1/");
     run_on_laptop(&lab, "baton group set web --port 9000", 0);
-    assert!(
-        run_on_laptop(&lab, "baton group set web --behind none --yes", 2)
-            .contains("First remove the second port")
-    );
     run_on_laptop(&lab, "baton group set web --second-port none", 0);
     assert_eq!(distinct_responses(&lab, "http://web1/"), "ok web web1 9000");
     assert_all_were_served(&lab);

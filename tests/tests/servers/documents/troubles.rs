@@ -20,25 +20,6 @@ fn a_server_is_added_while_another_one_is_dead() {
 }
 
 #[test]
-fn status_lists_a_stopped_nginx_first_with_its_fix() {
-    let Some(lab) = start(&["web1", "web2", "web3"]) else { return };
-    run_on_laptop(
-        &lab,
-        "echo ok >index.html && printf 'service = \"shop\"\\n[files]\\n' >baton.toml",
-        0,
-    );
-    create_and_deploy(&lab, "web", "--kind static --servers web2 --port 8000 --balancer web1");
-    lab["web2"].output("systemctl stop nginx");
-    wait_until(120, "the problem", || {
-        run_on_laptop(&lab, "sleep 2; baton status", 0).contains("nginx does not run")
-    });
-    let status = run_on_laptop(&lab, "baton status", 0);
-    let first = status.split_once("What needs you\n").unwrap().1.lines().next().unwrap();
-    run_on_laptop(&lab, first.rsplit_once(": ").unwrap().1, 0);
-    wait_until(120, "the site", || lab["laptop"].shell("curl -sf web1").code == 0);
-}
-
-#[test]
 fn repeated_reboot_resumes_its_own_request_but_not_a_drain() {
     let Some(lab) = start(&["web1", "web2", "web3"]) else { return };
     create_and_deploy(&lab, "web", "--servers web2,web3 --port 8000 --balancer web1");

@@ -2,7 +2,9 @@
 //! command warns that it does not.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 
+use baton_tests::binaries::{baton, run};
 use baton_tests::lab::{Lab, LabImage, LabServer};
 
 use super::run_logged;
@@ -180,11 +182,10 @@ fn run_case(server: &LabServer, case: &ServiceCase, port: u16) -> [BTreeSet<&'st
         .map(|all| SETTINGS.into_iter().zip(all).filter(|(_, it)| *it).map(|(it, _)| it).collect())
 }
 
-fn run_cases(system: LabImage, is_tried: fn(&ServiceCase) -> bool) {
-    let Some(lab) = Lab::start_with(system, ["web1"]) else { return };
-    lab.install_baton();
-    lab.form_mesh();
-    let help = lab["web1"].output("baton group create -h | sed '/^Options:/,/^Options of all/!d'");
+#[test]
+fn the_table_has_each_option_and_each_kind() {
+    let help = run(Command::new(baton()).args(["group", "create", "-h"])).assert_code(0).stdout;
+    let help = help.split_once("\nOptions:").unwrap().1.split("\nOptions of all").next().unwrap();
     let is_option = |line: &&str| line.starts_with("  -") || line.starts_with("      --");
     let options = help
         .lines()
@@ -198,6 +199,12 @@ fn run_cases(system: LabImage, is_tried: fn(&ServiceCase) -> bool) {
         offered.split(',').all(|it| kinds.contains(&it.trim())),
         "a kind of {offered} has no row"
     );
+}
+
+fn run_cases(system: LabImage, is_tried: fn(&ServiceCase) -> bool) {
+    let Some(lab) = Lab::start_with(system, ["web1"]) else { return };
+    lab.install_baton();
+    lab.form_mesh();
     for (case, port) in CASES.iter().zip((8000..).step_by(10)).filter(|(it, _)| is_tried(it)) {
         let (lost, seen) = SETTINGS.into_iter().partition(|it| case.ineffective.contains(it));
         assert_eq!(run_case(&lab["web1"], case, port), [seen, lost], "{}", case.name);

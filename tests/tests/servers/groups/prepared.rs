@@ -62,6 +62,17 @@ fn static_site_grows_and_rolls_back_and_a_signed_command_alone_provisions_nothin
     assert_none_failed(users);
     assert!(!responses(&lab, "1", "/.htpasswd").contains("secret"));
 
+    lab["web2"].output("systemctl stop nginx");
+    let mut problem = None;
+    crate::shop::wait_until(120, "the problem", || {
+        let status = run_on_laptop(&lab, "sleep 2; baton status", 0);
+        problem =
+            status.lines().find(|line| line.contains("nginx does not run")).map(str::to_owned);
+        problem.is_some()
+    });
+    run_on_laptop(&lab, problem.unwrap().rsplit_once(": ").unwrap().1, 0);
+    assert_eq!(responses(&lab, "2", "/"), "v1");
+
     let edited = web1
         .output("echo '# mine' >>/etc/nginx/conf.d/baton-site@web.conf && cat /etc/nginx/conf.d/*");
     assert!(run_on_laptop(&lab, create, 0).contains("stays as it is"));

@@ -40,9 +40,13 @@ fn a_container_keeps_its_uploads_and_not_its_code() {
         (".gitignore", "uploads/\n"),
         ("uploads/a.png", ""),
     ]);
-    assert!(create.contains(" --persist /app/uploads "), "{create}");
-    assert!(notes.contains("the volume /app of compose.yaml, which would hide"), "{notes}");
-    assert!(notes.contains("compose.yaml keeps data in /app/my.db"), "{notes}");
+    insta::assert_snapshot!(create, @"baton group create my-shop-2 --kind docker --servers SERVER --port 8000 --second-port 8001 --persist /app/uploads --balancer SERVER --domain DOMAIN");
+    insta::assert_snapshot!(notes, @"
+    compose.yaml keeps data in /app/my.db, and a container keeps only directories with plain names. Put the data into one, and add that to --persist
+    the application keeps files in /app/uploads, and each server would have its own, so the group gets one server; with --second-port, an update briefly runs two instances, which share the files. If the application cannot do that, leave the option out, and run: baton group set my-shop-2 --allow-downtime
+    assumed: all data lies in /app/uploads. Each start loses other files; name their directories in --persist
+    not used: the volume /app of compose.yaml, which would hide the files of later releases. If the service keeps data below it, add that directory to --persist
+    ");
 }
 
 #[test]
@@ -71,7 +75,12 @@ fn secrets_stay_out_of_the_file_and_the_notes() {
         assert!(!notes.contains(secret) && !file.contains(secret), "{notes}\n{file}");
     }
     assert!(file.contains("dark") && notes.contains("CONN, LAST, PEM, STRIPE"), "{notes}");
-    assert!(notes.contains("`node w.js --password ***` has a secret"), "{notes}");
+    insta::assert_snapshot!(notes, @"
+    the command `node w.js --password ***` has a secret, and so has baton.toml. Let it read a variable
+    baton does not know how the service is told its port. It gets the variable PORT, which its main files do not name
+    write the variables that it needs into .env.production, with the values for production, and keep that file out of git. The project names CONN, LAST, PEM, STRIPE
+    not used: the script postdeploy of app.json, `curl https://u:***@x.example`. To run it once: baton run -- COMMAND
+    ");
 }
 
 #[test]
@@ -115,7 +124,7 @@ fn uploads_are_persisted_but_migrations_are_not() {
         ("files/delete.me", ""),
         (".gitignore", "/db/*.db\n/db/*.sqlite3\n/files/*\n"),
     ]);
-    assert!(create.contains("--persist log,storage,files "), "{create}");
+    insta::assert_snapshot!(create, @"baton group create my-shop-2 --servers SERVER --port 8000 --second-port 8001 --persist log,storage,files --balancer SERVER --domain DOMAIN");
 }
 
 #[test]
@@ -126,8 +135,13 @@ fn directory_of_a_framework_is_narrowed_if_it_has_code() {
         ("storage/adapters/s3/client.rb", ""),
         ("storage/blobs/.keep", ""),
     ]);
-    assert!(create.contains("--persist log,storage/blobs "), "{create}");
-    assert!(notes.contains("storage/adapters/s3/client.rb"), "{notes}");
+    insta::assert_snapshot!(create, @"baton group create my-shop-2 --servers SERVER --port 8000 --second-port 8001 --persist log,storage/blobs --balancer SERVER --domain DOMAIN");
+    insta::assert_snapshot!(notes, @"
+    storage is not in --persist as a whole, because that would hide later changes of storage/adapters/s3/client.rb. Add each directory below it in which the application writes
+    write RAILS_MASTER_KEY or SECRET_KEY_BASE into .env.production, with the values for production, and keep that file out of git
+    the application keeps files in storage/blobs, and each server would have its own, so the group gets one server; with --second-port, an update briefly runs two instances, which share the files. If the application cannot do that, leave the option out, and run: baton group set my-shop-2 --allow-downtime
+    assumed: every server has Ruby and puma, as the project has no Gemfile
+    ");
 }
 
 #[test]
@@ -139,19 +153,24 @@ fn rewritten_directory_is_closed_and_other_rules_are_reported() {
         file.lines().any(|line| line.starts_with("closed") && line.contains("\"drafts\"")),
         "{file}"
     );
-    assert!(notes.contains("nginx ignores .htaccess, line 2 `RewriteRule ^data/"), "{notes}");
+    insta::assert_snapshot!(notes, @"
+    nginx ignores .htaccess, line 2 `RewriteRule ^data/(?!public) - [F]`. baton cannot read that. Add the paths that it protects to closed under [files]
+    baton does not know where the application writes. Add those paths to --persist
+    the application may keep files, so the group gets one server. If it keeps none, or in shared storage, grow with `baton server add SERVER -g my-shop-2`
+    assumed: no visitor needs the paths of closed under [files], which are those that .htaccess denies or rewrites
+    ");
 }
 
 #[test]
 fn ignored_uploads_are_kept_before_they_exist_and_at_any_depth() {
     let [create, _] = outputs_in_git(&[("index.php", ""), (".gitignore", "/public/uploads\n")]);
-    assert!(create.contains("--persist public/uploads "), "{create}");
+    insta::assert_snapshot!(create, @"baton group create my-shop-2 --kind php --servers SERVER --port 8000 --persist public/uploads --balancer SERVER --domain DOMAIN");
     let [create, _] = outputs_in_git(&[
         ("index.php", ""),
         (".gitignore", "uploads/\n"),
         ("admin/uploads/a.jpg", ""),
     ]);
-    assert!(create.contains("--persist admin/uploads "), "{create}");
+    insta::assert_snapshot!(create, @"baton group create my-shop-2 --kind php --servers SERVER --port 8000 --persist admin/uploads --balancer SERVER --domain DOMAIN");
     let [create, notes] = outputs_in_git(&[
         ("index.php", ""),
         (".gitignore", "/data/*\n!/data/views\n"),
@@ -184,8 +203,11 @@ fn address_of_the_database_decides_its_place() {
 fn unknown_application_begins_on_one_server() {
     let [create, notes, _] =
         outputs(&[("Procfile", "web: streamlit run a.py"), ("requirements.txt", "streamlit")]);
-    assert!(create.contains("--servers SERVER --"), "{create}");
-    assert!(notes.contains("grow with `baton server add"), "{notes}");
+    insta::assert_snapshot!(create, @"baton group create my-shop-2 --servers SERVER --port 8000 --second-port 8001 --balancer SERVER --domain DOMAIN");
+    insta::assert_snapshot!(notes, @"
+    baton does not know where the application writes. Add those paths to --persist
+    the application may keep files, so the group gets one server. If it keeps none, or in shared storage, grow with `baton server add SERVER -g my-shop-2`; with --second-port, an update briefly runs two instances on the one server. If the application cannot do that, leave the option out, and run: baton group set my-shop-2 --allow-downtime
+    ");
 }
 
 #[test]
@@ -234,7 +256,33 @@ fn proposed_module_exists_and_version_meets_each_bound() {
     let [_, notes, file] = outputs(&[manage, ("settings.py", ""), ("wsgi.py", "")]);
     assert!(file.contains("\"wsgi\"]") && !notes.contains("the module"), "{file}{notes}");
     let [_, notes, _] = outputs(&[manage, ("settings.py", "")]);
-    assert!(notes.contains("the project has no settings/wsgi.py"), "{notes}");
+    insta::assert_snapshot!(notes, @"
+    the settings settings have no SECRET_KEY. Read it from the environment there
+    the settings settings have no ALLOWED_HOSTS, so Django refuses every request. Add your domain there
+    baton does not know the module with the application, because the project has no settings/wsgi.py. Replace settings.wsgi in the command under [run]
+    baton does not know which packages the application needs: it has no requirements.txt and no pyproject.toml
+    write SECRET_KEY into .env.production, with the values for production, and keep that file out of git
+    ");
     let [.., file] = outputs(&[("config.ru", ""), ("Gemfile", "ruby '>= 3.0', '< 3.3'")]);
-    assert!(file.contains("ruby = \"3.2\""), "{file}");
+    insta::assert_snapshot!(file, @r#"
+    # `baton config example baton.toml` explains every key.
+    # Assumed: the application writes only below the paths of `persist` and `writable`.
+    # baton does not know a health check, so baton asks for /. Unless that page answers with 200 or redirects to a login, name another.
+    service = "my-shop-2"
+    exclude = [".env", ".env.*", "*.log", "/.github/", "/.idea/", "/.vscode/", ".DS_Store", "/spec/", "/test/", "*.sqlite3"]
+
+    [run]
+    command = ["bundle", "exec", "puma", "--bind", "tcp://${listen_ip}:${port}"]
+    env = { RACK_ENV = "production" }
+
+    [runtime]
+    ruby = "3.2"
+
+    [build]
+    command = ["sh", "-c", "bundle config set --local path vendor/bundle && bundle config set --local without development:test && bundle install"]
+    packages = ["gcc", "g++", "make"]
+
+    [ready]
+    http = "http://127.0.0.1:${port}/"
+    "#);
 }

@@ -79,5 +79,5 @@ fn application_with_local_data_gets_one_server_and_an_explanation() {
 fn service_with_a_group_gets_a_warning_instead_of_a_second_group() {
     let (commands, notes) = commands_and_notes(&NODE, &mesh(&[("web", "shop", 8000)]));
     assert!(!commands.concat().contains("create") && commands.concat().ends_with("deploy -g web"));
-    assert!(notes.starts_with("the mesh has a group for the service shop already: web"));
+    insta::assert_snapshot!(notes, @"the mesh has a group for the service shop already: web. If that is another project, change `service` in baton.toml, and run: baton new --dry-run");
 }

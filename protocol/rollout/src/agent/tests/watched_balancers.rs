@@ -63,8 +63,7 @@ fn failure(agent: AgentCheckState) -> String {
 #[test]
 fn a_failed_drain_names_the_cause_and_the_command_that_helps() {
     let missing = failure(AgentCheckState::Missing);
-    assert!(missing.contains("no agent-check for this server"), "{missing}");
-    assert!(missing.contains("baton lb haproxy -g web --apply"), "{missing}");
+    insta::assert_snapshot!(missing, @"not drained within 30s: the balancer still sends, because it has no agent-check for this server: on its machine, run baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg");
     assert!(failure(AgentCheckState::Unreachable).contains("cannot connect to the agent-check"));
     assert!(failure(AgentCheckState::Works).ends_with("the balancer still sends"));
 }

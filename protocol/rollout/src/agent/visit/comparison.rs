@@ -297,7 +297,7 @@ mod tests {
             VisitComparison { baseline: Some(&old), configured_pages: &[], has_balancer: true };
         let warning =
             comparison.renamed_file_warning(&tour("/=200 /2.css=200"), false, false).unwrap();
-        assert!(warning.contains("`assets`") && warning.ends_with("/2.css"), "{warning}");
+        insta::assert_snapshot!(warning, @"pages can lack their files during a rollout, because names change. To prevent that, name their directory under `assets` in baton.toml, or let baton write the site, with --domain. New is /2.css");
         let of_files =
             comparison.renamed_file_warning(&tour("/=200 /2.css=200"), false, true).unwrap();
         assert!(of_files.contains("`assets`") && !of_files.contains("--domain"), "{of_files}");

@@ -68,6 +68,18 @@ impl ClusterState {
         &self,
         replacement: &ReplaceDocument,
     ) -> Result<Vec<ClusterCommand>, CommandRejection> {
+        if self.level < Level::SEVENTH && replacement.checks_certificates {
+            let change = ReplaceDocument { checks_certificates: false, ..replacement.clone() };
+            let mut commands = self.commands_for(&change)?;
+            let ReplaceDocument { group, definition, person, .. } = change;
+            let added = GroupDefinition { domains: definition.domains, ..Default::default() };
+            commands.push(ClusterCommand::Settings(SettingsCommand::Define(DefineGroup {
+                group,
+                added,
+                person,
+            })));
+            return Ok(commands);
+        }
         if self.level >= Level::SIXTH {
             return Ok(vec![ClusterCommand::Settings(SettingsCommand::Replace(Box::new(
                 replacement.clone(),

@@ -10,7 +10,6 @@
 
 pub mod activation;
 mod legacy_commands;
-pub mod policy;
 pub mod ports;
 pub mod preview;
 pub mod replacement;
@@ -29,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
 use crate::cluster::policy::Policy;
+use crate::cluster::policy::PolicyTable;
 use crate::cluster::settings::definition::{GroupDefinition, GroupDomains, GroupKind};
 use crate::domain::Domain;
 use crate::external_balancer::{ExternalBalancer, IpNetwork};
@@ -36,7 +36,6 @@ use activation::Activation;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::level::Level;
-use policy::PolicyTable;
 use site::SiteSettings;
 pub use text::{DOCUMENT_BYTES_MAX, KeyDifference};
 use values::{list, one, optional};

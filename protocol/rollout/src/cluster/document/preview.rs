@@ -51,6 +51,9 @@ pub struct ServerPreflight {
     /// up.
     #[serde(rename = "is_bare", default)]
     pub lacks_balancer_program: bool,
+    /// Whether the daemon has yet to take up the definition's layout.
+    #[serde(default)]
+    pub awaits_reload: bool,
     /// Paths with user data of the group. Set if the change removes the server or a path.
     #[serde(rename = "data")]
     pub data_paths: Vec<String>,
@@ -119,6 +122,8 @@ pub struct ChangePreview {
     pub restarts: BTreeSet<NodeName>,
     /// Servers whose other slot takes a port or gives one up, which needs no restart.
     pub adjusts: BTreeSet<NodeName>,
+    /// Servers whose daemon has yet to take up the ports and paths.
+    pub reloads: BTreeSet<NodeName>,
     /// Servers that are drained, and leave.
     pub leaves: BTreeSet<NodeName>,
     /// Servers that stay without a line in the document, because a token or their `node.toml` has brought them.
@@ -175,6 +180,9 @@ impl ClusterState {
             - &replacement.definition.servers;
         let staying_members =
             group.members.iter().filter(|(node, _)| !removed_servers.contains(node));
+        let servers_where = |holds: fn(&ServerPreflight) -> bool| {
+            self.names_of(responses.iter().filter(|(_, it)| holds(it)).map(|(node, _)| node))
+        };
         let mut preview = ChangePreview {
             creates,
             differences: old_document.differences(&new_document),
@@ -182,24 +190,10 @@ impl ClusterState {
             leaves: self.names_of(&removed_servers),
             joined: &self.names_of(staying_members.clone().map(|(node, _)| node))
                 - &new_document.servers,
-            prepared: self.names_of(
-                responses
-                    .iter()
-                    .filter(|(_, preflight)| preflight.is_prepared)
-                    .map(|(node, _)| node),
-            ),
-            adopted: self.names_of(
-                responses
-                    .iter()
-                    .filter(|(_, preflight)| preflight.is_adopted)
-                    .map(|(node, _)| node),
-            ),
-            bare: self.names_of(
-                responses
-                    .iter()
-                    .filter(|(_, preflight)| preflight.lacks_balancer_program)
-                    .map(|(node, _)| node),
-            ),
+            prepared: servers_where(|preflight| preflight.is_prepared),
+            adopted: servers_where(|preflight| preflight.is_adopted),
+            bare: servers_where(|preflight| preflight.lacks_balancer_program),
+            reloads: servers_where(|preflight| preflight.awaits_reload),
             silent: self.names_of(
                 group
                     .members

@@ -33,6 +33,9 @@ pub struct ReplaceDocument {
     pub definition: GroupDefinition,
     pub policy: Policy,
     pub person: String,
+    /// Whether each balancer checks its certificates again, as after a correction of DNS.
+    #[serde(with = "baton_base::codec::Field::<7>")]
+    pub checks_certificates: bool,
 }
 
 /// Bookkeeping about the changes to a group's document.
@@ -120,6 +123,7 @@ impl ClusterState {
                 .map_err(|reason| CommandRejection::Policy(format!("time_zone: {reason}")))?,
         };
         Ok(ReplaceDocument {
+            checks_certificates: false,
             group: document.name.clone(),
             expected_generation,
             printed_generation: document.generation,
@@ -227,6 +231,9 @@ impl ClusterState {
         let (name, new, index) = (&replacement.group, &replacement.definition, self.applied_index);
         let group = self.group_or_new(name)?;
         let old = group.desired_definition();
+        if let Some(domains) = new.domains.as_ref().filter(|_| replacement.checks_certificates) {
+            group.balancers.request_reports(index, &domains.names);
+        }
         if old != *new || group.policy != replacement.policy {
             (group.policy, group.generation) =
                 (replacement.policy.clone(), group.generation.next());

@@ -19,7 +19,9 @@ use crate::cluster::singleton_lease::LeaseChange;
 use crate::cluster::suspension::{SuspensionCommand, SuspensionKind};
 use crate::cluster::tests::test_signer;
 use crate::cluster::tests::{TestCluster, key, node};
+use crate::workflow::reloads::ReloadQueue;
 use baton_base::id::Incarnation;
+use baton_base::time::Instant;
 use baton_mesh::trust::credential::{Rights, Scope, Signer};
 
 const SHOP: &str =
@@ -370,4 +372,51 @@ fn directory_needs_level_7_and_stays_once_a_release_is_in_it() {
     mesh.apply_with_all_rights(MODELS).unwrap();
     let rejection = mesh.apply_with_all_rights(&MODELS.replace("model", "other")).unwrap_err();
     assert!(rejection.to_string().contains("show its release in /srv/model."), "{rejection}");
+}
+
+#[test]
+fn daemons_restart_in_turn_for_a_new_layout() {
+    let mut mesh = TestCluster::with_shop();
+    let mut queues = [1, 2, 3].map(|number| (number, ReloadQueue::default()));
+    let mut due = |seconds, mesh: &TestCluster| {
+        let now = Instant::ZERO.after(Duration::from_secs(seconds));
+        let due = queues.iter_mut().filter_map(|(number, queue)| {
+            queue.is_due(now, &mesh.cluster, node(*number)).then_some(*number)
+        });
+        Vec::from_iter(due)
+    };
+    assert_eq!(due(0, &mesh).len(), 3, "no layout has changed");
+    mesh.apply(&read(&format!("{SHOP}persist = 'uploads'"))).unwrap();
+    let [first] = due(0, &mesh)[..] else { panic!("one daemon goes first") };
+    mesh.submit_ok(first, ClusterCommand::Live { incarnation: Incarnation(2) });
+    assert_eq!(due(1, &mesh).len(), 2, "the next one follows when the first is back");
+    assert_eq!(due(60, &mesh).len(), 3, "a server that stays away holds nobody up");
+}
+
+#[test]
+fn certificates_are_checked_again_only_on_request_at_each_level() {
+    for level in [Level::FIFTH, Level::SIXTH, Level::SEVENTH] {
+        let mut mesh = TestCluster::idle_at_level(level);
+        mesh.apply(&read(SHOP)).unwrap();
+        let mut has_effect = |checks_certificates| {
+            let before = mesh.cluster.groups().clone();
+            let request = ReplaceDocument {
+                checks_certificates,
+                ..mesh.replacement_for(&read(SHOP)).unwrap()
+            };
+            for command in mesh.cluster.commands_for(&request).unwrap() {
+                mesh.submit_ok(1, command);
+            }
+            *mesh.cluster.groups() != before
+        };
+        assert_eq!([false, true].map(&mut has_effect), [false, true], "{level:?}");
+    }
+}
+
+#[test]
+fn local_nginx_stays_while_the_group_has_a_second_port() {
+    let mut mesh = TestCluster::idle_at_level(Level::SIXTH);
+    let group = "name = 'web'\nservers = 'n1,n2,n3'\nport = 8000\nsecond_port = 8001\n";
+    mesh.apply(&read(&format!("{group}behind = '10.0.0.0/8'"))).unwrap();
+    insta::assert_snapshot!(mesh.apply(&read(group)).unwrap_err(), @"each server's own nginx leads the users of web to the slot in use. First remove the second port, and let your own balancer send to the service's port. Then remove behind alone");
 }

@@ -182,7 +182,7 @@ fn text_of(value: Value) -> Result<String, String> {
 }
 
 /// Reads a value, with or without quotes.
-pub(super) fn one<'de, D: Deserializer<'de>, T: ConfigValue + Deserialize<'de>>(
+pub(crate) fn one<'de, D: Deserializer<'de>, T: ConfigValue + Deserialize<'de>>(
     input: D,
 ) -> Result<T, D::Error> {
     if !input.is_human_readable() {
@@ -194,7 +194,7 @@ pub(super) fn one<'de, D: Deserializer<'de>, T: ConfigValue + Deserialize<'de>>(
 }
 
 /// Reads a value that may be missing, empty or `none`.
-pub(super) fn optional<'de, D: Deserializer<'de>, T: ConfigValue + Deserialize<'de>>(
+pub(crate) fn optional<'de, D: Deserializer<'de>, T: ConfigValue + Deserialize<'de>>(
     input: D,
 ) -> Result<Option<T>, D::Error> {
     if !input.is_human_readable() {
@@ -208,7 +208,7 @@ pub(super) fn optional<'de, D: Deserializer<'de>, T: ConfigValue + Deserialize<'
 
 /// Deserializes a list, or a single string in the form of the CLI option: comma-separated, or
 /// `none`.
-pub(super) fn list<'de, D, L>(input: D) -> Result<L, D::Error>
+pub(crate) fn list<'de, D, L>(input: D) -> Result<L, D::Error>
 where
     D: Deserializer<'de>,
     L: IntoIterator<Item: ConfigValue> + FromIterator<<L as IntoIterator>::Item> + Deserialize<'de>,

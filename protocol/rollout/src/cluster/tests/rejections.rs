@@ -410,7 +410,7 @@ fn zero_min_healthy_requires_allow_unproven() {
         mesh.submit(1, ClusterCommand::SetGroup { group, change, person }).outcome
     };
     let refused = set(0, None).unwrap_err().to_string();
-    assert!(refused.contains("--allow-unproven"), "{refused}");
+    insta::assert_snapshot!(refused, @"min_healthy 0 takes a service's first good answer for a proof, and the next one is stopped on it: use some seconds, or say --allow-unproven");
     assert!(set(1, None).is_ok());
     assert!(set(0, Some(true)).is_ok());
     assert!(set(0, None).is_ok(), "what is allowed stays allowed");

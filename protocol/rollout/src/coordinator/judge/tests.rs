@@ -258,7 +258,7 @@ fn service_stopped_by_an_admin_counts_as_down_and_gets_no_permit() {
     let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
         panic!("{:?}", leader.rollout())
     };
-    assert!(reason.contains("n2 is stopped by a person"), "{reason}");
+    insta::assert_snapshot!(reason, @"n2 is stopped by a person; mend it, or take it out of the count: baton server quarantine n2 -g web");
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn unready_servers_count_against_the_cap() {
     let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
         panic!("{:?}", leader.rollout())
     };
-    assert!(reason.contains("n6 is not ready: status 503"), "{reason}");
+    insta::assert_snapshot!(reason, @"n6 is not ready: status 503; n7 is not ready: status 503; mend it, or take it out of the count: baton server quarantine n6 -g web");
 }
 
 /// As in a peer, each wake-up brings the progress of the voters, and then a timeout.
@@ -561,7 +561,7 @@ fn rollback_to_a_missing_release_is_rejected_with_alternatives() {
     let Ok(Some(reason)) = back(&leader, leader.mesh.new_release) else {
         panic!("it would wait without end")
     };
-    assert!(reason.starts_with("no server has v2 any more; web can go back to v1."), "{reason}");
+    insta::assert_snapshot!(reason, @"no server has v2 any more; web can go back to v1. To bring v2 back, seed its directory again: baton release seed DIRECTORY --version v2");
     assert_eq!(back(&leader, leader.first), Ok(None));
 }
 

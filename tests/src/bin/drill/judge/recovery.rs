@@ -132,10 +132,9 @@ impl Judge<'_> {
                 .filter(|(word, _)| fix.contains(word))
                 .map(|(_, facet)| (facet, None)),
         ));
-        // Run at a terminal, and confirm the prompt.
         self.site.terminal.run_and_record(
             self.site.laptop(),
-            &format!("echo y | TERM=dumb script -qec \"{fix}\" /dev/null"),
+            &advice::confirmed(&fix),
             interrupt_after(RECOVERY_TIMEOUT / 2),
         );
         true

@@ -70,7 +70,7 @@ fn server_missing_from_the_balancer_gets_no_permit_and_the_fix_is_named() {
     let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
         panic!("{:?}", leader.rollout())
     };
-    assert!(reason.contains("no server n4; to add it, on n1: baton lb haproxy -g web"), "{reason}");
+    insta::assert_snapshot!(reason, @"n1's balancer has no server n4; to add it, on n1: baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg, or baton lb nginx -g web --apply");
     leader.balancer_servers = Some(vec![1, 2, 3, 4]);
     leader.advance(2);
     assert_eq!(leader.holders().len(), 1, "it goes on by itself");
@@ -145,5 +145,5 @@ fn duplicated_node_is_named_as_blocker_even_if_one_copy_serves() {
     let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
         panic!("{:?}", leader.rollout())
     };
-    assert!(reason.starts_with("n1 is there twice"), "{reason}");
+    insta::assert_snapshot!(reason, @"n1 is there twice, from a cloned or restored disk: stop one of them; mend it, or take it out of the count: baton server quarantine n1 -g web");
 }

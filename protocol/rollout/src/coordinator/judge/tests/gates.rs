@@ -89,7 +89,7 @@ fn failed_gate_rolls_back_or_pauses_at_once() {
     leader.gate_results.extend([(node(5), failed()), (node(6), passed())]);
     leader.advance(2);
     let reason = leader.rollout().rollback_reason().unwrap();
-    assert!(reason.contains("n5 has measured: 0.2 is > 0.05"), "{reason}");
+    insta::assert_snapshot!(reason, @"the gate errors failed, as n5 has measured: 0.2 is > 0.05");
     let mut leader = TestLeader::with_gate("errors", OnFailure::Pause);
     leader.gate_results.insert(node(5), failed());
     leader.advance(2);

@@ -91,8 +91,14 @@ fn run_is_skipped_for_good_while_the_previous_one_is_running() {
     jobs.advance_to(179);
     assert_eq!(jobs.open_run(), None);
     let [skipped, failed] = jobs.events().try_into().unwrap();
-    assert!(skipped.contains("mail has skipped its run of 1970-01-01 00:02 UTC"), "{skipped}");
-    assert!(failed.contains("in its run of 1970-01-01 00:01 UTC: exit code 1"), "{failed}");
+    insta::assert_snapshot!(skipped, @"
+    web: the job mail has skipped its run of 1970-01-01 00:02 UTC: the previous run had not ended
+    For its last runs: baton job show mail -g web
+    ");
+    insta::assert_snapshot!(failed, @"
+    web: the job mail has failed on n2 in its run of 1970-01-01 00:01 UTC: exit code 1
+    For its last runs: baton job show mail -g web
+    ");
 }
 
 #[test]
@@ -117,10 +123,10 @@ fn runs_missed_without_a_leader_are_reported_together_and_not_repeated() {
     jobs.leader.mesh.now = UnixTime(605);
     jobs.advance_to(608);
     let [missed] = jobs.events().try_into().unwrap();
-    assert!(
-        missed.contains("missed 9 runs, from 1970-01-01 00:01 UTC to 1970-01-01 00:09 UTC"),
-        "{missed}"
-    );
+    insta::assert_snapshot!(missed, @"
+    web: the job mail has missed 9 runs, from 1970-01-01 00:01 UTC to 1970-01-01 00:09 UTC: the mesh had no quorum at that time, or its clocks differ
+    For its last runs: baton job show mail -g web
+    ");
     assert_eq!(jobs.open_run().unwrap().0.due, UnixTime(600));
 }
 

@@ -68,7 +68,7 @@ fn maintenance_that_waits_for_a_ready_server_names_the_balancer() {
     let request = leader.mesh.cluster.waiting_maintenance()[&node(3)].clone();
     let (cluster, reports) = (&leader.mesh.cluster, leader.coordinator.reports());
     let blocker = judge(leader.now, cluster, reports, node(3), &request).unwrap_err();
-    assert!(blocker.contains("n2 is ready, but n1's balancer"), "{blocker}");
+    insta::assert_snapshot!(blocker, @"1 of web may be out of service at once, and n2 is ready, but n1's balancer has no server n2");
 }
 
 #[test]

@@ -12,8 +12,8 @@ use super::{JoinedServer, ServerSetup, configure, install, logins, print_host_st
 use crate::laptop::projects::{self, ENTRY_SERVERS_MAX, Project};
 use crate::options::global::GlobalOptions;
 use crate::provision::founding::NewMesh;
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::Input;
-use crate::ssh::steps::{MeshHandle, SetupStep};
 
 impl ServerSetup {
     /// Creates the mesh on the first member, unless one of the servers has already created it, or

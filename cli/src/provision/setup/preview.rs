@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{ServerSetup, run_all};
 use crate::package::{PackageSet, ServerPlatform};
-use crate::ssh::steps::SetupStep;
+use crate::provision::steps::SetupStep;
 use crate::ssh::{Input, SshSession, without_user};
 
 impl ServerSetup {

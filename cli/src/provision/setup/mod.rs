@@ -17,24 +17,25 @@ pub mod server;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::{GroupView, MeshStatus, list_names};
+use baton_api::wait::observe_until;
 use baton_base::id::NodeName;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::{Rights, Scope};
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
-use super::login::Login;
-use super::steps::{MeshHandle, POLL_INTERVAL, SetupStep};
+use super::steps::{MeshHandle, SetupStep};
 use crate::laptop::projects::ENTRY_SERVERS_MAX;
 use crate::options::global::GlobalOptions;
 use crate::package::{PackageSet, ServerPlatform};
 use crate::ssh::SshSession;
+use crate::ssh::login::Login;
 use crate::terminal::output::{OutputFormat, print_line, show};
 pub use arguments::SetupOptions;
 use config::ConfigWriteResult;
@@ -252,17 +253,15 @@ impl ServerSetup {
 /// Returns the members that are in no group, after giving them time to join one. The founder is
 /// left out, because it need not run a service.
 async fn ungrouped_members(mesh: &MeshHandle, founder: &str) -> Result<Vec<String>, CommandError> {
-    let deadline = Instant::now() + GROUP_JOIN_TIMEOUT;
-    loop {
+    let observe = || async {
         let mut nodes = mesh.nodes().await?;
         nodes.retain(|node| {
             node.id != founder && node.role == MemberRole::Member && node.groups.is_empty()
         });
-        if nodes.is_empty() || Instant::now() >= deadline {
-            return Ok(nodes.into_iter().map(|node| node.name).collect());
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Ok(Vec::from_iter(nodes.into_iter().map(|node| node.name)))
+    };
+    observe_until(GROUP_JOIN_TIMEOUT, observe, |names| names.as_ref().map_or(true, Vec::is_empty))
+        .await
 }
 
 fn next_step(

@@ -1,11 +1,12 @@
 //! Setup steps on one server, over ssh. Each step first checks whether it is already done.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
+use baton_api::wait::{require, wait_until};
 use baton_mesh::diagnosis::TargetState;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::Rights;
@@ -13,7 +14,7 @@ use baton_mesh::trust::token::JoinToken;
 
 use super::saved_mesh::MeshIdentity;
 use crate::package::{self, Package, ServerPlatform};
-use crate::ssh::steps::{MeshHandle, POLL_INTERVAL, SetupStep};
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::{Input, SshSession, last_line, shell_quote, without_user};
 
 /// How long the leader may take to remove a server that has left.
@@ -96,17 +97,15 @@ pub async fn is_member(mesh: &MeshHandle, server: &SshSession) -> Result<bool, C
 
 /// Waits until the name of a server that has left is free again.
 async fn await_removal(mesh: &MeshHandle, host: &str, id: &str) -> Result<(), CommandError> {
-    let deadline = Instant::now() + REMOVAL_TIMEOUT;
-    while mesh.nodes().await?.iter().any(|it| it.id == id) {
-        if Instant::now() >= deadline {
-            return Err(CommandError::error(format!(
+    wait_until(REMOVAL_TIMEOUT, || async {
+        require(mesh.nodes().await?.iter().all(|it| it.id != id), || {
+            CommandError::error(format!(
                 "{host}: the server has left, and the mesh has not removed it yet: {}",
                 suggest(Fix::status())
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
+            ))
+        })
+    })
+    .await
 }
 
 /// Returns the status of a server's daemon; `None` if the server is in no mesh.

@@ -15,8 +15,8 @@ use super::inventory::Inventory;
 use super::{ServerSetup, run_all};
 use crate::options::global::GlobalOptions;
 use crate::package::PackageSet;
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::login::UNKNOWN_HOST_KEY;
-use crate::ssh::steps::{MeshHandle, SetupStep};
 use crate::ssh::{Input, SshSession, parse_destination, run_local, sudo_user};
 
 /// Other servers to set up.

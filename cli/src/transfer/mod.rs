@@ -1,6 +1,8 @@
 //! Uploads the files that a laptop's command names to the server, and downloads files from the
 //! server.
 
+pub mod deployment;
+
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, PipeWriter, Write as _};
 use std::os::fd::OwnedFd;
@@ -19,7 +21,7 @@ use baton_upload::{
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::relay::{self, RelayedCommand};
+use crate::laptop::relay::{self, RelayedCommand};
 use crate::options::global::GlobalOptions;
 use crate::ssh::shell::forward_output;
 use crate::ssh::{Input, ScriptOutput, SshSession, last_line};

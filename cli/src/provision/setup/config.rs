@@ -101,15 +101,22 @@ mod tests {
             "balancer": {"groups": ["web=shop"]},
         });
         let text = to_toml(&variable).unwrap();
-        assert!(text.starts_with("zone = \"rack-1\"\n"), "{text}");
-        assert!(text.contains("[groups.web.vars]\nport = \"8000\"\n"), "{text}");
-        assert!(text.contains("[groups.jobs]\n"), "{text}");
+        insta::assert_snapshot!(text, @r#"
+        zone = "rack-1"
+
+        [balancer]
+        groups = ["web=shop"]
+
+        [groups.jobs]
+
+        [groups.web.vars]
+        port = "8000"
+        "#);
     }
 
     #[test]
     fn invalid_config_is_rejected_locally() {
         let reason = to_toml(&json!({"grups": {}})).unwrap_err();
-        assert!(reason.starts_with("node.toml:1: "), "{reason}");
-        assert!(reason.contains("grups"), "{reason}");
+        insta::assert_snapshot!(reason, @r#"node.toml:1: unknown key "grups": did you mean "groups"?"#);
     }
 }

@@ -274,7 +274,7 @@ mod tests {
             ["bastion.example.org member", "db-a member"]
         );
         let unknown = hosts(&["wbe"], &[]).unwrap_err().message;
-        assert!(unknown.starts_with("the inventory has no group or host wbe."), "{unknown}");
+        insta::assert_snapshot!(unknown, @"the inventory has no group or host wbe. Its groups are: all, balancers, db, production, ungrouped, web");
         assert!(hosts(&["db", "!all"], &[]).is_err());
         for pattern in
             ["production:!db", "all:&web", "web0?.example.org", "prod*:!db-*", "&production:&web"]

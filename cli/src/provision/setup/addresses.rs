@@ -4,16 +4,17 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::CommandError;
+use baton_api::wait::observe_until;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::Config;
 use baton_host::external_address;
 
 use crate::options::global::GlobalOptions;
+use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::ssh::SshSession;
-use crate::ssh::steps::{MeshHandle, POLL_INTERVAL, SetupStep};
 
 /// How long a running daemon may take to read the address and to get it into the log.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,14 +75,11 @@ pub async fn keep_local(globals: &GlobalOptions, ip: IpAddr) -> Result<bool, Com
         return Ok(false);
     }
     external_address::store(&globals.data_dir, ip).map_err(CommandError::error)?;
-    let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
     let is_kept = |address: &String| address.parse().is_ok_and(|it: SocketAddr| it.ip() == ip);
-    while let Ok(nodes) = globals.client().nodes().await
-        && !nodes.is_empty()
-        && !nodes.iter().flat_map(|it| &it.addresses).any(is_kept)
-        && Instant::now() < deadline
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let is_awaited = || async {
+        let nodes = globals.client().nodes().await.unwrap_or_default();
+        !nodes.is_empty() && !nodes.iter().flat_map(|it| &it.addresses).any(is_kept)
+    };
+    observe_until(ANNOUNCE_TIMEOUT, is_awaited, |is_awaited| !is_awaited).await;
     Ok(true)
 }

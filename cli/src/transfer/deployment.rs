@@ -12,12 +12,12 @@ use baton_source::monorepo::may_build;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::relay::RelayedCommand;
-use super::transfer::upload;
-use super::{Laptop, site_check};
+use super::upload;
+use crate::laptop::relay::RelayedCommand;
+use crate::laptop::{Laptop, site_check};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::ssh::steps::SetupStep;
+use crate::provision::steps::SetupStep;
 use crate::ssh::{self, SshSession};
 use crate::terminal::output::eprint_line;
 use crate::views::lost_commit;
@@ -141,7 +141,7 @@ impl Laptop {
         server: &SshSession,
     ) -> impl Iterator<Item = SshSession> + use<'a> {
         let host = server.host.clone();
-        let logins = self.project.entries.iter().filter(move |login| login.host != host);
+        let logins = self.entry_logins().iter().filter(move |login| login.host != host);
         let servers = logins.filter_map(|login| SshSession::open(login.clone()).ok());
         servers.filter(|server| !server.is_daemon_stopped && can_sign_releases(server))
     }
@@ -165,6 +165,6 @@ fn connect_to_builder(
     }
     let logins = settings.servers.iter().map(|name| laptop.login_for(name));
     logins
-        .filter(|login| laptop.project.hosts().contains(&login.host.as_str()))
+        .filter(|login| laptop.hosts().contains(&login.host.as_str()))
         .find_map(|login| SshSession::open(login).ok().filter(can_sign_releases))
 }

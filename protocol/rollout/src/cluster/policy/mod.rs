@@ -1,4 +1,9 @@
 //! Policy of a group: how many members may be down, and how a rollout proceeds.
+//!
+//! `fields` declares each field once, for the log and for the group's document. [`PolicyChange`]
+//! is frozen, and gets no new field.
+
+mod fields;
 
 use core::time::Duration;
 
@@ -13,52 +18,7 @@ use baton_base::codec::Field;
 use baton_base::id::{GateName, ServiceName};
 use baton_spec::time_zone::TimeZone;
 
-/// Rules for activating releases on a group. The policy is in the log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Policy {
-    /// Number of members that may be out of service at once.
-    pub max_unavailable: Cap,
-    /// Time for which a service must be ready before it counts as available.
-    pub min_healthy: Duration,
-    /// Whether `min_healthy` may be zero. The first successful probe is then enough.
-    pub allow_unproven: bool,
-    /// How traffic moves to a new release.
-    pub strategy: RolloutStrategy,
-    /// Increasing percentages of the members, ending with 100. For canaries they are also
-    /// percentages of the traffic. The rollout soaks after each stage. The number of nodes in a
-    /// stage is rounded up, and is at least one.
-    pub stages: Vec<u8>,
-    /// Time for which all updated members must stay healthy after each stage except the last.
-    pub soak: Duration,
-    /// Time for which the old (blue) instances keep running after a blue-green switch.
-    #[serde(rename = "keep")]
-    pub keep_blue: Duration,
-    /// Gates (checks) that the release must pass after each stage except the last.
-    pub gates: Vec<GateName>,
-    /// Reaction to a failed node or gate.
-    pub on_failure: OnFailure,
-    /// Times at which neither a rollout of a new release nor a next stage may begin.
-    pub freeze: Vec<FreezeWindow>,
-    /// Time zone of the freeze windows and of job schedules.
-    pub time_zone: TimeZone,
-    /// Whether the scheduled jobs of the group's releases are disabled.
-    #[serde(with = "Field::<4>")]
-    pub jobs_off: bool,
-    /// Whether the error guard is disabled, so that failed requests neither stop a rollout nor
-    /// raise an alarm.
-    #[serde(with = "Field::<4>")]
-    pub error_guard_off: bool,
-    /// How long a rollout stays open after its last server is updated. If the release fails in that
-    /// time, it is rolled back automatically.
-    #[serde(rename = "watch", with = "Field::<4>")]
-    pub watch_period: Duration,
-    /// How long a server without traffic may be unreachable before it is marked absent.
-    #[serde(with = "Field::<4>")]
-    pub absent_after: AbsentAfter,
-    /// How the servers' zones affect which of them may be out of service together.
-    #[serde(with = "Field::<5>")]
-    pub zones: ZonePolicy,
-}
+pub use fields::{Policy, PolicyTable};
 
 /// Way in which a new release reaches the users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,30 +46,7 @@ pub enum OnFailure {
     Pause,
 }
 
-impl Default for Policy {
-    fn default() -> Self {
-        Self {
-            max_unavailable: Cap::default(),
-            min_healthy: Duration::from_secs(10),
-            allow_unproven: false,
-            strategy: RolloutStrategy::default(),
-            stages: vec![100],
-            soak: Duration::ZERO,
-            keep_blue: Duration::from_secs(15 * 60),
-            gates: Vec::new(),
-            on_failure: OnFailure::Rollback,
-            freeze: Vec::new(),
-            time_zone: TimeZone::default(),
-            jobs_off: false,
-            error_guard_off: false,
-            watch_period: Duration::ZERO,
-            absent_after: AbsentAfter::default(),
-            zones: ZonePolicy::default(),
-        }
-    }
-}
-
-/// Changes to a policy, as a person orders them. `None` leaves a setting as it is.
+/// Changes to a policy, in old log entries and released routes. `None` leaves a setting as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]

@@ -4,7 +4,7 @@
 //! command `baton setup-step`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::context::user_name;
 use baton_api::document::DocumentRequest;
@@ -13,6 +13,7 @@ use baton_api::fix::Fix;
 use baton_api::settings::SnippetsRequest;
 use baton_api::shell::suggest;
 use baton_api::view::{MeshStatus, NodeView};
+use baton_api::wait::observe_until;
 use baton_backup::import;
 use baton_base::id::{ChunkHash, GroupName, KeyId, KeyName, NodeName};
 use baton_host::keys;
@@ -29,14 +30,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
-use super::{Input, SshSession};
 use crate::options::global::GlobalOptions;
 use crate::provision::replacement::{RoleAssignment, remove_dead_server};
+use crate::ssh::{Input, SshSession};
 
 /// Time limit for the new servers to connect to each other and to become voters.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(20);
-
-pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Access to baton on one server of the mesh: this machine, or another one over ssh. Cheap to
 /// clone.
@@ -84,7 +83,7 @@ impl MeshHandle {
                     SetupStep::Plan(_) | SetupStep::Prepare { .. } | SetupStep::Undo(_)
                 ) =>
             {
-                super::progress::run_json(server, "setup-step", &json!(step).to_string())
+                crate::ssh::progress::run_json(server, "setup-step", &json!(step).to_string())
             }
             // A rejection comes from the mesh and not from this particular server, so the server's
             // name is removed from the message.
@@ -292,8 +291,7 @@ async fn wait_until_converged(
     globals: &GlobalOptions,
     unreachable_servers: &[String],
 ) -> Result<MeshStatus, CommandError> {
-    let deadline = Instant::now() + CONVERGE_TIMEOUT;
-    loop {
+    let observe = || async {
         let observations = Observations::collect(&globals.client()).await?;
         let mut problems = connections::check(&observations);
         problems.retain(|problem| {
@@ -310,22 +308,15 @@ async fn wait_until_converged(
             .iter()
             .flatten()
             .all(|server| unreachable_servers.contains(server));
-        if problems.is_empty()
-            && ((has_enough_voters && all_reachable) || Instant::now() >= deadline)
-        {
-            return Ok(observations.status);
-        }
-        if Instant::now() >= deadline {
-            let problems: Vec<_> = problems
-                .iter()
-                .map(|problem| RenderedProblem::new(problem, baton_api::shell::context()).to_text())
-                .collect();
-            return Err(CommandError::error(format!(
-                "{}\nThen check again: {}",
-                problems.join("\n"),
-                suggest(Fix::doctor())
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_complete = problems.is_empty() && has_enough_voters && all_reachable;
+        Ok::<_, CommandError>((is_complete, problems, observations.status))
+    };
+    let (_, problems, status) =
+        observe_until(CONVERGE_TIMEOUT, observe, |it| !matches!(it, Ok((false, ..)))).await?;
+    if problems.is_empty() {
+        return Ok(status);
     }
+    let render = |problem| RenderedProblem::new(problem, baton_api::shell::context()).to_text();
+    let problems = Vec::from_iter(problems.iter().map(render)).join("\n");
+    Err(CommandError::error(format!("{problems}\nThen check again: {}", suggest(Fix::doctor()))))
 }

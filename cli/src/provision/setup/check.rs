@@ -9,7 +9,7 @@ use baton_base::id::NodeName;
 
 use super::{ServerSetup, server};
 use crate::package::ServerPlatform;
-use crate::ssh::steps::MeshHandle;
+use crate::provision::steps::MeshHandle;
 use crate::ssh::{Input, SshSession, run_local, without_user};
 use crate::terminal::output::eprint_line;
 

@@ -5,9 +5,9 @@ use baton_api::exit::CommandError;
 use baton_mesh::trust::certificate::MemberRole;
 use serde_json::{Map, Value};
 
+use crate::provision::setup::config;
+use crate::provision::setup::host::SetupHost;
 use crate::ssh::login::Login;
-use crate::ssh::setup::config;
-use crate::ssh::setup::host::SetupHost;
 
 /// Jinja delimiters. Only Ansible can expand a value that contains them.
 const TEMPLATE_MARKERS: [&str; 2] = ["{{", "{%"];
@@ -197,7 +197,7 @@ mod tests {
     fn templates_are_rejected_only_in_variables_that_baton_reads() {
         assert!(host(json!({"message": "{{ greeting }}"})).is_ok());
         let refused = host(json!({"ansible_host": "{{ private_ip }}"})).unwrap_err().message;
-        assert!(refused.starts_with("web2: ansible_host is encrypted or a template"), "{refused}");
+        insta::assert_snapshot!(refused, @"web2: ansible_host is encrypted or a template, which only a playbook can read. Give this host a plain value, or use the Ansible role baton.mesh.server");
         let secret = json!({"token_file": {"__ansible_vault": "$ANSIBLE_VAULT;1.1;AES256"}});
         assert!(host(json!({"baton_config": secret})).is_err());
     }
