@@ -13,6 +13,11 @@
 //! - `invariants`: properties that must hold despite the faults
 //! - `scale`: large meshes without faults
 //! - `report`: traces, statistics and pictures
+//!
+//! Not simulated: changes of a balancer's server list, workers without `once`, suspensions of a
+//! group, conversions, a second group with a process, the installation of packages, voters that lie
+//! about the log or lose synced data, one key on two machines for long, and reordered bytes in a
+//! connection.
 
 mod engine;
 mod faults;

@@ -1,5 +1,17 @@
 //! The daemon: it connects the state machines of `baton-protocol` to sockets, the disk, processes
 //! and the local API.
+//!
+//! Start with [`daemon`]. A module imports only modules of its own layer or of a layer below, and
+//! without a cycle. From the top:
+//!
+//! - `daemon` starts all other parts.
+//! - `web`, `server` and `monitor` serve the web page and the API, and find problems.
+//! - `server_list`, `domains`, `haproxy_cookies`, `local_nginx`, `legacy_sites` and `reload` work
+//!   beside the event loop.
+//! - `driver` is the event loop. It uses nothing of `baton_source`, and of `baton_api` only the
+//!   wall clock.
+//! - `restore`, `gates`, `join`, `http`, `site_visitor`, `state_db` and `disk_reserve` are the
+//!   base.
 
 pub mod daemon;
 mod disk_reserve;

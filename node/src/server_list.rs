@@ -3,6 +3,8 @@
 //!
 //! `protocol` chooses the list, and `balancer/` edits the file. A member's address is listed only
 //! after the member has proved its key at that address.
+//!
+//! The list is not in the log: each such node derives it from the members of the group.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

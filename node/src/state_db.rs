@@ -1,5 +1,7 @@
 //! The node's small durable state: one key-value table in a redb database, written in atomic
 //! batches.
+//!
+//! While the disk is full, writes wait, and none of them is confirmed.
 
 use baton_files::access::FileAccess;
 use std::collections::BTreeMap;

@@ -2,6 +2,9 @@
 //!
 //! The binary embeds its systemd units and scripts, so any copy of it can build the package that a
 //! server needs.
+//!
+//! The embedded files are in `packaging/`. The scripts of the `.deb` are in `packaging/debian/`,
+//! and those of the `.rpm` in `packaging/rpm/`.
 
 mod archive;
 mod binary;

@@ -4,6 +4,8 @@
 //! operator can also put a server into maintenance there. A steered balancer, such as nginx, learns
 //! nothing by itself: it changes only when the local daemon reloads it, and reports no status
 //! during the reload.
+//!
+//! A third of the seeds get a steered balancer.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

@@ -9,6 +9,9 @@
 //! - `pairs`: decides which connections between two nodes are kept
 //! - `transport`: sets up a connection from the layers `socket`, `tls` and `single_stream`
 //! - `stream`: reads and writes frames
+//!
+//! libp2p's identify, kad and gossipsub are not used. They would talk to a peer before it has
+//! proved its membership, and the simulator could not run them.
 
 mod behaviour;
 mod bulk_frame;

@@ -21,6 +21,8 @@
 //!   proxies
 //! - `settings_hashes`: configuration changes; [`secrets`]: redaction
 //! - [`logs`], [`output`]: the output of a service; [`excerpt`]: the lines that explain a failure
+//!
+//! Start with [`kind`].
 
 pub mod adopted;
 pub mod agent_check;

@@ -74,7 +74,8 @@ impl DirectoryScan {
                 } else if kind.is_dir() {
                     subdirectories.push(path);
                 } else if kind.is_file() && entry.file_name() != FINDER_FILE {
-                    scan.env_files.extend(is_env_file(&path).then(|| path.clone()));
+                    let may_have_secrets = is_env_file(&path) || has_registry_token(&entry.path());
+                    scan.env_files.extend(may_have_secrets.then(|| path.clone()));
                     scan.files.push(path);
                 }
             }
@@ -134,6 +135,19 @@ fn is_env_file(path: &Path) -> bool {
         && !is_vendored(path)
 }
 
+const NPMRC_BYTES_MAX: u64 = 64 * 1024;
+
+/// Recognizes an `.npmrc` that has a token itself, and not the name of a variable.
+fn has_registry_token(file: &Path) -> bool {
+    let has_token = |line: &str| {
+        line.split_once('=')
+            .is_some_and(|(key, value)| key.contains("_auth") && !value.contains("${"))
+    };
+    file.ends_with(".npmrc")
+        && baton_files::text_file::read(file, NPMRC_BYTES_MAX)
+            .is_ok_and(|text| text.lines().any(has_token))
+}
+
 fn is_vendored(path: &Path) -> bool {
     path.iter().any(|part| VENDOR_DIRECTORIES.iter().any(|it| part == *it))
 }
@@ -191,4 +205,21 @@ pub fn summarize_paths(paths: &[PathBuf]) -> String {
     let mut paths = paths.to_vec();
     paths.sort();
     list_first_paths(&paths, LISTED_PATHS_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn npmrc_gets_a_warning_only_with_a_token_in_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let warnings = |value: &str| {
+            let line = format!("//npm.example/:_authToken={value}");
+            fs::write(directory.path().join(".npmrc"), line).unwrap();
+            check(directory.path()).unwrap().concat()
+        };
+        assert_eq!(warnings("${NPM_TOKEN}"), "");
+        assert!(warnings("npm_secret").starts_with("the release contains .npmrc"));
+    }
 }

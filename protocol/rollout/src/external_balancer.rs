@@ -1,6 +1,9 @@
 //! Settings for a group behind an *external balancer*, such as a cloud load balancer. Each server
 //! runs its own nginx in front of its two slots (the places for the old and the new instance of the
 //! service).
+//!
+//! Each member is the watcher of its own nginx, and only that watcher counts for the member: see
+//! `Group::watchers_of`. The nginx site and its grant are the same as for a group with domains.
 
 use core::fmt;
 use core::net::IpAddr;

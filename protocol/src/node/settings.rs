@@ -1,5 +1,8 @@
 //! The settings with which this node's services start, and the sharing of the groups' encryption
 //! keys with new servers.
+//!
+//! The node decrypts the revisions that the log asks for, and *offers* them to the runtime. The
+//! runtime starts each process with one of them, and reports which.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

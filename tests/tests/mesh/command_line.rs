@@ -24,6 +24,9 @@ fn group_name_is_optional_until_there_are_two_groups() {
     assert_eq!(mesh.json(0, "follow list").unwrap(), serde_json::json!([]));
     assert_eq!(mesh.json(0, "release list").unwrap().as_array().unwrap().len(), 2);
 
+    let pattern = mesh.cli(0, &["group", "set", "--persist", "*.db"]).assert_code(0);
+    assert!(pattern.stderr.contains("persist has no patterns"), "{pattern:?}");
+
     mesh.add_config(1, "[groups.api]\n");
     wait("the second group", || (mesh.json(0, "group list")?.as_array()?.len() == 2).then_some(()));
     let unnamed = mesh.cli(0, &["rollback"]).assert_code(2);

@@ -83,12 +83,6 @@ impl GroupChange {
         let is_implicit = |removal: &RemovedItem| {
             !matches!(removal, RemovedItem::Domain(_) | RemovedItem::Path(_))
         };
-        // `group apply` has printed them with the other warnings of the preview.
-        for warning in
-            proposal.after.persist_warnings(&proposal.before).iter().filter(|_| !self.is_file())
-        {
-            eprint_line(&format!("warning: {warning}"));
-        }
         let needs_confirmation = if self.is_file() {
             has_work(preview)
         } else {

@@ -96,7 +96,8 @@ fn without_none<T: Clone + Ord>(options: &[OrNone<T>]) -> BTreeSet<T> {
 /// Also takes a list as a provider publishes it, with comments.
 fn parse_networks(text: &str) -> Result<BTreeSet<IpNetwork>, String> {
     let lines = text.lines().filter_map(|line| line.split('#').next());
-    let words = lines.flat_map(|line| line.split([',', ' ', '\t'])).filter(|word| !word.is_empty());
+    let words =
+        lines.flat_map(|line| line.split([',', ' ', '\t', '\r'])).filter(|word| !word.is_empty());
     let networks = words.map(parse_or_none::<IpNetwork>).collect::<Result<Vec<_>, _>>()?;
     // A failed download must not remove the networks.
     if networks.is_empty() {
@@ -242,5 +243,7 @@ fn networks_are_read_as_providers_publish_them() {
     let clean = parse_networks("203.0.113.0/24,2001:db8::/32").unwrap();
     assert_eq!(clean.len(), 2);
     assert_eq!(parse_networks("# IPv4\r\n203.0.113.0/24\r\n\r\n2001:db8::/32\r\n").unwrap(), clean);
+    // A shell's `$(...)` removes only the last newline.
+    assert_eq!(parse_networks("203.0.113.0/24\r\n2001:db8::/32\r").unwrap(), clean);
     assert!(parse_networks("none").unwrap().is_empty() && parse_networks("\n").is_err());
 }

@@ -1,4 +1,7 @@
 //! Carries out the restarts after a group change: see [`baton_rollout::workflow::document_change`].
+//!
+//! A preview of the current document names the restarts that are left, so a repeated command
+//! continues where the last one stopped.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

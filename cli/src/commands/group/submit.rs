@@ -59,6 +59,10 @@ impl GroupChange {
         })
         .await?;
         let (ChangeProposal { before, after, preview, .. }, mut messages) = (&proposal, Vec::new());
+        // `group apply` has printed them with the other warnings of the preview.
+        for warning in after.persist_warnings(before).iter().filter(|_| !self.is_file()) {
+            eprint_line(&format!("warning: {warning}"));
+        }
         if options.is_balancer_none() {
             client.forget_balancers(group, &AdminRequest { person: user_name() }).await?;
         }
@@ -104,7 +108,7 @@ impl GroupChange {
             || after.balancers.clone(),
             |view| balancers::missing(view, &after.balancers),
         );
-        let balancers_to_set_up = Vec::from_iter(if self.is_file() {
+        let mut balancers_to_set_up = if self.is_file() {
             &missing_balancers | &(&after.balancers - &before.balancers)
         } else {
             // An earlier command may have added a balancer that had no nginx at the time.
@@ -114,7 +118,16 @@ impl GroupChange {
                 .filter(|_| is_new_site)
                 .chain(options.balancers())
                 .collect_set()
-        });
+        };
+        // A daemon would rewrite the site by itself, but only after this command has ended.
+        if before.site.cdn != after.site.cdn
+            && (after.site.default_server || !after.domains.is_empty())
+        {
+            balancers_to_set_up.extend(
+                after.balancers.iter().filter(|name| !preview.silent.contains(*name)).cloned(),
+            );
+        }
+        let balancers_to_set_up = Vec::from_iter(balancers_to_set_up);
         let has_frontend_change = !balancers_to_set_up.is_empty()
             || options.site.is_any_set()
             || before.served_domains() != after.served_domains()

@@ -324,6 +324,10 @@ fn mistake_in_a_named_table_has_its_line_and_its_remedy() {
     for (text, expected) in [
         ("[groups.a]\nunits = [\n'a.service',\n'b c']", ":4: groups.a.units: "),
         ("\n[groups.a]\nunit = 'a.service'", ":2: groups.a: a service that a unit runs needs both"),
+        (
+            "[groups.a]\ncredentials.k = 'secret'",
+            ":2: groups.a.credentials: k: write the full path",
+        ),
         ("[groups.a]\nzone = 'b'", ":2: groups.a.zone: this is a key of the server. Move it"),
         (
             "[groups.a.hooks]\nactivate = 'b'",

@@ -208,7 +208,13 @@ pub(super) fn credentials<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, PathBuf>, D::Error> {
     let parse = |(name, path): (String, String)| -> Result<_, String> {
-        Ok((unit::parse_credential_name(&name)?, unit::parse_file_path(&path)?))
+        // An admin may have pasted the secret itself, so the message does not repeat the value.
+        let no_file = |_| {
+            format!(
+                "{name}: write the full path of a file that has the secret, such as /etc/shop/key"
+            )
+        };
+        Ok((unit::parse_credential_name(&name)?, unit::parse_file_path(&path).map_err(no_file)?))
     };
     let credentials = BTreeMap::deserialize(deserializer)?;
     credentials.into_iter().map(|credential| parse(credential).map_err(D::Error::custom)).collect()

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::machine::Machine;
 use super::snippets::SnippetsChange;
 use baton_api::systemctl::systemctl;
-use baton_api::wait::{block_until, require};
+use baton_api::wait::{Unmet, block_until, require};
 use baton_balancer::haproxy_config::files::diff;
 use baton_base::id::GroupName;
 use baton_base::text::shorten;
@@ -316,10 +316,23 @@ fn make_directory(path: &Path, ownership: &FileOwnership) -> io::Result<()> {
     fs::rename(&staging_directory, path)
 }
 
+/// Lets nginx test its configuration, while the daemon may be rewriting its own files: it replaces
+/// them one at a time, and drops a default once it sees a snippet with the same directive.
+pub(super) fn test_nginx() -> Result<(), String> {
+    block_until(super::SETTLE_TIMEOUT, || {
+        run_command(&["nginx", "-t", "-q"]).map(drop).map_err(|reason| {
+            match reason.contains("is duplicate") || reason.contains("unknown \"baton_") {
+                true => Unmet::NotYet(reason),
+                false => Unmet::Failed(reason),
+            }
+        })
+    })
+}
+
 /// Reloads nginx, and waits until it has new workers. A reload only sends a signal, and succeeds
 /// even if nginx keeps its old config.
 pub(super) fn reload_nginx() -> Result<(), String> {
-    run_command(&["nginx", "-t", "-q"])?;
+    test_nginx()?;
     let old_processes = nginx_processes();
     systemctl(&["try-reload-or-restart", "nginx"])?;
     block_until(super::SETTLE_TIMEOUT, || {

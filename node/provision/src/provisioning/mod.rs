@@ -13,6 +13,11 @@
 //! - [`snippets`] plans the user's config snippets, and `site_settings` the `[site]` table.
 //! - [`apt`] installs packages, and `firewall` warns about ufw.
 //! - [`undo`] reverses all of it for a removed group.
+//!
+//! After the admin has agreed, the server computes the plan again, and applies it only if its
+//! changes read the same. Config snippets are written before a site opens, and `node.toml` changes
+//! last, so the daemon never gets a group that cannot run. The work is done only when a new plan is
+//! empty. After a failure, a new plan has only the remaining changes.
 
 mod activation;
 pub mod apt;

@@ -18,7 +18,7 @@ use baton_host::snippet_files::{
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::proxy_chain::NginxHop;
 
-use super::change::{PlanStep, delete, indented, path_error, run_command};
+use super::change::{PlanStep, delete, indented, path_error, test_nginx};
 use super::local_machine::LocalMachine;
 use super::machine::Machine;
 use super::snippets::is_overridden_by_settings;
@@ -164,7 +164,7 @@ impl SiteSettingsChange {
         let write_all = |files: &[(PathBuf, Option<String>)]| {
             files.iter().try_for_each(|(path, text)| write_or_delete(path, text.as_deref()))
         };
-        let result = write_all(&edits).and_then(|()| run_command(&["nginx", "-t", "-q"]).map(drop));
+        let result = write_all(&edits).and_then(|()| test_nginx());
         result.or_else(|reason| {
             write_all(&undo_edits).and(Err(format!("the settings are not kept: {reason}")))
         })

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_api::wait::{Unmet, block_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_files::access::FileAccess;
@@ -17,7 +16,9 @@ use baton_rollout::cluster::settings::snippets::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::change::{FileOwnership, NewFile, delete, indented, path_error, run_command};
+use super::change::{
+    FileOwnership, NewFile, delete, indented, path_error, run_command, test_nginx,
+};
 use super::local_machine::LocalMachine;
 use super::machine::{EntryKind, Machine};
 
@@ -284,16 +285,7 @@ impl SnippetsChange {
     }
 
     fn test_config(&self) -> Result<(), String> {
-        block_until(super::SETTLE_TIMEOUT, || {
-            // The daemon removes a default from its own files once it sees a snippet that sets the
-            // same directive.
-            run_command(&["nginx", "-t", "-q"]).map_err(|reason| {
-                match reason.contains("is duplicate") {
-                    true => Unmet::NotYet(reason),
-                    false => Unmet::Failed(reason),
-                }
-            })
-        })?;
+        test_nginx()?;
         let Some(program) =
             site::php_fpm().filter(|_| self.desired.files.0.contains_key("php.conf"))
         else {

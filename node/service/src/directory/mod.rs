@@ -29,6 +29,9 @@
 //! - Going back to a plain directory: `adopted`, `removal`
 //! - File operations as root that other users cannot redirect: `dir_ops`, `locked`, `fs_step`
 //! - Messages for the admin: `notes`
+//!
+//! This code runs as root among the files of other users. So every path starts at an open directory
+//! (a `DirHandle`), and another user's symlink may lead only to what that user owns.
 
 mod adopted;
 mod blockers;

@@ -35,7 +35,9 @@ const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-po
 
 /// Options that have no effect on a service. The modules `provisioning`, `containers`, `domains`,
 /// `cloud` and `guide::files` test them.
-const OTHER_OPTIONS: [&str; 22] = [
+const OTHER_OPTIONS: [&str; 24] = [
+    "--affinity",
+    "--show-files",
     "--directory",
     "--activate",
     "--request-timeout",

@@ -35,7 +35,7 @@ fn static_site_grows_and_rolls_back_and_a_signed_command_alone_provisions_nothin
 
     let create =
         "baton group create web --kind static --servers web1,web2 --port 8000 --balancer lb1";
-    let shown = run_on_laptop(&lab, create, 2);
+    let shown = run_on_laptop(&lab, &format!("{create} --show-files"), 2);
     assert!(shown.contains("listen 8000") && shown.contains("--yes"), "{shown}");
     assert_eq!(shown.matches("install the packages nginx").count(), 1, "{shown}");
     // This is all that a stolen key for operator commands can do.

@@ -143,8 +143,8 @@ impl GroupDocument {
     /// Warns of each path of `persist` that `before` does not have, and that a shell would expand.
     pub fn persist_warnings(&self, before: &Self) -> Vec<String> {
         let warning = |path: &String| match path {
-            _ if path.contains('*') => Some(format!(
-                "persist has no patterns, so {path} is one path with a * in its name. Name the directory instead"
+            _ if path.contains(['*', '?']) => Some(format!(
+                "persist has no patterns, so {path} is one path with exactly this name. Name the directory instead"
             )),
             _ if path.starts_with('~') => Some(format!(
                 "persist has paths inside the release, so {path} begins with a directory whose name has a ~. It is not in any home"

@@ -420,3 +420,9 @@ fn local_nginx_stays_while_the_group_has_a_second_port() {
     mesh.apply(&read(&format!("{group}behind = '10.0.0.0/8'"))).unwrap();
     insta::assert_snapshot!(mesh.apply(&read(group)).unwrap_err(), @"each server's own nginx leads the users of web to the slot in use. First remove the second port, and let your own balancer send to the service's port. Then remove behind alone");
 }
+
+#[test]
+fn new_group_must_differ_in_more_than_letter_case() {
+    let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
+    insta::assert_snapshot!(mesh.apply(&read("name = 'Web'")).unwrap_err(), @"the mesh has the group web, and nginx could not tell Web from it. Choose another name");
+}

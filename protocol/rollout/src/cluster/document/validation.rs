@@ -30,6 +30,15 @@ impl ClusterState {
         if replacement.expected_generation != generation {
             return Err(CommandRejection::Stale(Generation(generation)));
         }
+        let twin =
+            self.groups.keys().find(|other| other.as_str().eq_ignore_ascii_case(name.as_str()));
+        if let Some(twin) =
+            twin.filter(|_| self.level >= Level::SEVENTH && !self.groups.contains_key(name))
+        {
+            return Err(CommandRejection::InvalidState(format!(
+                "the mesh has the group {twin}, and nginx could not tell {name} from it. Choose another name"
+            )));
+        }
         let group = self.group_or_default(name);
         if replacement.policy != group.policy {
             self.check_new_policy(
