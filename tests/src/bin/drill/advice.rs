@@ -21,7 +21,7 @@ const NOTHING_TO_DO_PHRASES: [&str; 1] = ["nothing to"];
 #[derive(Debug, PartialEq, Eq)]
 pub enum RefusalAdvice {
     Run(String),
-    /// The only commands have a placeholder.
+    /// The only commands have a placeholder, or the fix is a step by hand.
     NeedsAdmin,
     NothingToDo,
     Missing,
@@ -34,7 +34,9 @@ pub fn for_refusal(text: &str) -> RefusalAdvice {
             RefusalAdvice::NothingToDo
         }
         Some(fix) => RefusalAdvice::Run(fix.clone()),
-        None if fixes.is_empty() => RefusalAdvice::Missing,
+        None if fixes.is_empty() && !text.contains("and repeat this command") => {
+            RefusalAdvice::Missing
+        }
         None => RefusalAdvice::NeedsAdmin,
     }
 }

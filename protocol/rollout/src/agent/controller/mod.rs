@@ -285,7 +285,10 @@ impl ServiceController {
                     false => instance.recurring_worker_failures.observe(context.now, state),
                 }
             }
-            _ if slot != self.active.slot => self.observe_spare(context.now, event),
+            _ if slot != self.active.slot => {
+                self.count_crash(slot, event);
+                self.observe_spare(context.now, event);
+            }
             (ServiceState::Draining(drain), ServiceEvent::Connections(count)) => {
                 drain.record_connections(*count)
             }
@@ -299,7 +302,7 @@ impl ServiceController {
                     self.ready_deadline =
                         context.now.after(start_timeout(context.release_manager.service(*release)));
                 }
-                self.count_crash(event);
+                self.count_crash(slot, event);
                 self.observe_first_release(context.now, event);
                 self.active.observe(context.now, event, self.state.should_run());
             }

@@ -6,8 +6,11 @@
 
 use core::time::Duration;
 
+use super::spare::SpareState;
 use crate::agent::report::{CrashReport, FailureExtent};
 use crate::agent::service::{InstanceProcess, ProbeFailure, ServiceEvent};
+use crate::cluster::blue_green::Standby;
+use crate::slot::Slot;
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
@@ -145,12 +148,22 @@ impl ServiceController {
         }
     }
 
-    /// Counts an unexpected exit of the active process. Exits during maintenance do not count,
-    /// because an admin may have caused them.
-    pub(super) fn count_crash(&mut self, event: &ServiceEvent) {
+    /// Counts an unexpected exit of the active process, or of green before its switch. systemd
+    /// restarts green each time, so a rollout would otherwise wait for it for ever. Exits during
+    /// maintenance do not count, because an admin may have caused them.
+    pub(super) fn count_crash(&mut self, slot: Slot, event: &ServiceEvent) {
+        let is_active = slot == self.active.slot;
+        let instance = if is_active { &self.active } else { &self.spare };
+        let should_run = |release| match is_active {
+            true => self.state.should_run(),
+            false => {
+                self.assignment.standby == Some(Standby::Green(release))
+                    && self.spare_state != SpareState::Retiring
+            }
+        };
         if let ServiceEvent::Crashed { reason } | ServiceEvent::Exited { reason } = event
-            && let InstanceProcess::Running { release, .. } = self.active.process
-            && self.state.should_run()
+            && let InstanceProcess::Running { release, .. } = instance.process
+            && should_run(release)
             && self.usage == ServiceUsage::InUse
         {
             let count = self.crashes.as_ref().map_or(0, |it| it.count).saturating_add(1);

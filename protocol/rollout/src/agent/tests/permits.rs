@@ -10,10 +10,11 @@ use crate::agent::controller::{HeldPermit, ServiceAction};
 use crate::agent::journal::JournalStep;
 use crate::agent::report::ServiceCondition;
 use crate::agent::service::ServiceEvent;
+use crate::cluster::blue_green::Standby;
 use crate::cluster::command::ClusterCommand;
 use crate::cluster::group::MemberState;
 use crate::cluster::permit::PermitPhase;
-use crate::slot::Slot;
+use crate::slot::{SideBySide, Slot};
 use baton_base::id::{Incarnation, LogIndex, PermitId, ReleaseId, Round, Term};
 use baton_spec::service::parse;
 
@@ -569,4 +570,27 @@ fn a_holder_waits_for_a_correction_that_has_not_arrived_yet() {
     let contents = ManifestContents { chunks: [].into(), service: None };
     holder.handle(Input::Store(StoreEvent::Present { header, contents, origin: false }));
     assert!(holder.actions[actions..].contains(&ServiceAction::Stop), "{:?}", holder.actions);
+}
+
+#[test]
+fn crashes_of_green_count_and_those_of_blue_do_not() {
+    let release = Holder::new_release();
+    for (standby, expected) in [
+        (Standby::Green(release), Some((release, 1))),
+        (Standby::Blue(release, Duration::MAX), None),
+    ] {
+        let mut holder = Holder::new(None);
+        holder.assignment.side_by_side = Some(SideBySide::Port(8001));
+        holder.assignment.standby = Some(standby);
+        holder.sync_log();
+        holder.find_running(Some(Holder::old_release()));
+        for event in [
+            ServiceEvent::Found { running: Some(release) },
+            ServiceEvent::Crashed { reason: "x".into() },
+        ] {
+            holder.handle(Input::Service(Slot::Second.with_name(&web()), event));
+        }
+        let crashes = holder.agent.report(holder.now).services[&web()].crashes.clone();
+        assert_eq!(crashes.map(|report| (report.release, report.count)), expected);
+    }
 }
