@@ -24,6 +24,7 @@ use baton_base::disk::{DiskKey, WriteToken};
 use baton_base::id::{
     ChunkHash, GroupName, Incarnation, LogIndex, Nonce, PermitId, ReleaseId, RolloutId, Sequence,
 };
+use baton_base::level::Level;
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
@@ -99,6 +100,7 @@ pub(super) struct Holder {
     pub(super) unhealthy_in: BTreeSet<GroupName>,
     /// Journals of the maintenance to write.
     pub(super) maintenance_writes: Vec<WriteToken>,
+    pub(super) level: Level,
     pub(super) actions: Vec<ServiceAction>,
     pub(super) proposals: Vec<ClusterCommand>,
 }
@@ -186,6 +188,7 @@ impl Holder {
             maintenance: None,
             unhealthy_in: BTreeSet::new(),
             maintenance_writes: Vec::new(),
+            level: Level::default(),
             actions: Vec::new(),
             proposals: Vec::new(),
         };
@@ -243,6 +246,7 @@ impl Holder {
             incarnation: Some(self.incarnation),
             assignments: [(web(), self.assignment.clone())].into(),
             maintenance: self.maintenance.clone(),
+            level: self.level,
             ..DesiredState::default()
         };
         self.handle(Input::DesiredState(Box::new(desired)));
