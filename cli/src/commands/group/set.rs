@@ -61,13 +61,10 @@ pub struct SetArguments {
     /// The same as GROUP, as other commands take it.
     #[arg(short = 'g', long = "group", value_name = "GROUP", conflicts_with = "group")]
     named: Option<GroupName>,
-    #[command(flatten)]
-    policy: PolicyOptions,
-    /// Service whose releases the group takes from now on. The next deployment replaces the current service with it.
-    #[arg(long, help_heading = "Service")]
-    service: Option<ServiceName>,
     #[command(flatten, next_help_heading = "Service")]
     options: DocumentOptions,
+    #[command(flatten)]
+    policy: PolicyOptions,
     #[command(flatten, next_help_heading = "Consent")]
     approval: ApprovalOptions,
     /// Paths of --persist to remove, separated by commas. Their files stay on each server's disk.
@@ -76,6 +73,9 @@ pub struct SetArguments {
     /// Placeholder of --var to remove; may be given more than once.
     #[arg(long = "unset-var", value_name = "NAME", help_heading = "Service")]
     unset_vars: Vec<String>,
+    /// Service whose releases the group takes from now on. The next deployment replaces the current service with it.
+    #[arg(long, help_heading = "Service")]
+    service: Option<ServiceName>,
     #[command(flatten, next_help_heading = "Restart after a change")]
     activation: SettingsRolloutOptions,
 }

@@ -25,6 +25,7 @@ const COOKIE_VERSION_MIN: [u32; 2] = [2, 3];
 /// needs.
 pub fn update_lines(config: &str, name: &str, view: &BalancerView, with_cookie: bool) -> String {
     let mut lines: Vec<_> = config.lines().collect();
+    remove_cookie_rules(&mut lines, view);
     let Some(section) = backend_range(&lines, name) else { return config.to_owned() };
     let original_lines = lines.clone();
     let mut backend: Vec<_> =
@@ -63,6 +64,16 @@ pub fn update_lines(config: &str, name: &str, view: &BalancerView, with_cookie: 
     backend.splice(after_last_server..after_last_server, marked_lines.iter().map(String::as_str));
     lines.splice(section.start..section.start, backend);
     lines.join("\n") + "\n"
+}
+
+/// Removes the group's rules, in whichever backend they are. An admin may have renamed or copied
+/// that backend, and HAProxy refuses two lists with the same number.
+fn remove_cookie_rules(lines: &mut Vec<&str>, view: &BalancerView) {
+    let list = format!(" -u {} ", unbound_list_id(&view.group));
+    let is_rule = |line: &str| line.ends_with(MARKER) && !keyword(line).contains("server-state");
+    let runs = lines.chunk_by(|line, next| is_rule(line) == is_rule(next));
+    let kept = runs.filter(|run| !run.iter().any(|line| is_rule(line) && line.contains(&list)));
+    *lines = kept.flatten().copied().collect();
 }
 
 /// Returns rules that keep each user on one server, while that server has a weight.
@@ -132,6 +143,16 @@ mod tests {
         );
         assert_eq!(update_lines(&with, "shop", &view(RolloutStrategy::Canary), true), with);
         assert_eq!(update_lines(&with, "shop", &view(RolloutStrategy::Rolling), true), CONFIG);
+    }
+
+    #[test]
+    fn renamed_backend_loses_the_cookie_to_the_new_one() {
+        let view = view(RolloutStrategy::Canary);
+        let old = update_lines(CONFIG, "shop", &view, true).replace("backend shop", "backend old");
+        let both = update_lines(&format!("{old}backend shop\n"), "shop", &view, true);
+        let (old, new) = both.split_once("backend shop").unwrap();
+        assert!(old.contains("load-server-state") && !old.contains("baton_unbound"), "{both}");
+        assert!(new.contains("acl baton_unbound"), "{both}");
     }
 
     #[test]

@@ -140,6 +140,16 @@ pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
     decode_with_limit::<T, LARGE_FRAME_BYTES_MAX>(bytes)
 }
 
+/// Returns `value` with the default in each [`Field`] above `level`, at any depth, so that a daemon
+/// of that level can read it.
+pub fn without_fields_above<T: Serialize + DeserializeOwned>(level: Level, value: T) -> T {
+    if level >= Level::HIGHEST {
+        return value;
+    }
+    // A value that cannot be decoded again would not reach any daemon either.
+    decode_large(&versioning::with_kept_level(level, || encode(&value))).unwrap_or(value)
+}
+
 /// Maximum size of a snapshot or manifest, in bytes.
 const LARGE_FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -164,6 +174,16 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fields_above_a_level_are_dropped_at_any_depth() {
+        #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+        struct Report(u8, #[serde(with = "Field::<5>")] u8, #[serde(with = "Field::<7>")] u8);
+        let lowered = without_fields_above(Level::SIXTH, vec![Report(1, 2, 3)]);
+        assert_eq!(lowered, [Report(1, 2, 0)]);
+        assert_eq!(Level::for_frame(&encode(&lowered)), Level::FIFTH);
+        assert_eq!(without_fields_above(Level::HIGHEST, Report(1, 2, 3)), Report(1, 2, 3));
+    }
 
     #[test]
     fn value_round_trips() {

@@ -20,6 +20,8 @@ std::thread_local! {
     static MARKED_LEVEL: Cell<Level> = const { Cell::new(Level::LOWEST) };
     /// Highest level that may be decoded.
     static READABLE_LEVEL: Cell<Level> = const { Cell::new(Level::HIGHEST) };
+    /// Fields above this level are written with their defaults.
+    static KEPT_LEVEL: Cell<Level> = const { Cell::new(Level::HIGHEST) };
 }
 
 /// Restores a thread-local variable when dropped, also after a panic.
@@ -41,6 +43,12 @@ pub fn with_readable_level<T>(level: Level, work: impl FnOnce() -> T) -> T {
 /// Returns the highest level that can be decoded at the moment.
 pub fn readable_level() -> Level {
     READABLE_LEVEL.get()
+}
+
+/// Runs `write`, in which each field above `level` has its default.
+pub(super) fn with_kept_level<T>(level: Level, write: impl FnOnce() -> T) -> T {
+    let _restore = RestoreGuard(&KEPT_LEVEL, KEPT_LEVEL.replace(level));
+    write()
 }
 
 /// Runs `work` on a frame of `level`. Also returns the level that the value needs, which is higher
@@ -83,6 +91,8 @@ impl<const LEVEL: u8> Field<LEVEL> {
         T: Serialize + Default + PartialEq,
         S: Serializer,
     {
+        let dropped = (KEPT_LEVEL.get() < Level(LEVEL)).then(T::default);
+        let value = dropped.as_ref().unwrap_or(value);
         if FRAME_LEVEL.get() < Level(LEVEL) && *value == T::default() {
             return serializer.serialize_unit();
         }

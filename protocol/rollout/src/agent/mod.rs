@@ -345,7 +345,7 @@ impl Agent {
             .iter()
             .map(|(name, controller)| (name.clone(), controller.report(now)));
         let readings = self.readings.iter().filter(|(_, it)| now.since(it.at) <= READING_AGE_MAX);
-        let mut report = HealthReport {
+        let report = HealthReport {
             round: self.round,
             incarnation: self.incarnation,
             staged: self.release_manager.staged().collect_set(),
@@ -373,17 +373,8 @@ impl Agent {
                 .filter(|(_, it)| !it.is_empty())
                 .collect_map(),
         };
-        // Leave out the fields that the mesh's feature level does not support yet.
-        if self.desired.level < Level::SIXTH {
-            report.downgrade_to_fifth_level();
-        }
-        if self.desired.level < Level::FIFTH {
-            report.downgrade_to_fourth_level();
-        }
-        if self.desired.level < Level::FOURTH {
-            report.downgrade_to_third_level();
-        }
-        report
+        // The leader may run an older baton, and would hang up on a report with newer fields.
+        codec::without_fields_above(self.desired.level.max(Level::THIRD), report)
     }
 
     pub fn config_warnings(&self) -> &BTreeMap<GroupName, Vec<BalancerConfigWarning>> {

@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::balancer::{BalancerReading, BalancerStatus};
+use crate::agent::balancer::BalancerReading;
 use crate::agent::config_warning::BalancerConfigWarning;
 use crate::agent::gates::GateReadings;
-use crate::agent::request_counts::Details;
 use crate::agent::visit::real_site::SiteVisitResult;
 use crate::agent::visit::{BalancerSite, VisitReport};
 use crate::agent::worker_limits::WorkerLimitsByGroup;
@@ -77,59 +76,6 @@ pub struct HealthReport {
 }
 
 impl HealthReport {
-    /// Clears the fields that a mesh below the sixth feature level does not support.
-    pub(super) fn downgrade_to_fifth_level(&mut self) {
-        (self.old_sites, self.site_visits, self.worker_limits, self.site_closures) =
-            Default::default();
-        self.sites.values_mut().for_each(|site| site.headers.clear());
-        for ServiceReport { visit, .. } in self.services.values_mut() {
-            (visit.is_enabled, visit.lacks_page, visit.missing_files) = Default::default();
-        }
-        for reading in self.balancers.values_mut() {
-            if let BalancerStatus::Seen(servers) = &mut reading.status {
-                servers
-                    .values_mut()
-                    .for_each(|server| (server.routes, server.stalled_requests) = (None, None));
-            }
-        }
-    }
-
-    /// Clears the fields that a mesh below the fifth feature level does not support.
-    pub(super) fn downgrade_to_fourth_level(&mut self) {
-        self.services.values_mut().for_each(|service| {
-            (service.visit, service.is_checked_as_whole) = (VisitReport::default(), false)
-        });
-        self.sites.clear();
-        self.config_warnings.clear();
-        for reading in self.balancers.values_mut() {
-            if let BalancerStatus::Seen(servers) = &mut reading.status {
-                for server in servers.values_mut() {
-                    (server.address, server.failing_paths) = Default::default();
-                    server.requests.iter_mut().for_each(|it| it.details = Details::default());
-                }
-            }
-        }
-    }
-
-    /// Clears the fields that a mesh below the fourth feature level does not support.
-    pub(super) fn downgrade_to_third_level(&mut self) {
-        self.awaits_disk.clear();
-        for service in self.services.values_mut() {
-            (service.failure_extent, service.crashes, service.foreign_port) = (None, None, None);
-            (service.notes, service.is_unadopt_interrupted) = (None, false);
-            (service.files, service.has_hooks) = (FilesReport::default(), false);
-            service.settings = SettingsReport::default();
-        }
-        for reading in self.balancers.values_mut() {
-            if let BalancerStatus::Seen(servers) = &mut reading.status {
-                servers.values_mut().for_each(|server| {
-                    (server.requests, server.has_http_check, server.waiting_requests) =
-                        (None, false, 0)
-                });
-            }
-        }
-    }
-
     /// Whether `other` agrees in everything that matters for granting and beginning permits. A
     /// change in these fields is reported at once.
     pub fn is_equivalent(&self, other: &Self) -> bool {

@@ -163,6 +163,6 @@ fn suggested_command_corrects_the_port_and_the_scheme_of_sites_from_0_6_0() {
     let command = status.split_once("update it: ").expect(&status).1.lines().next().unwrap();
     run_on_laptop(&lab, &format!("{command} --yes"), 0);
     laptop.wait_for(&format!("{request} | grep -x httpsshop.example:8443"));
-    lab["web1"]
-        .wait_for("baton status >said && grep '^All is well' said && ! grep 'baton 0.6,' said");
+    // A mesh of two always has one problem: no voter may fail.
+    lab["web1"].wait_for("baton status >said && grep '^1 problem' said && grep 'of the voters' said && ! grep 'baton 0.6,' said");
 }
