@@ -406,6 +406,9 @@ impl ClusterState {
             Err(CapError::SingleServer)
                 if self.level >= Level::FIFTH
                     && group.policy.max_unavailable == old_policy.max_unavailable => {}
+            // It may also revoke that consent.
+            Err(CapError::SingleServer)
+                if self.level >= Level::SEVENTH && old_policy.max_unavailable.allow_downtime => {}
             limit => _ = limit?,
         }
         self.groups.get(name).map_or(Ok(()), |old_group| old_group.check_share_kept(group))

@@ -53,8 +53,9 @@ fn adapt_start(before: &str, command: &str, shell: &ShellContext) -> Option<(Str
         .filter_map(|(at, on)| sentence[at + on.len()..].split([':', ',']).next());
     // The server can also be a prefix, as in "lb1: its file is wrong. Run there: baton …". This does
     // not apply to `join`, which runs on a machine that is not a member yet.
-    let prefixes =
-        before.rsplit(' ').filter_map(|word| word.strip_suffix(':')).filter(|_| name != "join");
+    // A line's first prefix counts, because a later one may only end a phrase: "cannot add web4:".
+    let words = before.rsplit('\n').flat_map(|line| line.split(' '));
+    let prefixes = words.filter_map(|word| word.strip_suffix(':')).filter(|_| name != "join");
     let server = names_after_on.chain(prefixes).find(is_server).filter(|_| is_per_server(args));
     Some((shell.baton_for(args, server), "baton".len()))
 }
@@ -69,9 +70,10 @@ mod tests {
     fn suggested_commands_get_the_users_options() {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect();
         let route = SshRoute { options: words("--mesh s --ssh lb1"), ssh: words("lb1") };
+        let other_route = SshRoute { options: words("--ssh web4"), ssh: words("web4") };
         let laptop = ShellContext {
             options: words("--mesh s"),
-            servers: [("lb1".to_owned(), route)].into(),
+            servers: [("lb1".to_owned(), route), ("web4".to_owned(), other_route)].into(),
             user: Some(String::new()),
         };
         for (stored, typed) in [
@@ -95,6 +97,10 @@ mod tests {
             (
                 "lb1: it is wrong. Run there: baton config reload",
                 "lb1: it is wrong. Run there: baton --mesh s --ssh lb1 config reload",
+            ),
+            (
+                "lb1: cannot add web4: refused. Then: baton config reload",
+                "lb1: cannot add web4: refused. Then: baton --mesh s --ssh lb1 config reload",
             ),
             ("note: baton decides soon", "note: baton decides soon"),
         ] {

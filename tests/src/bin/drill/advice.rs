@@ -15,7 +15,8 @@ const IGNORED_PHRASES: [&str; 8] = [
 
 /// A refusal with one of these phrases needs no fix, because there is nothing that the command
 /// could do.
-const NOTHING_TO_DO_PHRASES: [&str; 1] = ["nothing to"];
+const NOTHING_TO_DO_PHRASES: [&str; 4] =
+    ["nothing to", "no change to undo", "no earlier release", "need no second port"];
 
 /// What a refusal tells the operator to do.
 #[derive(Debug, PartialEq, Eq)]

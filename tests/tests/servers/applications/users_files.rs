@@ -23,8 +23,8 @@ const CONVERTED: &str = r#"{"user": "www-data", "show_release": false, "workers"
 
 /// Changes to a group that has only its port set. Together they cover every key of the schema.
 const CHANGES: [&str; 21] = [
-    "directory = '/srv/shop'\nactivate = 'true'",
     "directory = '/srv/shop'",
+    "directory = '/srv/shop'\nactivate = 'true'",
     "directory = '/srv/shop'\npersist = ['uploads', 'db.sqlite3']",
     "user = 'www-data'",
     "group_env = false",

@@ -426,3 +426,18 @@ fn new_group_must_differ_in_more_than_letter_case() {
     let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
     insta::assert_snapshot!(mesh.apply(&read("name = 'Web'")).unwrap_err(), @"the mesh has the group web, and nginx could not tell Web from it. Choose another name");
 }
+
+#[test]
+fn only_server_can_revoke_its_consent_to_downtime() {
+    let mut mesh = TestCluster::idle_at_level(Level::SEVENTH);
+    for node in [node(2), node(3)] {
+        let (group, person) = (mesh.group.clone(), String::new());
+        mesh.submit_ok(1, ClusterCommand::Quarantine { group, node, on: true, person });
+    }
+    for allow_downtime in [true, false] {
+        assert_eq!(
+            mesh.apply(&read(&format!("name = 'web'\npolicy.allow_downtime = {allow_downtime}"))),
+            Ok(())
+        );
+    }
+}
