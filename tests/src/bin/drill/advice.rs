@@ -28,7 +28,9 @@ pub enum RefusalAdvice {
     Missing,
 }
 
-pub fn for_refusal(text: &str) -> RefusalAdvice {
+pub fn for_refusal(output: &str) -> RefusalAdvice {
+    // Warnings before the refusal have commands of their own.
+    let text = output.rsplit_once("\nbaton: ").map_or(output, |(_, refusal)| refusal);
     let fixes = Vec::from_iter(all_commands(text).into_iter().filter(|fix| !is_diagnostic(fix)));
     match fixes.iter().find(|fix| !has_placeholder(fix)) {
         _ if NOTHING_TO_DO_PHRASES.iter().any(|phrase| text.contains(phrase)) => {

@@ -362,8 +362,10 @@ impl<'a> Operator<'a> {
         let fixed = self.run_in_mode(&confirmed, CommandMode::Whole);
         let result = self.run_with_consent(line, CommandMode::Whole);
         if allows_downtime {
-            // Otherwise later commands would fail requests, and the judge would not know why.
-            self.run_in_mode("baton group set web --allow-downtime=false", CommandMode::Whole);
+            // Otherwise later commands would fail requests, and the judge would not know why. After a
+            // reboot, the server needs some time to answer.
+            let revoke = "for _ in $(seq 60); do baton group set web --allow-downtime=false && break; sleep 1; done";
+            self.run_in_mode(revoke, CommandMode::Whole);
         }
         if fixed.code != Some(0) || result.text == refusal.text {
             record_dead_end(&format!("`{fix}` does not help"));
