@@ -22,6 +22,8 @@ const NOTHING_TO_DO_PHRASES: [&str; 4] =
 #[derive(Debug, PartialEq, Eq)]
 pub enum RefusalAdvice {
     Run(String),
+    /// Repeat the command with this option and its value.
+    AddOption(String),
     /// The only commands have a placeholder, or the fix is a step by hand.
     NeedsAdmin,
     NothingToDo,
@@ -32,6 +34,10 @@ pub fn for_refusal(output: &str) -> RefusalAdvice {
     // Warnings before the refusal have commands of their own.
     let text = output.rsplit_once("\nbaton: ").map_or(output, |(_, refusal)| refusal);
     let fixes = Vec::from_iter(all_commands(text).into_iter().filter(|fix| !is_diagnostic(fix)));
+    if let Some((_, option)) = text.split_once("choose --").filter(|_| fixes.is_empty()) {
+        let words = Vec::from_iter(option.split_whitespace().take(2));
+        return RefusalAdvice::AddOption(format!("--{}", words.join(" ")));
+    }
     match fixes.iter().find(|fix| !has_placeholder(fix)) {
         _ if NOTHING_TO_DO_PHRASES.iter().any(|phrase| text.contains(phrase)) => {
             RefusalAdvice::NothingToDo

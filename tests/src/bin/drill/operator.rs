@@ -348,6 +348,13 @@ impl<'a> Operator<'a> {
         };
         let fix = match advice::for_refusal(&refusal.text) {
             RefusalAdvice::Run(fix) => fix,
+            RefusalAdvice::AddOption(option) => {
+                let result = self.run_with_consent(&format!("{line} {option}"), CommandMode::Whole);
+                if result.code != Some(0) {
+                    record_dead_end(&format!("{option} does not help"));
+                }
+                return result;
+            }
             RefusalAdvice::NeedsAdmin | RefusalAdvice::NothingToDo => return refusal,
             RefusalAdvice::Missing => {
                 record_dead_end("the message names no fix");
