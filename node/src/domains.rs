@@ -195,7 +195,7 @@ impl SiteUpdater {
                     ),
                 ),
                 Err(reason) => {
-                    (Urgency::Overdue, format!("baton cannot look after {domain}: {reason}"))
+                    (Urgency::Overdue, format!("baton cannot manage {domain}: {reason}"))
                 }
             };
             Some(CertificateState { valid_until: None, problem: Some((urgency, message)) })

@@ -14,7 +14,7 @@ use baton_host::keys::{self, KeyError, KeyFile, MeshFile};
 /// Reason why a token was rejected. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error("this node is a member of mesh {0} already; nothing was changed")]
+    #[error("this server is a member of mesh {0} already; nothing was changed")]
     AlreadyMember(MeshName),
     /// The token is not valid for this role.
     #[error("the join token: {0}")]

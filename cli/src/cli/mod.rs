@@ -67,8 +67,8 @@ enum Command {
     Return(drain::ReturnArguments),
     /// Find common mistakes, each with the command that corrects it.
     ///
-    /// Makes all checks of `baton status` anew. On a laptop, it also asks for each site by its public name. Ends with exit code 0 if all
-    /// is well, and 4 if a person should act.
+    /// Runs all checks of `baton status` again. On a laptop, it also requests each site by its public name. Ends with exit code 0 if all
+    /// is well, and 4 if you need to act.
     Doctor,
     Top(top::Arguments),
 
@@ -88,7 +88,7 @@ enum Command {
     Key(key::KeySubcommand),
     Token(token::Arguments),
     Follow(follow::Arguments),
-    /// Settle a task of a release, such as a migration, that has failed or was interrupted.
+    /// Rerun a failed or interrupted task, such as a migration, or mark it as done.
     #[command(subcommand)]
     Task(task::TaskSubcommand),
     /// Show scheduled jobs, and what became of their runs.

@@ -67,7 +67,7 @@ pub enum ConfigFileKind {
     /// Settings of one server, in /etc/baton.
     #[value(name = "node.toml", alias = "node")]
     Node,
-    /// Way to run a release, at the top of its directory.
+    /// How to run a release. The file is at the top of the release's directory.
     #[value(name = "baton.toml", alias = "baton")]
     Release,
 }

@@ -155,7 +155,7 @@ async fn found_mesh(globals: &GlobalOptions, name: MeshName) -> Result<bool, Com
         let membership =
             if root_key.is_some() { "has founded a mesh" } else { "has joined a mesh" };
         let text =
-            format!("{}: this node {membership} already; nothing was changed", dir.display());
+            format!("{}: this server {membership} already; nothing was changed", dir.display());
         return Err(CommandError::refused(text));
     }
     if dir.join(STATE_FILE).exists() || keys::has_founded(dir).map_err(CommandError::error)? {

@@ -79,8 +79,8 @@ pub enum KeySubcommand {
     List,
     /// Take all rights from a key.
     ///
-    /// The mesh then refuses new orders of the key, and deployments of its releases. Nobody can go back to such a release. Servers
-    /// that run one keep running it, and can restart it.
+    /// The mesh then refuses new commands of the key, and deployments of its releases. Nobody can
+    /// go back to such a release. Servers that run one keep running it, and can restart it.
     ///
     /// `baton key list` shows the keys. The key of the server that founded the mesh is called `founder`.
     ///

@@ -24,8 +24,9 @@ pub enum LbSubcommand {
     Haproxy(HaproxyArguments),
     /// Give a group's servers to nginx, or show how that would change its files.
     ///
-    /// Run it on the machine of the balancer. From then on, the node there drains servers, gives canaries their share, and counts
-    /// failed requests. A location of your site needs one line, which the command prints.
+    /// Run it on the machine of the balancer. From then on, the daemon there drains servers, gives
+    /// canaries their share, and counts failed requests. A location of your site needs one line,
+    /// which the command prints.
     ///
     ///   baton lb nginx -g web --apply
     Nginx(NginxArguments),
@@ -73,7 +74,7 @@ pub struct HaproxyArguments {
     #[arg(long, value_name = "FILE")]
     diff: Option<PathBuf>,
     /// Write the backend into this configuration file. HAProxy checks the file before it is replaced, and then
-    /// loads it. If its checks then take a healthy server down, the old file is restored. The node on this machine reads HAProxy from then on.
+    /// loads it. If its checks then take a healthy server down, the old file is restored. From then on, this server is connected to HAProxy.
     #[arg(long, value_name = "FILE", conflicts_with = "diff")]
     apply: Option<PathBuf>,
     /// Command that makes HAProxy load its configuration.

@@ -93,7 +93,7 @@ pub async fn run(globals: &GlobalOptions, Arguments { timeout }: Arguments) -> C
     let advice = match &user_data {
         Ok(data) if data.places.is_empty() && data.has_answered => ". Its machine can be deleted".to_owned(),
         Ok(data) if !data.places.is_empty() => warning(&server, data).unwrap_or_default(),
-        _ => ". It has not said whether it holds data of users: look at its paths of persist before you delete the machine".to_owned(),
+        _ => ". It has not said whether it holds data of users: check its paths of `persist` before you delete the machine".to_owned(),
     };
     let key_warning = keys::local_signer(&globals.client_context()).ok().flatten().map(|signer| {
         format!("\nIts key {} is still valid. If others may get its disk, read: baton key remove --help", signer.credential().key)

@@ -190,7 +190,8 @@ async fn take_over(
     }
     let lost_node_id = |name: &NodeName| {
         let node = nodes.iter().find(|it| it.name == name.as_str());
-        let node = node.ok_or_else(|| CommandError::refused(format!("there is no node {name}")))?;
+        let node =
+            node.ok_or_else(|| CommandError::refused(format!("there is no server {name}")))?;
         if node.connected {
             return Err(CommandError::refused(format!(
                 "{name} is not off: this server is connected to it"

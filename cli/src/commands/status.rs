@@ -99,7 +99,7 @@ fn with_config_error(globals: &GlobalOptions, failed: CommandError) -> CommandEr
     }
     let Err(reason) = Config::load(Some(file), |_| None, |_| None) else { return failed };
     let message = format!(
-        "no baton node answers, and none can start with this configuration:\n{reason}\nCorrect the file, and run: systemctl restart baton"
+        "no baton daemon answers, and none can start with this configuration:\n{reason}\nCorrect the file, and run: systemctl restart baton"
     );
     CommandError { message, ..failed }
 }
@@ -227,7 +227,7 @@ mod tests {
         node     web1
         members  2, 2 connected
         leader   web1
-        voters   web1 (none may fail: while web1 is down, nothing can be deployed or rolled back; add a node, or a witness on a third machine: baton join --witness)
+        voters   web1 (none may fail: while web1 is down, nothing can be deployed or rolled back; add a server, or a witness on a third machine: baton join --witness)
 
         GROUP  VERSION  IN SERVICE  MAX UNAVAILABLE  AT MOST DOWN  QUARANTINED  PERMITS  ROLLOUT  BALANCERS
         web    v1       1/2         1                1 of 2        -            0        -        web1
@@ -240,7 +240,7 @@ mod tests {
           web: this server follows main of shop; commit 1 waits until api runs it
 
         What needs you
-          of the voters, none may fail: while web1 is down, nothing can be deployed or rolled back; add a node, or a witness on a third machine: baton join --witness. To add a server: baton server add USER@HOST
+          of the voters, none may fail: while web1 is down, nothing can be deployed or rolled back; add a server, or a witness on a third machine: baton join --witness. To add a server: baton server add USER@HOST
           web: web2 is out of service: refused\u001b[2J
         ");
         let end = "\nweb: v1 on web1; down: web2\n\n\

@@ -128,7 +128,7 @@ impl DomainOptions {
         {
             true => Ok(()),
             false => {
-                Err(CommandError::refused("--certificate does not fit own_certificate in the file"))
+                Err(CommandError::refused("--certificate contradicts own_certificate in the file"))
             }
         }
     }

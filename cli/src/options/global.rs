@@ -18,14 +18,14 @@ use crate::views::console::TerminalConsole;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options of all commands")]
 pub struct GlobalOptions {
-    /// Directory of this node's keys, state and releases.
+    /// Directory of this server's keys, state and releases.
     #[arg(long, global = true, env = "BATON_DATA_DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
-    /// Socket of the node to talk to [default: DATA_DIR/baton.sock].
+    /// Socket of the daemon to talk to [default: DATA_DIR/baton.sock].
     #[arg(long, global = true, env = "BATON_SOCKET")]
     pub socket: Option<PathBuf>,
     /// Run the command on this server, over ssh with your own keys and sudo. Of several, the first that answers is used [default: those
-    /// that `baton init` or `baton connect` has remembered for the present directory].
+    /// that `baton init` or `baton connect` has remembered for the current directory].
     #[arg(long, global = true, env = "BATON_SSH", value_name = "[USER@]HOST", value_delimiter = ',', value_parser = destination_or_none)]
     ssh: Vec<String>,
     /// Mesh to work on, if this project has several, such as staging [default: the first one that it had].

@@ -119,7 +119,7 @@ fn choose(
 /// Group that a subcommand of `baton group` is about.
 #[derive(Debug, clap::Args)]
 pub struct GroupArgument {
-    /// Group that is meant [default: the only group of the mesh].
+    /// Name of the group [default: the only group of the mesh].
     group: Option<GroupName>,
     /// The same as GROUP, as other commands take it.
     #[arg(short = 'g', long = "group", value_name = "GROUP", conflicts_with = "group")]

@@ -12,8 +12,9 @@ use baton_rollout::cluster::settings::snippets::{
 /// Option for the own lines.
 #[derive(Debug, Default, clap::Args)]
 pub struct SnippetsOption {
-    /// Directory with your own lines and the files beside them, or none: domain/*.conf for nginx in front of the group, site/*.conf for the
-    /// nginx of a site, and php.conf for PHP-FPM. They replace the earlier ones.
+    /// Directory with your own lines of configuration and the files that they name, or none:
+    /// domain/*.conf for nginx in front of the group, site/*.conf for the nginx of a site, and
+    /// php.conf for PHP-FPM. They replace the earlier ones.
     #[arg(long, value_name = "DIRECTORY")]
     lines: Option<PathBuf>,
 }
@@ -33,7 +34,7 @@ impl SnippetsOption {
             read_directory(&mut snippets, directory, "")?;
             if snippets.0.is_empty() {
                 return Err(format!(
-                    "{} has no files. To remove all lines: --lines none",
+                    "{} has no files. To remove your own lines: --lines none",
                     directory.display()
                 ));
             }

@@ -92,7 +92,7 @@ impl BatonBinary {
 }
 
 fn read_requirements(bytes: &[u8]) -> Result<BinaryRequirements, String> {
-    let parse_error = |error: elf::ParseError| format!("this is not a whole program: {error}");
+    let parse_error = |error: elf::ParseError| format!("this is not a complete binary: {error}");
     let file = ElfBytes::<AnyEndian>::minimal_parse(bytes).map_err(parse_error)?;
     let architecture = match file.ehdr.e_machine {
         EM_X86_64 => Architecture::X86_64,

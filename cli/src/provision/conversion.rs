@@ -48,7 +48,7 @@ pub async fn convert_local(
     let converter =
         ServiceConverter::inspect(group, target).await.map_err(CommandError::refused)?;
     if converter.proposal(target) != *confirmed {
-        return Err(CommandError::refused("the units have changed since the question"));
+        return Err(CommandError::refused("the units have changed since you confirmed"));
     }
     let (server, mut signals) =
         (daemon::await_admission(&globals.client_context()).await?, Signals::catch()?);

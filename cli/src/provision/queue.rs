@@ -84,7 +84,7 @@ impl MaintenanceQueue {
             .filter(|remaining| !remaining.is_empty())
             .map(|remaining| format!(", before {}", list_names(&remaining)));
         let message = format!(
-            "stopped at {} of {total}{}. To go on from there, mend this and repeat the command:\n{}",
+            "stopped at {} of {total}{}. To go on from there, fix this and repeat the command:\n{}",
             done_count.into_inner(),
             not_started_text.unwrap_or_default(),
             error.message

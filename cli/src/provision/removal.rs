@@ -34,7 +34,7 @@ pub async fn undo_local(
 ) -> Result<GroupLeftovers, CommandError> {
     if !is_system_node(globals) {
         return Err(CommandError::refused(format!(
-            "only root undoes a preparation, and only for the node in {DATA_DIR}"
+            "only root can delete what baton has set up, and only for the daemon in {DATA_DIR}"
         )));
     }
     let roles = match globals.data_dir.join("mesh").exists() {

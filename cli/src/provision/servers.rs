@@ -39,7 +39,8 @@ pub struct ConfirmOptions {
     /// Make the changes to the servers without asking.
     #[arg(long, short)]
     pub yes: bool,
-    /// Let --yes also write the group's own lines, directory or activation command from the mesh, if they have this hash. Separate several by commas.
+    /// Let --yes also write what the mesh has for the group, if it has this hash: your own lines
+    /// for nginx and PHP, the directory, or the activation command. Separate several by commas.
     #[arg(long, value_name = "HASH", value_delimiter = ',')]
     accept_lines: Vec<String>,
     /// Also print the files that baton generates for the servers.

@@ -9,7 +9,7 @@ use crate::terminal::output::printable;
 pub fn warning(server: &str, ServerData { has_answered, places }: &ServerData) -> Option<String> {
     if !has_answered && places.is_empty() {
         return Some(format!(
-            "\n{server} has not said whether it holds data of users. If it had a service, look before you delete the machine"
+            "\n{server} has not said whether it holds data of users. If it had a service, check before you delete the machine"
         ));
     }
     let holds = if *has_answered { "holds" } else { "does not answer, and may hold" };

@@ -386,7 +386,7 @@ fn rollout_events(view: &RolloutView, is_text: bool) -> Vec<String> {
     }
     if view.leader.is_none() && !view.over {
         events.push(format!(
-            "this node knows of no leader. If that lasts: {}",
+            "this server knows of no leader. If that lasts: {}",
             suggest(Fix::doctor())
         ));
     }

@@ -70,7 +70,7 @@ impl BalancerSetupRequest {
             // The CLI retries when it sees this message. Meanwhile, another server passes on the
             // key that decrypts the snippets.
             let snippets = local_node.snippets(name).ok_or_else(|| format!(
-                "it cannot read the own lines, although a command {NOT_ASSIGNED} {name}. Give them again: {}",
+                "it cannot read your own lines, although a command {NOT_ASSIGNED} {name}. Give them again: {}",
                 suggest(Fix::set_group(name).option("--lines", "DIRECTORY"))
             ))?;
             if !snippet_files::are_active(
@@ -78,7 +78,7 @@ impl BalancerSetupRequest {
                 &snippets.for_targets(&group.snippet_targets(local_node.id())),
             ) {
                 return Err(format!(
-                    "it lacks the group's own lines. Run there: {}. To do without them, run there: {}",
+                    "your own lines are missing. Run there: {}. To do without them, run there: {}",
                     suggest(Fix::prepare(name)),
                     suggest(Fix::apply_nginx(name))
                 ));

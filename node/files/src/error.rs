@@ -39,7 +39,7 @@ pub enum StoreError {
     #[error("release {} is not on this host", .0.short())]
     Unknown(ReleaseId),
     /// The release is not complete yet.
-    #[error("release {} is not staged: {missing} chunks are missing", .release.short())]
+    #[error("release {} is incomplete: {missing} chunks are missing", .release.short())]
     NotStaged { release: ReleaseId, missing: u32 },
     /// The manifest of the release is not complete yet.
     #[error("release {} has no manifest yet", .0.short())]
@@ -148,7 +148,7 @@ pub enum SourceError {
     NotExecutable,
     /// The first element of a command contains spaces, and names no file.
     #[error(
-        "is no program. In baton.toml, give each word of a command its own quotes, such as [\"sleep\", \"100\"]"
+        "is no executable. In baton.toml, give each argument its own quotes, such as [\"sleep\", \"100\"]"
     )]
     UnsplitCommand,
     #[error(

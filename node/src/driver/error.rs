@@ -18,13 +18,13 @@ use baton_net::NetError;
 pub enum NodeError {
     /// The node is in no mesh and has no token.
     #[error(
-        "this node is in no mesh yet: found one with `baton init NAME`, or join one with `baton join` or a \
+        "this server is in no mesh yet: found one with `baton init NAME`, or join one with `baton join` or a \
          `token_file` in the config"
     )]
     NoMesh,
     /// The node is in no mesh, and the configured token file does not exist.
     #[error(
-        "this node is in no mesh yet, and token_file names {0}, which does not exist: write a token there (baton token)"
+        "this server is in no mesh yet, and token_file names {0}, which does not exist: write a token there (baton token)"
     )]
     NoTokenFile(String),
     /// A group has settings that only a systemd unit can apply.

@@ -106,7 +106,7 @@ pub enum SeedError {
     /// The command that started the job has gone away without signing the release.
     #[error("the command was not there to sign the release")]
     Unsigned,
-    #[error("the node is shutting down")]
+    #[error("the daemon is shutting down")]
     ShuttingDown,
 }
 
@@ -141,7 +141,7 @@ impl NodeHandle {
     /// Submits an operation, and waits until it is in the log.
     pub async fn submit(&self, operation: Operation) -> Result<OperationResponse, OperationError> {
         let (reply_tx, reply_rx) = oneshot::channel();
-        let shutting_down = || OperationError::NoQuorum("the node is shutting down".to_owned());
+        let shutting_down = || OperationError::NoQuorum("the daemon is shutting down".to_owned());
         let sent = self.requests.send(DriverRequest::Operate(operation, reply_tx)).await;
         sent.map_err(|_| shutting_down())?;
         reply_rx.await.unwrap_or_else(|_| Err(shutting_down()))
@@ -219,7 +219,7 @@ impl NodeHandle {
     pub async fn environment(&self, group: GroupName) -> Result<ServiceEnvironment, String> {
         let instance =
             self.inspect(move |node, now| super::active_slot(node, now, &group).with_name(&group));
-        self.services.environment(&instance.await.ok_or("the node is shutting down")?).await
+        self.services.environment(&instance.await.ok_or("the daemon is shutting down")?).await
     }
 
     /// Measures a gate of this node once.
@@ -241,7 +241,8 @@ impl NodeHandle {
             let is_known = node.cluster().groups().contains_key(&group);
             is_known.then(|| GateTarget::for_group(node.cluster(), &group, MANUAL_GATE_WINDOW))
         });
-        let target = target.await.ok_or("the node is shutting down")?.ok_or(unknown_group_error)?;
+        let target =
+            target.await.ok_or("the daemon is shutting down")?.ok_or(unknown_group_error)?;
         Ok(gates::measure(config, &target).await)
     }
 

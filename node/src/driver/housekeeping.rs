@@ -27,7 +27,7 @@ impl Driver {
                 if *name != self.config.name {
                     let configured = &self.config.name;
                     tracing::warn!(
-                        "the mesh knows this node as {name}; the name {configured} is not used"
+                        "the mesh knows this server as {name}; the name {configured} is not used"
                     );
                 }
                 let certificate = &self.node.config().certificate;
@@ -48,7 +48,7 @@ impl Driver {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => tracing::warn!(
                 %error,
-                "delete {}, because whoever reads it may be able to join the mesh",
+                "delete {}, because anyone who reads it may be able to join the mesh",
                 path.display()
             ),
         }
@@ -108,10 +108,10 @@ fn log_diagnostic(diagnostic: &NodeDiagnostic) {
     match diagnostic {
         NodeDiagnostic::Member { name } => tracing::info!(%name, "member of the mesh"),
         NodeDiagnostic::NotAdmitted { reason } => {
-            tracing::error!(reason, "the mesh does not let this node in")
+            tracing::error!(reason, "the mesh does not let this server in")
         }
         NodeDiagnostic::Leader(Some(leader)) => tracing::info!(leader = leader.short(), "leader"),
-        NodeDiagnostic::Leader(None) => tracing::warn!("this node knows of no leader"),
+        NodeDiagnostic::Leader(None) => tracing::warn!("this server knows of no leader"),
         NodeDiagnostic::Misbehaved { node, reason } => {
             tracing::warn!(node = node.short(), reason, "a peer misbehaves");
         }

@@ -107,6 +107,6 @@ impl Monitor {
         self.node
             .inspect(read_state)
             .await
-            .ok_or_else(|| ApiError::busy("the node is shutting down"))
+            .ok_or_else(|| ApiError::busy("the daemon is shutting down"))
     }
 }

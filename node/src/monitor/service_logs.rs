@@ -94,7 +94,7 @@ pub(crate) async fn fetch_page(
         let pass = pass.or_else(sign_pass);
         Some((*id, ServiceLogQuery { group, query, pass }))
     });
-    let lookup = lookup.await.ok_or_else(|| ApiError::busy("the node is shutting down"))?;
+    let lookup = lookup.await.ok_or_else(|| ApiError::busy("the daemon is shutting down"))?;
     let (node, log_query) =
         lookup.ok_or_else(|| ApiError::unknown(format!("there is no server {server}")))?;
     let log_query = NodeQuery::ServiceLog(log_query).encode();

@@ -247,7 +247,7 @@ impl ConnectionDiagnosis {
             }
             ConnectionCause::WrongAddress => "that is not its address".to_owned(),
             ConnectionCause::NotForwarded => format!("NAT does not forward tcp/{port} to it"),
-            ConnectionCause::OtherNode => "another node answers at that address".to_owned(),
+            ConnectionCause::OtherNode => "another server answers at that address".to_owned(),
             ConnectionCause::OtherNetwork => {
                 "the address is private, and the two are in different networks (NAT)".to_owned()
             }

@@ -23,7 +23,7 @@ impl Node {
     pub(super) fn send(&mut self, to: NodeId, message: &Message) {
         let frame = codec::encode(message);
         if self.peer_levels.is_below(to, Level::for_frame(&frame)) {
-            return self.hang_up(to, "its baton is too old for what it must be told".to_owned());
+            return self.hang_up(to, "its baton is too old for this server's messages".to_owned());
         }
         self.outputs.push_back(Output::Send { to, frame });
     }

@@ -32,9 +32,9 @@ impl Node {
     fn level_error(&self, rejection: &CommandRejection) -> OperationError {
         match self.cluster().mesh() {
             Some(_) => OperationError::Refused(rejection.explain()),
-            None => {
-                OperationError::NoQuorum("this node has not got the log of its mesh yet".to_owned())
-            }
+            None => OperationError::NoQuorum(
+                "this server has not received the log of its mesh yet".to_owned(),
+            ),
         }
     }
 
@@ -335,7 +335,7 @@ impl Node {
                 Vec::from_iter(self.cluster().members().values().map(|it| it.name.as_str()));
             member_names.sort_unstable();
             OperationError::refused(format!(
-                "there is no node {name}. The mesh has {}",
+                "there is no server {name}. The mesh has {}",
                 baton_base::text::shorten(&member_names.join(", "), 300)
             ))
         })

@@ -116,7 +116,7 @@ fn faults(web1: &LabServer, web2: &LabServer) -> Vec<NetworkFault> {
         ),
         (configure(&format!("listen = \"127.0.0.1:7400\"\\n{}", advertise(&address))), "it listens on 127.0.0.1 only\n"),
         (configure(&advertise(&format!("{address}0"))), "that is not its address, or NAT does not forward tcp/7400 to it. Its address is"),
-        (configure(&advertise(&web1.address.to_string())), "another node answers at that address\n"),
+        (configure(&advertise(&web1.address.to_string())), "another server answers at that address\n"),
         (ipv6.to_owned() + &configure(&advertise("[2001:db8::5]")), "the connecting side has no IPv6 route\n"),
         (
             ipv6.to_owned() + &configure(&format!("listen = \"0.0.0.0:7400\"\\n{}", advertise("[2001:db8::5]"))),

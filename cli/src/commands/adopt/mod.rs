@@ -75,7 +75,7 @@ pub struct Arguments {
     /// Print what would be written, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Config file of this node.
+    /// Config file of this server.
     #[arg(long, default_value = DEFAULT_CONFIG)]
     config: PathBuf,
 }
@@ -95,7 +95,7 @@ pub struct UnadoptArguments {
     /// to the servers that were given back before.
     #[arg(long)]
     last: bool,
-    /// Config file of this node.
+    /// Config file of this server.
     #[arg(long, default_value = DEFAULT_CONFIG)]
     config: PathBuf,
 }

@@ -23,8 +23,8 @@ use crate::terminal::output::eprint_line;
 ///
 /// Services keep running without the daemon.
 ///
-/// Every key of the config file can also be given as a flag, or as BATON_<KEY> in the environment. A node that has
-/// not founded or joined a mesh yet needs at least a file with a join token:
+/// Every key of the config file can also be given as a flag, or as BATON_<KEY> in the environment.
+/// A server that has not founded or joined a mesh yet needs at least a file with a join token:
 ///
 ///   baton daemon --token-file /etc/baton/token
 #[derive(Debug, clap::Args)]

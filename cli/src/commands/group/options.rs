@@ -30,7 +30,8 @@ pub struct DocumentOptions {
     /// Server of the mesh whose nginx or HAProxy sends users to the group; separate several by commas. `group create` adds them, and `group set` takes all others out. With none, the group does without a balancer that it has lost.
     #[arg(long = "balancer", alias = "balancers", value_name = "SERVER", value_delimiter = ',', value_parser = parse_or_none::<NodeName>)]
     balancers: Vec<OrNone<NodeName>>,
-    /// Programs that run the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
+    /// Software that runs the releases, unless they are plain processes: nginx for a static site,
+    /// nginx and PHP-FPM, or an engine for images.
     #[arg(long, ignore_case = true, value_parser = servers::kind_parser())]
     pub kind: Option<GroupKind>,
     /// Directory in which each server shows the files of a release, such as /srv/model. With it, a single file or a directory needs no baton.toml.

@@ -27,8 +27,8 @@ pub struct PolicyOptions {
     /// How long a service must stay ready before it counts as available.
     #[arg(long, value_parser = parse_duration, help_heading = "Pace of a rollout")]
     pub(super) min_healthy: Option<Duration>,
-    /// Way to the users: server by server (rolling), by shares of the users (canary), or all at once (blue-green,
-    /// with --second-port).
+    /// How a release reaches users: server by server (rolling), by shares of the users (canary), or
+    /// all at once (blue-green, with --second-port).
     #[arg(long, ignore_case = true, value_parser = enum_parser::<RolloutStrategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
     pub(super) strategy: Option<RolloutStrategy>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
@@ -37,14 +37,14 @@ pub struct PolicyOptions {
     /// Length of the pause after each stage but the last, or before the switch to green.
     #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
     soak: Option<Duration>,
-    /// Gates that a release must pass after each of these pauses, or none. A person passes the gate `approval`, and
+    /// Gates that a release must pass after each of these pauses, or none. You pass the gate `approval`, and
     /// servers measure the others: see [gates.NAME] in /etc/baton/node.toml.
     #[arg(long, value_delimiter = ',', value_parser = parse_item::<GateName>, help_heading = "Strategy")]
     gates: Option<Vec<GateName>>,
     /// How long blue keeps running after the switch to green, for a rollback within seconds.
     #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
     keep: Option<Duration>,
-    /// How a rollout reacts when a node or a gate fails.
+    /// How a rollout reacts when a server or a gate fails.
     #[arg(long, ignore_case = true, value_parser = enum_parser::<OnFailure>(["rollback", "pause"]), help_heading = "Bad releases")]
     on_failure: Option<OnFailure>,
     /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. It is on by default.
@@ -56,7 +56,7 @@ pub struct PolicyOptions {
     /// Silence after which a server that gets no users leaves the count, so that rollouts go on without it, or never [default: 10m].
     #[arg(long, value_parser = parse_absent_after, help_heading = "Pace of a rollout")]
     absent_after: Option<AbsentAfter>,
-    /// Regard for the `zone` of the servers: keep one server of each zone in service, also go one-by-one through the zones, or ignore them [default: keep].
+    /// How a rollout treats zones: keep one server of each `zone` in service, also update the zones one-by-one, or ignore them [default: keep].
     #[arg(long, ignore_case = true, value_parser = enum_parser::<ZonePolicy>(["keep", "one-by-one", "ignore"]), value_name = "RULE", help_heading = "Pace of a rollout")]
     zones: Option<ZonePolicy>,
     /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
@@ -72,7 +72,7 @@ pub struct PolicyOptions {
     /// Allow half of the group or more to be down at once; `--allow-half=false` revokes this.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
     allow_half: Option<bool>,
-    /// Allow the only node of the group to be down; `--allow-downtime=false` revokes this.
+    /// Allow the only server of the group to be down; `--allow-downtime=false` revokes this.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
     allow_downtime: Option<bool>,
     /// Accept a min-healthy of 0; `--allow-unproven=false` revokes this.

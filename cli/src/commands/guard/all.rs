@@ -114,7 +114,7 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
     let (is_reboot, count) = (arguments.reboot, runs.len());
     globals.print_progress(|| {
         format!(
-            "{count} of {group} take their turns. For what each one waits: {}",
+            "{count} of {group} wait for their permits. To see what holds each one up: {}",
             suggest(Fix::status())
         )
     });

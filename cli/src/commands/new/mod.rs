@@ -16,7 +16,7 @@ use crate::options::global::GlobalOptions;
 use crate::terminal::output::print_done;
 use project_context::ProjectContext;
 
-/// Look at a project, and write its baton.toml.
+/// Inspect a project, and write its baton.toml.
 ///
 /// Prefers what the project declares: a Dockerfile for production, Compose, a Procfile, app.json, fly.toml and Kamal's deploy.yml. Without a
 /// Dockerfile, knows Django, Flask, FastAPI; Rails, Rack; WordPress, Laravel, Symfony, other PHP; Next.js, Nuxt, NestJS, Angular, Astro, SvelteKit,

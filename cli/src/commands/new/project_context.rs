@@ -38,7 +38,7 @@ impl ProjectContext {
         if let Err(failed) = context.query_mesh(globals).await {
             let reason = failed.message.lines().next().unwrap_or_default();
             context.hint =
-                Some(format!("The mesh does not answer: {reason}. Mend that first. {RERUN_HINT}"));
+                Some(format!("The mesh does not answer: {reason}. Fix that first. {RERUN_HINT}"));
         }
         context.mesh.options =
             String::from_iter(globals.mesh.iter().map(|name| format!(" --mesh {name}")));

@@ -76,7 +76,7 @@ fn format_holders(release: &ReleaseView) -> String {
         Some([]) => "nobody".to_owned(),
         Some(nodes) if nodes.len() > LISTED_NODES_MAX => format!("{} nodes", nodes.len()),
         Some(nodes) => nodes.join(", "),
-        None if release.staged_here => "this node".to_owned(),
+        None if release.staged_here => "this server".to_owned(),
         None => "not here".to_owned(),
     }
 }

@@ -56,11 +56,11 @@ pub enum RolloutSubcommand {
     Abort(GroupOption),
     #[command(hide = true)]
     Rollback(rollback::Arguments),
-    /// Close the permit of a node that never comes back.
+    /// Close the permit of a server that never comes back.
     Override {
         /// Permit to close, as listed by `baton permit list`.
         permit: PermitId,
-        /// State that the node is powered off, or removed from the balancer. Only a node that is powered off runs no task.
+        /// State that the server is powered off, or removed from the balancer. If it runs a task, it must be powered off.
         #[arg(long)]
         fenced: bool,
         /// Reason for the audit log.

@@ -50,7 +50,8 @@ pub struct Arguments {
     like: Option<String>,
     #[command(flatten)]
     consent: ProvisionOptions,
-    /// Give the servers users although they lack the group's own lines, or the files or the adopted setup of its other servers, or fail a page.
+    /// Send users to the servers even if a page fails there, or if something is missing: your own
+    /// lines for nginx and PHP, or the files or the adopted setup of the group's other servers.
     #[arg(long)]
     as_is: bool,
     /// Say that each server of the group is meant to have its own files in the paths of --persist.

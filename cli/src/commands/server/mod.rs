@@ -47,7 +47,7 @@ pub enum ServerSubcommand {
     Add(add::Arguments),
     Prepare(prepare::Arguments),
     /// Remove a server from the mesh for good. All servers cut it off at once, and its join token is withdrawn. An open
-    /// permit of the node counts until you override it.
+    /// permit of the server counts until you override it.
     Remove {
         /// Server to remove.
         #[arg(value_name = "SERVER")]
@@ -91,7 +91,7 @@ pub enum ServerSubcommand {
         node: NodeName,
         #[command(flatten)]
         group: GroupOption,
-        /// Include the node again.
+        /// Include the server again.
         #[arg(long)]
         end: bool,
     },

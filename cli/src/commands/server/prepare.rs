@@ -136,7 +136,7 @@ pub async fn run(
                 .await?;
             if stored_snippets.is_none() {
                 eprint_line(&format!(
-                    "warning: this server cannot read the own lines of {group} before it is in the group. Add --lines, or repeat this command then"
+                    "warning: this server cannot read your own lines for {group} before it is in the group. Add --lines, or repeat this command then"
                 ));
             }
             stored_snippets

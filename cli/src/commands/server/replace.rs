@@ -286,7 +286,7 @@ async fn replace_with_token(globals: &GlobalOptions, name: &NodeName) -> Result<
     let status = client.status().await?;
     let nodes = client.nodes().await?;
     let node = nodes.iter().find(|node| node.name == name.as_str());
-    let node = node.ok_or_else(|| CommandError::refused(format!("there is no node {name}")))?;
+    let node = node.ok_or_else(|| CommandError::refused(format!("there is no server {name}")))?;
     check_dead(&status, node)?;
     // Issue the token before the removal, so that a failure here changes nothing.
     let token = match token::can_issue(&globals.client_context()) {

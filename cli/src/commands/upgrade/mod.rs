@@ -66,7 +66,7 @@ pub struct Arguments {
     /// Upgrade only these servers, for example to try the new version.
     #[arg(long = "server", alias = "only", value_name = "SERVER", value_delimiter = ',')]
     only: Vec<String>,
-    /// Way to log in to a server whose name is not enough: web2=admin@10.0.0.2
+    /// Login for a server that ssh cannot reach by its name: web2=admin@10.0.0.2
     #[arg(long, value_name = "SERVER=[USER@]HOST", value_delimiter = ',', value_parser = parse_login)]
     login: Vec<(String, String)>,
 }

@@ -224,7 +224,7 @@ impl BufferedResponse {
 
 fn connection_lost_error(error: hyper::Error) -> CommandError {
     CommandError::error(format!(
-        "the node closed the connection before it answered: {error}. It may have started anew. To see whether the command has taken effect: {}",
+        "the daemon closed the connection before it answered: {error}. It may have restarted. To see whether the command has taken effect: {}",
         suggest(Fix::status())
     ))
 }
@@ -240,15 +240,15 @@ fn unreachable_error(socket: &Path, error: &io::Error) -> CommandError {
         io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied if has_no_mesh => {
             "this machine is in no mesh yet, and knows none for this directory.\n\
              On a laptop, name its servers: baton connect USER@SERVER. Or found one: baton init NAME --with USER@SERVER,…\n\
-             On a server, baton init NAME founds one; baton join joins one. If its node has another data directory, name it with --data-dir"
+             On a server, baton init NAME founds one; baton join joins one. If its daemon has another data directory, name it with --data-dir"
                 .to_owned()
         }
         io::ErrorKind::PermissionDenied => format!(
-            "you may not use {socket}: {error}. Run this command as the user of the node, usually root (sudo), or \
-             name another node's socket with --socket"
+            "you may not use {socket}: {error}. Run this command as the daemon's user, usually root (sudo), or \
+             name another daemon's socket with --socket"
         ),
         _ => format!(
-            "no baton node answers on {socket}: {error}. Start it with `{}`, as root, or name its \
+            "no baton daemon answers on {socket}: {error}. Start it with `{}`, as root, or name its \
              socket with --socket",
             start_command()
         ),

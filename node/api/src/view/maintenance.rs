@@ -59,7 +59,7 @@ impl fmt::Display for MaintenanceView {
         let reason = self.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         match self.state {
             MaintenanceState::Waiting if self.is_upgrade() => {
-                write!(f, "{node} waits for its turn for the {work}{reason}")
+                write!(f, "{node} waits for a permit for the {work}{reason}")
             }
             MaintenanceState::Returning if self.is_upgrade() => {
                 write!(
@@ -90,7 +90,7 @@ impl fmt::Display for MaintenanceView {
             ),
             MaintenanceState::Failed => write!(
                 f,
-                "{node} is out of service, as its maintenance by {person} failed ({work}){reason}; mend it, then: {end}"
+                "{node} is out of service, as its maintenance by {person} failed ({work}){reason}; fix it, then: {end}"
             ),
             MaintenanceState::Returning => {
                 // The remaining lines are the log of a service that the maintenance has restarted.

@@ -160,7 +160,7 @@ impl MeshStatus {
                 "none may fail yet: three running servers are needed".to_owned()
             }
             0 => format!(
-                "none may fail: while {} is down, nothing can be deployed or rolled back; add a node, or a \
+                "none may fail: while {} is down, nothing can be deployed or rolled back; add a server, or a \
                  witness on a third machine: {}",
                 self.voters.join(" or "),
                 suggest(Fix::join().flag("--witness"))

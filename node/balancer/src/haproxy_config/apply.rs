@@ -178,7 +178,7 @@ async fn check_socket(
         ))),
         _ if node_setup::can_configure_node(context) => Ok(()),
         _ => Err(CommandError::refused(format!(
-            "this node looks for HAProxy at {node_socket}, but its stats socket is {socket}. Nothing was changed. Write haproxy = \
+            "baton expects HAProxy at {node_socket}, but its stats socket is {socket}. Nothing was changed. Write haproxy = \
              \"{socket}\" under [balancer] in the node's configuration, restart the node, and repeat this command"
         ))),
     }

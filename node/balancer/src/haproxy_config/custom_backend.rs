@@ -174,7 +174,7 @@ fn new_names(
         return Err(UnsupportedLine {
             line_index: *at,
             reason: format!(
-                "it has the name of the node {name}, but another address or port. Correct it, or rename the server"
+                "it has the name of the server {name}, but another address or port. Correct it, or rename the server"
             ),
         });
     }

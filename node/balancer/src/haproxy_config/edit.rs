@@ -262,7 +262,7 @@ impl BackendEdit<'_> {
                 .join(", ");
                 return Err(format!(
                     "the backend {backend_name} has only some servers of {group}: no line has the name or the address of {missing}. If a line \
-                     leads there, give it the node's name. To add the others there, repeat this command with --backend {backend_name}"
+                     leads there, give it the server's name. To add the others there, repeat this command with --backend {backend_name}"
                 ));
             }
         }
@@ -298,7 +298,7 @@ impl BackendEdit<'_> {
         let backend_suffix =
             if is_main { String::new() } else { format!(" of the backend {name}") };
         edited.notes.extend(renames.iter().map(|(old, new)| {
-            format!("server {old}{backend_suffix} is now called {new}, like its node")
+            format!("server {old}{backend_suffix} is now called {new}, as in the mesh")
         }));
         Ok(())
     }
@@ -317,7 +317,7 @@ impl BackendEdit<'_> {
                 let has_agent =
                     |server: &ServerLine<'_>| server.options().flag("agent-check") == Some(true);
                 warnings.extend(backend.servers.iter().filter(|it| !has_agent(it)).map(|server| {
-                    format!("server {} has no agent-check. If it is a node of the group, its requests fail during restarts", server.name)
+                    format!("server {} has no agent-check. If it belongs to the group, its requests fail during restarts", server.name)
                 }));
                 continue;
             }

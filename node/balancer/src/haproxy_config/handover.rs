@@ -53,7 +53,7 @@ pub(super) async fn hand_over(
     managed.store(data_dir, group).map_err(to_error)?;
     Ok(is_first.then(|| {
         format!(
-            "this node now adds, moves and removes the servers of {group} in this backend by itself"
+            "baton now adds, moves and removes the servers of {group} in this backend by itself"
         )
     }))
 }

@@ -143,7 +143,7 @@ fn unsupported_line_is_reported() {
         (" server-template s 2 web.internal:80 check\n", None, "numbers its servers"),
         (" server b \"${HOST}:80\"\n", Some("shop"), "has a variable"),
         (" server b 10.0.0.2:80 agent-check agent-port 9999\n", None, "agent-check of its own"),
-        (" server web2 10.0.0.9:81\n", Some("shop"), "name of the node web2"),
+        (" server web2 10.0.0.9:81\n", Some("shop"), "name of the server web2"),
         (" use-server a if { path /a }\n server b 10.0.0.2:80\n", None, "Rename a to web1"),
         (" http-send-name-header Host\n server b 10.0.0.2:80\n", None, "Rename a to web1"),
         (" acl x srv_name -m str b\n server b 10.0.0.2:80\n", None, "Rename b to web2"),

@@ -96,7 +96,7 @@ pub async fn apply(
     } = PlannedChange::plan(context, request).await?;
     if view.balancer.is_none() && !node_setup::can_configure_node(context) {
         return Err(CommandError::refused(format!(
-            "only the node can drain servers in nginx. Write nginx = [\"{group}\"] under [balancer] in its configuration, restart it, and \
+            "only the daemon can drain servers in nginx. Write nginx = [\"{group}\"] under [balancer] in its configuration, restart it, and \
              repeat this command. Nothing was changed"
         )));
     }
@@ -141,7 +141,7 @@ pub async fn apply(
         layout.upstream.as_ref().map(|upstream| linter.unused_upstream_hint(upstream));
     let backend = record.backend;
     let mut message = format!(
-        "nginx has the servers of {group} in the upstream {backend}, and this node keeps them up to date"
+        "nginx has the servers of {group} in the upstream {backend}, and baton keeps them up to date"
     );
     for config_warning in linter.warnings() {
         let is_next_step_hint = next_step_hint.as_ref() == Some(&config_warning);
@@ -374,7 +374,7 @@ fn check_list(view: &BalancerView, list: &ServerList) -> Result<(), String> {
             "{name} does not say where its service answers: give it a variable `port` with a number in its config ([groups.{group}], \
              vars = {{ port = \"8080\" }})"
         )),
-        (.., None) => Err(format!("{name} has agent_check = \"off\", so this node cannot learn that it drains. Remove that line")),
+        (.., None) => Err(format!("{name} has agent_check = \"off\", so baton cannot learn that it drains. Remove that line")),
         _ => Ok(()),
     })
 }

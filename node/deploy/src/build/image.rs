@@ -423,11 +423,11 @@ impl<'a> ImageBuild<'a> {
                 "This Docker lacks BuildKit. On this server: apt install docker-buildx, or docker-buildx-plugin from Docker's own packages".to_owned()
             }
             ContainerEngine::Docker if message.lines().any(is_syntax_error) => format!(
-                "Unless that is a slip, this Docker is too old for the syntax of {file}. With the first line `# syntax=docker/dockerfile:1`, it \
+                "Unless that is a typo, this Docker is too old for the syntax of {file}. With the first line `# syntax=docker/dockerfile:1`, it \
                  fetches a newer one. Or install docker-ce and docker-buildx-plugin from Docker's own packages"
             ),
             ContainerEngine::Podman if message.lines().any(is_syntax_error) => format!(
-                "Unless that is a slip, this podman lacks BuildKit's syntax of {file}. Install a newer podman. Or install docker-ce and \
+                "Unless that is a typo, this podman lacks BuildKit's syntax of {file}. Install a newer podman. Or install docker-ce and \
                  docker-buildx-plugin, and write {group} = \"docker\" under [builds] in node.toml: podman still runs the image"
             ),
             ContainerEngine::Podman if message.contains("short-name") => format!("podman needs the whole name of an image in {file}, such as docker.io/oven/bun"),

@@ -84,7 +84,7 @@ impl GithubReporter {
             CommitReport { commit: commit.to_owned(), state, description: description.to_owned() };
         if self.queue.try_send(report).is_err() {
             self.console.print(&format!(
-                "GitHub was not told about {commit}: {QUEUE_CAPACITY} earlier reports still wait"
+                "cannot report {commit} to GitHub: {QUEUE_CAPACITY} earlier reports still wait"
             ));
         }
     }
@@ -139,7 +139,7 @@ impl ReportSender {
                 Ok(response) => return Some(response),
                 Err(error) => error,
             };
-            self.console.print(&format!("GitHub was not told: {path}: {error}"));
+            self.console.print(&format!("cannot report to GitHub: {path}: {error}"));
             // Also retry after an invalid token. Otherwise a token that has expired during the
             // rollout would leave its commit pending.
             let token_retry =

@@ -82,7 +82,7 @@ pub async fn install(
     if let Some(other_group) = unordered_group(context, settings).await? {
         context.print_progress(|| {
             format!(
-                "warning: {other_group} follows the same source, so both groups run its tasks at once. To take turns, repeat this command with --after {other_group}"
+                "warning: {other_group} follows the same source, so both groups run its tasks at once. To avoid that, repeat this command with --after {other_group}"
             )
         });
     }

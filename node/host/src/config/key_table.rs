@@ -92,14 +92,14 @@ pub const KEYS: &[ConfigKey] = &[
         value_type: ValueType::Text,
         default: None,
         sample: "web-1",
-        doc: &["Name of this node. Default: the name of the host."],
+        doc: &["Name of this server. Default: the name of the host."],
     },
     ConfigKey {
         name: "zone",
         value_type: ValueType::Text,
         default: None,
         sample: "rack-2",
-        doc: &["Failure domain of this node: a rack, a data center or a region."],
+        doc: &["Failure domain of this server: a rack, a data center or a region."],
     },
     ConfigKey {
         name: "listen",
@@ -107,7 +107,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some("[::]:7400"),
         sample: "10.0.0.1:7400",
         doc: &[
-            "Address on which this node listens for other nodes: ip:port (TCP). [::] stands for every address,",
+            "Address on which this server listens for other servers: ip:port (TCP). [::] stands for every address,",
             "IPv4 included.",
         ],
     },
@@ -117,7 +117,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: None,
         sample: "web-1.example:7400",
         doc: &[
-            "host:port at which other nodes reach this node. Needed with several networks.",
+            "host:port at which other servers reach this server. Needed with several networks.",
             "Default: the addresses of the host, and behind NAT the one at which baton init or server add has reached it.",
         ],
     },
@@ -127,7 +127,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some(""),
         sample: "10.0.0.1:7400,10.0.0.2:7400",
         doc: &[
-            "host:port of nodes to contact first, besides those of the token and the known ones.",
+            "host:port of servers to contact first, besides those of the token and the known ones.",
         ],
     },
     ConfigKey {
@@ -145,7 +145,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some("[::]:7401"),
         sample: "off",
         doc: &[
-            "Address on which this node answers HAProxy's agent-check: ip:port, or \"off\". [::] includes IPv4.",
+            "Address on which this server answers HAProxy's agent-check: ip:port, or \"off\". [::] includes IPv4.",
         ],
     },
     ConfigKey {
@@ -154,7 +154,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some("off"),
         sample: "0.0.0.0:7402",
         doc: &[
-            "Address on which this node accepts deployments from outside the mesh, such as those of a CI system: ip:port, or",
+            "Address on which this server accepts deployments from outside the mesh, such as those of a CI system: ip:port, or",
             "\"off\". The other end needs a key: baton key new NAME --service SERVICE --deploy GROUP",
         ],
     },
@@ -164,7 +164,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some("127.0.0.1:7403"),
         sample: "off",
         doc: &[
-            "Address of the web page: ip:port, or \"off\". Whoever reaches it can read the state of the mesh and the audit log.",
+            "Address of the web page: ip:port, or \"off\". Anyone who reaches it can read the state of the mesh and the audit log.",
         ],
     },
     ConfigKey {
@@ -199,7 +199,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some("60s"),
         sample: "5m",
         doc: &[
-            "Silence after which this node reports another server as lost, or that it reaches no leader.",
+            "Silence after which this server reports another server as lost, or that it reaches no leader.",
         ],
     },
     ConfigKey {
@@ -234,7 +234,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some("true"),
         sample: "false",
         doc: &[
-            "Whether this node adds, moves and removes a group's servers in the balancer's file, once baton lb --apply",
+            "Whether baton adds, moves and removes a group's servers in the balancer's file, once baton lb --apply",
             "has given it the group. Turn it off where Ansible, Puppet or Chef owns HAProxy's file.",
         ],
     },
@@ -244,9 +244,9 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some(""),
         sample: "web,api=api_servers",
         doc: &[
-            "Groups whose servers are in the HAProxy beside this node, as group or group=backend. baton connects to",
+            "Groups whose servers are in the HAProxy on this server, as group or group=backend. baton connects to",
             "HAProxy, and a rollout goes on only when HAProxy sends requests to a restarted server again. In HAProxy, a",
-            "server must have the name of its node. With group=backend+other, a drain also waits for the other backend.",
+            "server must have its name in the mesh. With group=backend+other, a drain also waits for the other backend.",
         ],
     },
     ConfigKey {
@@ -254,7 +254,7 @@ pub const KEYS: &[ConfigKey] = &[
         value_type: ValueType::Text,
         default: Some("/run/haproxy/admin.sock"),
         sample: "/run/haproxy.sock",
-        doc: &["Stats socket of the HAProxy beside this node. It is only read."],
+        doc: &["Stats socket of the HAProxy on this server. It is only read."],
     },
     ConfigKey {
         name: "balancer.nginx",
@@ -262,7 +262,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: Some(""),
         sample: "web,api",
         doc: &[
-            "Groups whose servers are in the nginx beside this node, as baton lb nginx --apply has written them. The node",
+            "Groups whose servers are in the nginx on this server, as baton lb nginx --apply has written them. baton",
             "drains servers by reloading nginx, and counts their failed requests.",
         ],
     },
@@ -271,14 +271,14 @@ pub const KEYS: &[ConfigKey] = &[
         value_type: ValueType::Text,
         default: None,
         sample: "200 Mbit/s",
-        doc: &["Highest rate at which this node sends releases. Default: no limit."],
+        doc: &["Highest rate at which this server sends releases. Default: no limit."],
     },
     ConfigKey {
         name: "bandwidth.download",
         value_type: ValueType::Text,
         default: None,
         sample: "200 Mbit/s",
-        doc: &["Highest rate at which this node fetches releases. Default: no limit."],
+        doc: &["Highest rate at which this server fetches releases. Default: no limit."],
     },
     ConfigKey {
         name: "bandwidth.between_zones",
@@ -286,7 +286,7 @@ pub const KEYS: &[ConfigKey] = &[
         default: None,
         sample: "50 Mbit/s",
         doc: &[
-            "Highest rate at which the nodes of this zone together send releases to each other zone. Set the same value on all",
+            "Highest rate at which the servers of this zone together send releases to each other zone. Set the same value on all",
             "of them. Default: no limit.",
         ],
     },

@@ -78,7 +78,7 @@ pub fn mesh_key(context: &ClientContext) -> Result<SecretKey, CommandError> {
     let root = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
     root.ok_or_else(|| {
         let text = format!(
-            "this node does not hold the mesh's key: run this on the server that founded the mesh. If that server is \
+            "this server does not hold the mesh's key: run this on the server that founded the mesh. If that server is \
                     lost, first run {} here",
             suggest(Fix::recover())
         );
@@ -96,7 +96,7 @@ pub async fn issue(
     let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
     let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?;
     let mesh =
-        mesh.ok_or_else(|| CommandError::refused("this node is in no mesh: baton init NAME"))?;
+        mesh.ok_or_else(|| CommandError::refused("this server is in no mesh: baton init NAME"))?;
     let mut contacts = voter_contacts(context).await?;
     if !options.addresses.is_empty() {
         contacts.addresses = options.addresses.iter().map(ToString::to_string).collect();
@@ -123,14 +123,14 @@ async fn voter_contacts(context: &ClientContext) -> Result<MeshContacts, Command
     };
     let (status, mut nodes) = query.await.map_err(|error| {
         CommandError::refused(format!(
-            "a token names the mesh's voters, and only the running node knows them. Start it first ({})",
+            "a token names the mesh's voters, and only the running daemon knows them. Start it first ({})",
             error.message
         ))
     })?;
     nodes.retain(|node| node.votes);
     nodes.sort_by_key(|node| node.id != status.id);
     if nodes.is_empty() {
-        return Err(CommandError::error("the node is not up yet; try again in a few seconds"));
+        return Err(CommandError::error("the daemon is not up yet; try again in a few seconds"));
     }
     let voters = nodes.iter().filter_map(|node| node.id.parse().ok()).collect();
     let voters = KnownVoters { as_of: LogIndex(status.applied), nodes: voters };

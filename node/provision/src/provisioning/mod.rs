@@ -170,5 +170,5 @@ pub(crate) fn config_text() -> Result<String, String> {
 /// Returns the configuration that a daemon would have with this `node.toml`.
 pub(crate) fn parse_config(text: &str) -> Result<Config, String> {
     Config::from_text(text)
-        .map_err(|reason| format!("the new lines do not fit its configuration: {reason}"))
+        .map_err(|reason| format!("its node.toml would be invalid with the new keys: {reason}"))
 }

@@ -198,7 +198,7 @@ impl<'a> ProvisioningPlan<'a> {
         } else if !change.desired.files.0.is_empty()
             && (has_new_file || !self.machine.exists(&WrittenSnippets::path(&request.group)))
         {
-            self.changes.push(PlanStep::Snippets(change, "test the group's own lines".to_owned()));
+            self.changes.push(PlanStep::Snippets(change, "test your own lines".to_owned()));
         }
         Ok(())
     }

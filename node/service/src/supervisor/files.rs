@@ -210,7 +210,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
                 if let Err(error) =
                     self.launcher.store.set_current(&self.launcher.link_name(), release)
                 {
-                    tracing::warn!(group = %self.launcher.group, %error, "the release in service is not staged");
+                    tracing::warn!(group = %self.launcher.group, %error, "the release in service is incomplete");
                 }
                 ProcessState::Running(release)
             }

@@ -236,7 +236,7 @@ impl Notifier {
             let mesh = state.cluster().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
             (mesh, state.cluster().node_name(state.id()))
         });
-        let (mesh, sender) = names.await.ok_or_else(|| "the node is shutting down".to_owned())?;
+        let (mesh, sender) = names.await.ok_or_else(|| "the daemon is shutting down".to_owned())?;
         let message = NotificationMessage { mesh, sender, event };
         let result = timeout(SEND_TIMEOUT, send::send(&config.channel, &message)).await;
         let kind = match config.channel {

@@ -23,7 +23,7 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
                 format!("missing or changed on {server}: {}", list_names(names)),
             )
             .on_server(server)
-            .with_fix(Fix::prepare(group).on(server).hint("to see the difference and mend it"))
+            .with_fix(Fix::prepare(group).on(server).hint("to see the difference and fix it"))
     });
     let disabled_units = observations.health.nodes.iter().flat_map(|server| {
         server.disabled_units.iter().map(|unit| {

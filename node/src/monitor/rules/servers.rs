@@ -243,7 +243,7 @@ pub fn service_fixes(observations: &Observations, server: &str, group: &str) -> 
         let restart = service
             .failed_unit
             .iter()
-            .map(|unit| Fix::restart_unit(unit).on(server).hint("when the cause is mended"));
+            .map(|unit| Fix::restart_unit(unit).on(server).hint("when the cause is fixed"));
         // The output of a process that hangs says nothing about it.
         let unfreeze = observations
             .status
@@ -294,7 +294,7 @@ mod tests {
         }];
         let problems = text(&services(&observations)[0]);
         let expected = "web2: the service of group web never got ready: connection refused\n    \
-                        for the cause: baton logs -g web\n    when the cause is mended, on web2: systemctl restart shop.service";
+                        for the cause: baton logs -g web\n    when the cause is fixed, on web2: systemctl restart shop.service";
         assert_eq!(problems, expected);
     }
 }

@@ -45,7 +45,7 @@ pub(crate) async fn inspect<T: Send + 'static>(
     node.inspect(read_state)
         .await
         .map(Json)
-        .ok_or_else(|| ApiError::busy("the node is shutting down"))
+        .ok_or_else(|| ApiError::busy("the daemon is shutting down"))
 }
 
 pub(crate) fn parse_param<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, ApiError> {

@@ -262,7 +262,7 @@ pub(crate) async fn submit_confirmed_action(
         Some(command) => submit(node, command).await,
         None => {
             let text = format!(
-                "the rollout of {group} has changed meanwhile, so nothing was done; look at it again"
+                "the rollout of {group} has changed meanwhile, so nothing was done; check it again"
             );
             Err(ApiError::new(ApiErrorKind::Conflict, text))
         }

@@ -193,7 +193,7 @@ impl HealthReports {
                 Some(match servers.get(&entry_name) {
                     None if defines_second_port && slot == Slot::Second => {
                         balancer(format!("does not have {entry_name} yet"))
-                            .append(". Its node adds a new second port within seconds; if not")
+                            .append(". Its daemon adds a new second port within seconds; if not")
                             .suggest(&on_watcher, Fix::doctor().on(watcher))
                     }
                     None => balancer(format!("has no server {entry_name}; to add it"))
@@ -237,7 +237,7 @@ impl HealthReports {
                     explain(format!(
                         "{watcher_name}'s balancer still has {entry_name} at port {port}"
                     ))
-                    .suggest(". Its node follows within seconds; if not: ", Fix::doctor())
+                    .suggest(". Its daemon follows within seconds; if not: ", Fix::doctor())
                 })
             })
         })

@@ -70,7 +70,7 @@ impl Mesh {
 fn the_level_rises_only_once_every_member_is_upgraded() {
     let mut mesh = Mesh::upgraded(&[FOUNDER, MEMBER]);
     let failure = mesh.raise_level().unwrap();
-    insta::assert_snapshot!(failure, @"no quorum: web-13 needs the upgrade first; nothing was changed that this node knows of. Chunks still spread; permits wait until a majority of the voters is back");
+    insta::assert_snapshot!(failure, @"no quorum: web-13 needs the upgrade first; nothing was changed that this server knows of. Chunks still spread; permits wait until a majority of the voters is back");
     assert_eq!(mesh.levels(), [Level::LOWEST; 3]);
     mesh.upgrade(ATTACKER);
     assert_eq!(mesh.raise_level(), None);
@@ -83,7 +83,7 @@ fn unreachable_member_keeps_the_level_from_rising() {
     mesh.lose(ATTACKER);
     mesh.advance(10);
     let failure = mesh.raise_level().unwrap();
-    insta::assert_snapshot!(failure, @"no quorum: web-13 does not answer, so its level is unknown; nothing was changed that this node knows of. Chunks still spread; permits wait until a majority of the voters is back");
+    insta::assert_snapshot!(failure, @"no quorum: web-13 does not answer, so its level is unknown; nothing was changed that this server knows of. Chunks still spread; permits wait until a majority of the voters is back");
     assert_eq!(mesh.levels(), [Level::LOWEST; 2]);
 }
 

@@ -42,7 +42,7 @@ argument_specs:
         default: false
       baton_config:
         description:
-          - Content of C(/etc/baton/node.toml). C(baton node --example-config) explains each key.
+          - Content of C(/etc/baton/node.toml). C(baton config example) explains each key.
           - If the dictionary is empty, the role leaves the file alone.
           - The server may take part in the groups that C(groups) and C(balancer) name. If there are none, it may take part in
             all.

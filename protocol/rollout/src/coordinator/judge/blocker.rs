@@ -21,7 +21,7 @@ const NAMED_MAX: usize = 3;
 /// Maximum bytes of the description of each unavailable member.
 const DESCRIPTION_BYTES_MAX: usize = 400;
 
-const CORRECTION_ADVICE: &str = "mend it, or deploy a correction. For the cause, there: ";
+const CORRECTION_ADVICE: &str = "fix it, or deploy a correction. For the cause, there: ";
 
 impl<'a> RolloutEvaluation<'a> {
     /// Returns why no member of `behind` gets a permit for `target`; `None` if the rollout only
@@ -205,7 +205,7 @@ impl<'a> RolloutEvaluation<'a> {
         let nodes =
             join_truncated(self.busy_disks(behind, target).map(|it| self.node_name(it)).collect())?;
         Some(format!(
-            "the files of the release are still being written or checked on {nodes}: look at the disk and the load there"
+            "the files of the release are still being written or checked on {nodes}: check the disk and the load there"
         ))
     }
 
@@ -305,7 +305,7 @@ impl<'a> RolloutEvaluation<'a> {
             let reason = explain(format!("{summary}; it is the only server of {name}, so "));
             let reason = match self.is_unreachable(first_server) {
                 true => reason.append("bring it back"),
-                false => reason.append("mend it. For the cause, there: ").append(self.log_hint()),
+                false => reason.append("fix it. For the cause, there: ").append(self.log_hint()),
             };
             return Some(reason.append(cap_advice));
         }
@@ -321,7 +321,7 @@ impl<'a> RolloutEvaluation<'a> {
                 "after {} s of silence, the rollout goes on without it. To go on now",
                 absent_after.as_secs()
             ),
-            None => "mend it, or take it out of the count".to_owned(),
+            None => "fix it, or take it out of the count".to_owned(),
         };
         let quarantine = Fix::quarantine(self.node_name(first_server), name);
         Some(explain(format!("{summary}; {advice}")).suggest(": ", quarantine).append(cap_advice))

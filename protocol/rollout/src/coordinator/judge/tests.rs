@@ -258,7 +258,7 @@ fn service_stopped_by_an_admin_counts_as_down_and_gets_no_permit() {
     let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
         panic!("{:?}", leader.rollout())
     };
-    insta::assert_snapshot!(reason, @"n2 is stopped by a person; mend it, or take it out of the count: baton server quarantine n2 -g web");
+    insta::assert_snapshot!(reason, @"n2 is stopped by a person; fix it, or take it out of the count: baton server quarantine n2 -g web");
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn unready_servers_count_against_the_cap() {
     let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
         panic!("{:?}", leader.rollout())
     };
-    insta::assert_snapshot!(reason, @"n6 is not ready: status 503; n7 is not ready: status 503; mend it, or take it out of the count: baton server quarantine n6 -g web");
+    insta::assert_snapshot!(reason, @"n6 is not ready: status 503; n7 is not ready: status 503; fix it, or take it out of the count: baton server quarantine n6 -g web");
 }
 
 /// As in a peer, each wake-up brings the progress of the voters, and then a timeout.

@@ -145,5 +145,5 @@ fn duplicated_node_is_named_as_blocker_even_if_one_copy_serves() {
     let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
         panic!("{:?}", leader.rollout())
     };
-    insta::assert_snapshot!(reason, @"n1 is there twice, from a cloned or restored disk: stop one of them; mend it, or take it out of the count: baton server quarantine n1 -g web");
+    insta::assert_snapshot!(reason, @"n1 is there twice, from a cloned or restored disk: stop one of them; fix it, or take it out of the count: baton server quarantine n1 -g web");
 }
