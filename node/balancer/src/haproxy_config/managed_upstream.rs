@@ -68,13 +68,13 @@ pub struct ManagedUpstream {
     pub problems: Vec<(String, String)>,
 }
 
-fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
-    data_dir.join(DIRECTORY).join(format!("{group}.json"))
-}
-
 impl ManagedUpstream {
+    pub fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
+        data_dir.join(DIRECTORY).join(format!("{group}.json"))
+    }
+
     pub fn load(data_dir: &Path, group: &GroupName) -> io::Result<Option<Self>> {
-        match fs::read(path(data_dir, group)) {
+        match fs::read(Self::path(data_dir, group)) {
             Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -82,12 +82,12 @@ impl ManagedUpstream {
     }
 
     pub fn store(&self, data_dir: &Path, group: &GroupName) -> io::Result<()> {
-        file::replace(&path(data_dir, group), &serde_json::to_string_pretty(self)?)
+        file::replace(&Self::path(data_dir, group), &serde_json::to_string_pretty(self)?)
     }
 
     /// Deletes the group's record, if there is one.
     pub fn remove(data_dir: &Path, group: &GroupName) -> io::Result<()> {
-        match fs::remove_file(path(data_dir, group)) {
+        match fs::remove_file(Self::path(data_dir, group)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }

@@ -6,12 +6,14 @@ use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use baton_api::systemctl::{is_disabled, systemctl};
+use baton_balancer::domains::manager::CertificateManager;
 use baton_balancer::domains::{SiteGrant, certbot};
 use baton_balancer::nginx::{NginxSurvey, preview};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::time::UnixTime;
 use baton_files::engine::ContainerEngine;
+use baton_files::paths::DATA_DIR;
 use baton_host::config::Config;
 use baton_host::{clock, processes, site, tcp_table};
 use baton_rollout::domain::Domain;
@@ -140,6 +142,14 @@ impl Machine for LocalMachine {
 
     fn survey_nginx(&self, group: &GroupName, domains: &[Domain]) -> Result<NginxSurvey, String> {
         NginxSurvey::read(group, domains)
+    }
+
+    fn nginx_config(&self) -> Result<String, String> {
+        if self.has_binary("nginx") { run_command(&["nginx", "-T"]) } else { Ok(String::new()) }
+    }
+
+    fn certified_domains(&self, group: &GroupName) -> (Vec<Domain>, PathBuf) {
+        CertificateManager::new(Path::new(DATA_DIR), group).into_record()
     }
 
     fn has_welcome_page(&self) -> bool {

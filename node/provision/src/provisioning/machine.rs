@@ -66,6 +66,10 @@ pub(super) trait Machine {
     /// Returns the user of nginx's workers.
     fn web_user(&self) -> &'static str;
     fn survey_nginx(&self, group: &GroupName, domains: &[Domain]) -> Result<NginxSurvey, String>;
+    /// Returns all files that nginx reads, each after a line with its name, as `nginx -T` does.
+    fn nginx_config(&self) -> Result<String, String>;
+    /// Returns the domains for which certbot has run, and the file that records them.
+    fn certified_domains(&self, group: &GroupName) -> (Vec<Domain>, PathBuf);
     /// Returns whether the default site of Debian's nginx is on, and unchanged.
     fn has_welcome_page(&self) -> bool;
     /// Returns the site that the daemon would write for a grant.

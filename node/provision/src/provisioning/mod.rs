@@ -38,6 +38,7 @@ pub mod snippets;
 #[cfg(test)]
 mod tests;
 pub mod undo;
+mod undo_plan;
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,6 +1,7 @@
 //! Tests of provisioning plans, on a model of a server.
 
 mod model;
+mod undo;
 
 use std::path::Path;
 

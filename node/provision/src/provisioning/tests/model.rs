@@ -16,6 +16,9 @@ use baton_rollout::domain::Domain;
 use super::super::change::{DEFAULT_SITE, FileOwnership, PlanStep};
 use super::super::machine::{EntryKind, Machine, PortUser, UnitFact};
 use super::super::plan::{ProvisionAction, ProvisioningPlan};
+use super::super::snippets::pool_with_include;
+use super::super::undo::{GroupLeftovers, RemainingRoles};
+use super::super::undo_plan::{UndoPlan, UndoStage, UndoStep};
 use super::super::{PlanSummary, ProvisionRequest};
 
 type Files = BTreeMap<PathBuf, String>;
@@ -96,6 +99,44 @@ impl ModelMachine {
 
     pub(super) fn provision(&mut self, request: &ProvisionRequest) {
         assert!(self.provision_up_to(request, usize::MAX));
+    }
+
+    /// Undoes the group `web`, and kills the command after `limit` steps. Returns what stays, if it
+    /// has ended by itself.
+    pub(super) fn undo_up_to(
+        &mut self,
+        roles: RemainingRoles,
+        mut limit: usize,
+    ) -> Option<GroupLeftovers> {
+        let group = "web".parse().unwrap();
+        let mut plan = UndoPlan::new(&group, roles);
+        for stage in UndoStage::ALL {
+            for step in plan.steps(self, stage).unwrap() {
+                limit = limit.checked_sub(1)?;
+                match step {
+                    UndoStep::Delete(file) | UndoStep::DeleteUnlessNeeded(file) => {
+                        self.files.remove(&file);
+                    }
+                    UndoStep::DropInclude(file) => {
+                        let text = pool_with_include(&group, &self.files[&file], false);
+                        self.files.insert(file, text);
+                    }
+                    UndoStep::ReloadNginx => self.loaded_by_nginx = self.files_below("/etc/nginx"),
+                    UndoStep::DeleteIfEmpty(path) => {
+                        if self.files.keys().any(|file| file.starts_with(&path)) {
+                            plan.note_kept_file(&path);
+                        }
+                    }
+                    UndoStep::DeleteCertificate(domain) => panic!("{domain} has no certificate"),
+                    UndoStep::Configure(text) => self.put(DEFAULT_CONFIG, &text),
+                }
+            }
+        }
+        Some(plan.leftovers)
+    }
+
+    pub(super) fn undo(&mut self, roles: RemainingRoles) -> GroupLeftovers {
+        self.undo_up_to(roles, usize::MAX).unwrap()
     }
 
     fn effects(&self, request: &ProvisionRequest, action: &ProvisionAction<'_>) -> Vec<Effect> {
@@ -273,6 +314,19 @@ impl Machine for ModelMachine {
             has_names_bucket_size: self.files.values().any(|it| it.contains("server_names_hash")),
             ..NginxSurvey::debian_default(group)
         })
+    }
+
+    fn nginx_config(&self) -> Result<String, String> {
+        let files =
+            ["conf.d", "sites-enabled"].map(|it| self.files_below(&format!("/etc/nginx/{it}")));
+        let dump = |(path, text): (PathBuf, String)| {
+            format!("# configuration file {}:\n{text}\n", path.display())
+        };
+        Ok(files.into_iter().flatten().map(dump).collect())
+    }
+
+    fn certified_domains(&self, group: &GroupName) -> (Vec<Domain>, PathBuf) {
+        (Vec::new(), format!("/{group}+attempts").into())
     }
 
     fn has_welcome_page(&self) -> bool {
