@@ -125,7 +125,9 @@ impl<'a> RolloutEvaluation<'a> {
     /// remedy for that.
     pub(super) fn missing_link_blocker(self) -> Option<Explanation> {
         let node = self.group.counted_members().find(|node| {
+            // The two copies of a cloned server take each other's connections.
             self.is_unreachable(*node)
+                && !self.reports.is_duplicated(self.now, *node)
                 && !self.reports.is_silent_for_all(self.now, self.cluster, *node)
         })?;
         let reason = format!("{} runs, but has no connection to the leader", self.node_name(node));

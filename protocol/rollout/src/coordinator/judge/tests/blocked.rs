@@ -146,4 +146,16 @@ fn duplicated_node_is_named_as_blocker_even_if_one_copy_serves() {
         panic!("{:?}", leader.rollout())
     };
     insta::assert_snapshot!(reason, @"n1 is there twice, from a cloned or restored disk: stop one of them; fix it, or take it out of the count: baton server quarantine n1 -g web");
+
+    // The leader now hears only the older copy, and the other members hear the younger one.
+    let reason = reason.clone();
+    for _ in 0..30 {
+        leader.advance(1);
+        let round = leader.report(node(1)).round;
+        leader.handle(Input::RelayedLinks(node(1), round, Default::default()));
+    }
+    let RolloutPhase::Blocked { reason: later_reason, .. } = &leader.rollout().phase else {
+        panic!("{:?}", leader.rollout())
+    };
+    assert_eq!(*later_reason, reason);
 }
