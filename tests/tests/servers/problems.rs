@@ -85,6 +85,7 @@ impl Shop {
             ),
             0,
         );
+        run_on_laptop(&lab, "baton group set web --min-healthy 2s", 0);
         let shop = Self { lab, chat };
         shop.deploy("v1");
         shop.wait_until_healthy();
@@ -198,7 +199,6 @@ type Scenario = fn(&Shop, &str);
 #[test]
 fn each_problem_shows_on_other_servers_and_notifies_once_at_start_and_end() {
     let Some(shop) = Shop::start(&["web3"], &["web1", "lb1"]) else { return };
-    run_on_laptop(&shop.lab, "baton group set web --min-healthy 2s", 0);
     let table: [(Scenario, &str, usize); 7] = [
         (check_closed_port, "https://shop.example/ accepts no connection", 0),
         (check_full_disk_on_balancer, "lb1: the disk of the data directory is full", 1),
@@ -223,7 +223,9 @@ fn each_problem_shows_on_other_servers_and_notifies_once_at_start_and_end() {
 #[test]
 fn nginx_fault_is_a_problem_but_deployments_and_guarded_reboots_are_not() {
     let Some(shop) = Shop::start(&[], &[]) else { return };
-    for version in ["v2", "v3", "v4", "v5", "v6"] {
+    // The last two have the default pace, and together outlast the delay of a notification.
+    for (version, min_healthy) in [("v2", 2), ("v3", 2), ("v4", 2), ("v5", 10), ("v6", 10)] {
+        run_on_laptop(&shop.lab, &format!("baton group set web --min-healthy {min_healthy}s"), 0);
         let output = shop.deploy(version);
         assert!(!output.contains("blocked") && !output.contains("warning"), "{output}");
         run_on_laptop(&shop.lab, "baton status --check", 0);

@@ -173,6 +173,14 @@ mod tests {
     }
 
     #[test]
+    fn no_server_restarts_after_one_has_failed() {
+        let mut progress = WorkflowProgress::default();
+        progress.end(ChangeTurn::Move("a".parse().unwrap()), false);
+        let step = observe(|work| work.restarts = names("b")).next_step(&progress);
+        assert_eq!(step, WorkflowStep::Stop(WorkflowBlocker::TurnFailed));
+    }
+
+    #[test]
     fn no_server_restarts_twice() {
         let mut progress = WorkflowProgress::default();
         progress.end(ChangeTurn::MoveAll(names("a b")), true);

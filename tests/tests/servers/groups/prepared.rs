@@ -44,6 +44,7 @@ fn static_site_grows_and_rolls_back_and_a_signed_command_alone_provisions_nothin
     assert_eq!([web1, web2].map(|it| it.output(traces)), ["", ""]);
 
     assert!(!run_on_laptop(&lab, &format!("{create} --yes"), 0).contains("warning"));
+    run_on_laptop(&lab, "baton group set web --min-healthy 1s", 0);
     enable_site(&lab);
     lab["laptop"].put_in_project("index.html", "v1");
     lab["laptop"].put_in_project(".htpasswd", "secret");

@@ -43,27 +43,17 @@ fn release_with_one_hanging_route_of_five_rolls_back() {
 }
 
 #[test]
-fn redirect_loop_rejected_host_and_missing_css_stop_at_one_server_without_traffic() {
+fn redirect_loop_stops_at_one_server_without_traffic() {
     let Some(shop) = Shop::start() else { return };
-    for (version, change, expected) in [
-        (
-            "loop",
-            "return answer(301, { location: `https://${headers.host}${url}` })",
-            "/ redirects in a loop",
-        ),
-        ("host", "return answer(400)", "/ answers 400, and answered 200 before"),
-        ("bare", "style = '/assets/a.css'", "the style sheet /assets/a.css answers 404"),
-    ] {
-        shop.write_release(version, change, "");
-        let output = shop
-            .run_on_laptop(&format!("baton deploy --version {version} --timeout 5m -o json"), 3);
-        assert!(
-            output.contains(expected)
-                && output.contains("web1 has a permit") != output.contains("web2 has a permit"),
-            "{output}"
-        );
-        assert_eq!(shop.running_versions(), ["v1"; 2]);
-    }
+    let change = "return answer(301, { location: `https://${headers.host}${url}` })";
+    shop.write_release("v2", change, "");
+    let output = shop.run_on_laptop("baton deploy --version v2 --timeout 5m -o json", 3);
+    assert!(
+        output.contains("/ redirects in a loop")
+            && output.contains("web1 has a permit") != output.contains("web2 has a permit"),
+        "{output}"
+    );
+    assert_eq!(shop.running_versions(), ["v1"; 2]);
 }
 
 #[test]
@@ -121,8 +111,9 @@ fn one_server_rolls_back_for_comparison_to_tell_a_bad_release_from_an_outage() {
 
 #[test]
 fn an_aborted_change_of_a_variable_is_a_problem_until_it_is_undone() {
-    let Some(shop) = Shop::start() else { return };
-    shop.deploy("v2", &format!("if (process.env.BAD) {POSTS_FAIL}"), "", 0);
+    let Some(shop) = Shop::start_with(&format!("if (process.env.BAD) {POSTS_FAIL}")) else {
+        return;
+    };
     shop.set_traffic("3 GET /, 1 POST /cart");
     shop.wait_for_responses("POST .* 200", 10);
     shop.run_on_laptop("baton group set web --on-failure pause; echo 1 | baton env set BAD", 4);

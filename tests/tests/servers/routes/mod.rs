@@ -54,6 +54,11 @@ struct Shop(Lab);
 
 impl Shop {
     fn start() -> Option<Self> {
+        Self::start_with("")
+    }
+
+    /// Deploys `v1` with this code. Only that first rollout is shortened.
+    fn start_with(change: &str) -> Option<Self> {
         let shop = Self(Lab::start([LAPTOP, "web1", "web2", "lb1"])?);
         let laptop = shop.0.set_up_laptop_with_servers(&["web1", "web2", "lb1"]);
         laptop.output(&format!("echo {} shop.example >>/etc/hosts", shop.0["lb1"].address));
@@ -66,7 +71,9 @@ impl Shop {
              baton group create web --servers web1,web2 --port 8000 --balancer lb1 --domain shop.example --certificate $HOME/chain.pem,$HOME/key.pem --yes",
             0,
         );
-        shop.deploy("v1", "", "", 0);
+        shop.run_on_laptop("baton group set web --min-healthy 1s", 0);
+        shop.deploy("v1", change, "", 0);
+        shop.run_on_laptop("baton group set web --min-healthy 10s", 0);
         Some(shop)
     }
 

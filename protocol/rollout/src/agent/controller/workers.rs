@@ -137,3 +137,22 @@ impl ServiceController {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_crash_loop_is_a_failure_until_the_worker_has_outlived_it() {
+        let crash = WorkerState::Ended { reason: "exit code 1".to_owned(), is_success: false };
+        let mut failures = RecurringWorkerFailures::default();
+        let mut observe = |seconds, state| {
+            failures.observe(Instant::ZERO.after(Duration::from_secs(seconds)), state);
+            failures.failure()
+        };
+        assert_eq!([observe(0, &crash), observe(1, &WorkerState::Running)], [None, None]);
+        assert_eq!(observe(35, &crash).unwrap(), "again and again, exit code 1");
+        assert!(observe(104, &WorkerState::Running).is_some());
+        assert_eq!(observe(105, &WorkerState::Running), None);
+    }
+}

@@ -291,6 +291,19 @@ mod tests {
     }
 
     #[test]
+    fn fault_of_the_real_site_names_the_response() {
+        let (baseline, intended) =
+            (&tour("/=200 /static/a.css=200"), &IntendedResponses(Vec::new()));
+        let fault = |now| {
+            SiteComparison { baseline, intended, uses_public_host_name: true }
+                .fault(&tour(now))
+                .unwrap()
+        };
+        insta::assert_snapshot!(fault("/=400"), @"/ answers 400, and answered 200 before");
+        insta::assert_snapshot!(fault("/=200 /assets/a.css=404"), @"the style sheet /assets/a.css answers 404");
+    }
+
+    #[test]
     fn renamed_style_sheet_causes_a_warning_and_an_added_one_does_not() {
         let old = tour("/=200 /1.css=200");
         let comparison =
