@@ -22,15 +22,11 @@ use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_rollout::cluster::cap::Cap;
 use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
 use baton_rollout::legacy_text::UPGRADE;
+use baton_rollout::legacy_text::guard::PARTLY_BACK;
 
 /// How long to wait for the leader to get a health report from after the maintenance. The permit
 /// can close before a restarted daemon has sent its first report.
 const HEALTH_REPORT_TIMEOUT: Duration = HEALTH_REPORT_AGE_MAX.saturating_mul(2);
-
-/// Phrases that identify failures that occur after the work is done. The exit code cannot identify
-/// them, because `baton guard` also passes on the exit code of its command.
-pub const COMMAND_SUCCEEDED_MESSAGE: &str = "the command has succeeded, but";
-pub const PARTLY_BACK_MESSAGE: &str = "is over, but not all of its services are in use";
 
 /// Work for which a server needs a permit.
 pub enum MaintenanceWork {
@@ -134,7 +130,7 @@ async fn check_last_report(client: &ApiClient, server: &str) -> Result<(), Comma
         return Ok(());
     }
     let message = format!(
-        "the maintenance of {server} {PARTLY_BACK_MESSAGE}: {}. The next rollout can \
+        "the maintenance of {server} {PARTLY_BACK}: {}. The next rollout can \
          repair them",
         unavailable.join("; ")
     );

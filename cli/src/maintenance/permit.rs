@@ -11,9 +11,10 @@ use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::MaintenanceId;
 use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::legacy_text::guard::COMMAND_SUCCEEDED;
 
 use super::wait::{MaintenanceGoal, WaitOutcome, wait};
-use super::{COMMAND_SUCCEEDED_MESSAGE, MaintenanceWork, check_services, report, request};
+use super::{MaintenanceWork, check_services, report, request};
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::eprint_line;
 use crate::terminal::signals::Signals;
@@ -115,7 +116,7 @@ pub async fn finish(
         WaitOutcome::Interrupted(blocker) => {
             let blocker = blocker.map(|it| format!(": {it}")).unwrap_or_default();
             let message = format!(
-                "{COMMAND_SUCCEEDED_MESSAGE} {server} is not back{blocker}. Its permit closes once all \
+                "{COMMAND_SUCCEEDED} {server} is not back{blocker}. Its permit closes once all \
                  services are ready. To leave them to the next rollout: {}",
                 suggest(Fix::return_server(server))
             );

@@ -9,10 +9,11 @@ use baton_api::fix::Fix;
 use baton_api::settings::BalancerSetup;
 use baton_api::shell::suggest;
 use baton_api::view::{CertificateView, GroupView, NodeView};
-use baton_api::wait::{observe_until, poll_interval};
+use baton_api::wait::{Unmet, observe_until, wait_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_rollout::legacy_text;
+use tokio::sync::Mutex;
 
 use crate::options::global::GlobalOptions;
 use crate::provision::settings::fetch_group;
@@ -81,7 +82,7 @@ pub async fn finish_setup(
     if !lines.is_empty() {
         // During the first balancer's attempt, a challenge could still reach a balancer that had no
         // site. So ask for a new attempt.
-        super::document::check_certificates(globals, group).await?;
+        baton_provision::document::check_certificates(&globals.client(), group).await?;
     }
     // This view is not stale: a node shows the leader's view, and the leader applies a command
     // before any other node.
@@ -150,26 +151,27 @@ async fn set_up(
     group: &GroupName,
     server: &NodeName,
 ) -> Result<String, CommandError> {
-    let (started, mut last_response) = (Instant::now(), Instant::now());
-    let setup_error = |reason| {
+    let (started, last_response) = (Instant::now(), Mutex::new(Instant::now()));
+    let setup_error = |reason: String| {
         CommandError::error(format!(
             "{group} is defined, and its balancer does not have it yet. {server}: {reason}\nTo finish, repeat this command"
         ))
     };
-    while started.elapsed() < SETUP_TIMEOUT {
+    let check = || async {
+        let mut last_response = last_response.lock().await;
         match globals.client().set_up_balancer(&group, &server).await {
             Ok(BalancerSetup::Done { words }) => return Ok(words),
             Ok(BalancerSetup::Failed { why })
                 if legacy_text::is_missing_command(&why)
                     && started.elapsed() < UNREACHABLE_TIMEOUT => {}
-            Ok(BalancerSetup::Failed { why }) => return Err(setup_error(why)),
-            Ok(BalancerSetup::Working) => last_response = Instant::now(),
+            Ok(BalancerSetup::Failed { why }) => return Err(Unmet::Failed(why)),
+            Ok(BalancerSetup::Working) => *last_response = Instant::now(),
             Err(error) if last_response.elapsed() >= UNREACHABLE_TIMEOUT => {
-                return Err(setup_error(error.message));
+                return Err(Unmet::Failed(error.message));
             }
             Err(_) => {}
         }
-        tokio::time::sleep(poll_interval(started.elapsed())).await;
-    }
-    Err(setup_error("the setup is still under way".to_owned()))
+        Err(Unmet::NotYet("the setup is still under way".to_owned()))
+    };
+    wait_until(SETUP_TIMEOUT, check).await.map_err(setup_error)
 }

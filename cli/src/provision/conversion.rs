@@ -2,6 +2,7 @@
 //! writes, while the server is out of service under a maintenance permit. If the service does not
 //! become ready, it returns to its previous units.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use baton_api::document::{DocumentRequest, DocumentView};
@@ -26,6 +27,8 @@ use crate::maintenance::permit::{report_with_retry, resume_or_take_permit};
 use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;
+use crate::provision::reloads;
+use crate::provision::servers::ProvisionTarget;
 use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::signals::Signals;
 
@@ -152,27 +155,31 @@ pub async fn convert_local(
 pub async fn move_layout_to_group(
     mesh: &MeshHandle,
     group: &GroupName,
-    servers: &[MeshHandle],
+    servers: &[ProvisionTarget],
 ) -> Result<bool, CommandError> {
     let effects: SettingsEffects = mesh.run_step(SetupStep::Effects(group.clone())).await?;
     let Some(layout) = effects.adopted else { return Ok(false) };
     let view: DocumentView = mesh.run_step(SetupStep::Document(group.clone())).await?;
     let mut document = view.document.clone();
     layout.fill_in(&mut document);
-    let (hands_port_over, mut has_changed) =
-        (layout.port.is_some() && layout.port == document.port, false);
+    let hands_port_over = layout.port.is_some() && layout.port == document.port;
+    let has_changed = AtomicBool::new(document != view.document);
     if document != view.document {
         let request = DocumentRequest {
             dry_run: false,
             ..DocumentRequest::preview(document, view.generation)
         };
         mesh.run_step::<ChangePreview>(SetupStep::Preview(Box::new(request))).await?;
-        has_changed = true;
     }
-    for server in servers.iter().filter(|_| hands_port_over) {
-        has_changed |= server.run_step::<bool>(SetupStep::HandPortOver(group.clone())).await?;
+    let hand_over = async |server: ProvisionTarget| {
+        let step = SetupStep::HandPortOver(group.clone());
+        has_changed.fetch_or(server.access.run_step(step).await?, Ordering::Relaxed);
+        Ok(())
+    };
+    if hands_port_over {
+        reloads::in_turn(group, servers, hand_over).await?;
     }
-    Ok(has_changed)
+    Ok(has_changed.into_inner())
 }
 
 /// Does the part of [`move_layout_to_group`] on this server.

@@ -3,7 +3,6 @@
 pub mod balancers;
 pub mod conversion;
 pub mod deployers;
-pub mod document;
 pub mod founding;
 pub mod proxy_trust;
 pub mod queue;

@@ -39,7 +39,7 @@ impl RoleAssignment {
         let (group, server_if) =
             (&self.group, |has_role: bool| Vec::from_iter(has_role.then(|| self.server.clone())));
         let (servers, new_balancers) = (server_if(self.serves), server_if(self.balances));
-        super::document::edit(globals, group, |document| {
+        baton_provision::document::edit(&globals.client(), group, |document| {
             document.servers.extend(servers.iter().cloned());
             document.balancers.extend(new_balancers.iter().cloned());
             document.builder = server_if(self.builds).pop().or(document.builder.take());

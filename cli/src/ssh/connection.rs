@@ -6,9 +6,10 @@ use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
 use std::net::SocketAddr;
 use std::process::{Child, Stdio};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::CommandError;
+use baton_api::wait::{block_until, require};
 use baton_files::access::{self, FileAccess};
 use tempfile::TempDir;
 
@@ -119,15 +120,9 @@ impl SshMaster {
 
     /// Returns whether the connection has closed. Waits up to [`MASTER_EXIT_TIMEOUT`] for that.
     pub fn is_lost(&self) -> bool {
-        let (mut master, started) =
-            (self.master.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        while matches!(master.try_wait(), Ok(None)) {
-            if started.elapsed() >= MASTER_EXIT_TIMEOUT {
-                return false;
-            }
-            std::thread::sleep(MASTER_EXIT_TIMEOUT / 50);
-        }
-        true
+        let mut master = self.master.lock().unwrap_or_else(PoisonError::into_inner);
+        block_until(MASTER_EXIT_TIMEOUT, || require(!matches!(master.try_wait(), Ok(None)), || ()))
+            .is_ok()
     }
 }
 

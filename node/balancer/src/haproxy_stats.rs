@@ -174,11 +174,7 @@ fn is_up(status: &str) -> bool {
 }
 
 fn truncate(mut state: String) -> String {
-    let mut end = state.len().min(BALANCER_STATE_BYTES_MAX);
-    while !state.is_char_boundary(end) {
-        end -= 1;
-    }
-    state.truncate(end);
+    state.truncate(baton_base::text::boundary_before(&state, BALANCER_STATE_BYTES_MAX));
     state
 }
 

@@ -40,6 +40,7 @@ pub mod wait;
 
 use std::time::Duration;
 
+use baton_api::wait::observe_until;
 use baton_base::id::{GroupName, NodeName, RolloutId, ServiceName, Version};
 use baton_rollout::cluster::command::RolloutDirection;
 use serde::{Deserialize, Serialize};
@@ -70,17 +71,11 @@ pub async fn await_group(context: &ClientContext, wanted: Option<&GroupName>) {
         return;
     }
     let is_wanted = |name: &str| wanted.is_none_or(|it| it.as_str() == name);
-    let wait_for_group = async {
-        while context
-            .client
-            .groups()
-            .await
-            .is_ok_and(|groups| !groups.iter().any(|it| is_wanted(&it.name)))
-        {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+    let check = || async {
+        let groups = context.client.groups().await;
+        groups.is_ok_and(|groups| !groups.iter().any(|it| is_wanted(&it.name)))
     };
-    let _ = tokio::time::timeout(JOIN_TIMEOUT, wait_for_group).await;
+    observe_until(JOIN_TIMEOUT, check, |is_missing| !is_missing).await;
 }
 
 /// Options of a deployment.

@@ -29,7 +29,7 @@ use baton_api::wall_clock::unix_time;
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
-use baton_rollout::legacy_text::VERSION_TAKEN;
+use baton_rollout::legacy_text::is_version_taken;
 use baton_source::{ReleaseSource, ci, definition};
 use baton_upload::{SentUpload, Upload, UploadObserver, UploadTransport, legacy};
 use tokio::sync::mpsc;
@@ -143,8 +143,7 @@ async fn upload(
         let version = timestamp_version(taken_versions.clone());
         match upload_as(context, server, (source, options), version.clone(), || Ok(())).await {
             Err(error)
-                if error.message.contains(VERSION_TAKEN)
-                    && taken_versions.len() < VERSION_ATTEMPTS =>
+                if is_version_taken(&error.message) && taken_versions.len() < VERSION_ATTEMPTS =>
             {
                 taken_versions.push(version);
                 // The sequence number is also a time in seconds, and must be higher than the other

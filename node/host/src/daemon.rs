@@ -13,6 +13,7 @@ use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::systemctl::{DAEMON_UNIT, systemctl, systemctl_output};
 use baton_api::view::MeshStatus;
+use baton_api::wait::{Unmet, observe_until, require, wait_until};
 use baton_files::error::StoreError;
 use baton_files::paths::{DATA_DIR, SOCKET_NAME};
 
@@ -73,8 +74,6 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Long enough for busy servers and an election. The daemon keeps trying afterwards.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
 /// Time for a newly started daemon to either respond or exit.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -84,15 +83,17 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 /// The daemon failed to start. The error holds its last log line.
 pub async fn await_start() -> Result<(), String> {
-    let (started, socket) = (Instant::now(), Path::new(DATA_DIR).join(SOCKET_NAME));
-    while started.elapsed() < START_TIMEOUT {
+    let socket = Path::new(DATA_DIR).join(SOCKET_NAME);
+    let check = || async {
         let state = systemctl_output(&["show", "--property=SubState", "--value", DAEMON_UNIT]);
         match state.as_deref().map(str::trim) {
-            Err(_) | Ok("dead" | "") => return Ok(()),
-            Ok("failed" | "auto-restart") => break,
-            _ if UnixStream::connect(&socket).is_ok() => return Ok(()),
-            _ => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(_) | Ok("dead" | "") => Ok(()),
+            Ok("failed" | "auto-restart") => Err(Unmet::Failed(())),
+            _ => require(UnixStream::connect(&socket).is_ok(), || ()),
         }
+    };
+    if wait_until(START_TIMEOUT, check).await.is_ok() {
+        return Ok(());
     }
     // Only the daemon's own lines, and not those of systemd about it.
     let mut journal = Command::new("journalctl");
@@ -111,28 +112,18 @@ pub async fn await_start() -> Result<(), String> {
 /// Waits until the daemon is a member, and returns its name in the mesh.
 pub async fn await_admission(context: &ClientContext) -> Result<String, CommandError> {
     let started = Instant::now();
-    loop {
-        let status = context.client.status().await;
-        if let Ok(MeshStatus { node: Some(name), .. }) = status {
-            return Ok(name);
-        }
-        let is_rejected = status.as_ref().is_ok_and(|it| it.refused.is_some());
-        let is_progressing = status
-            .as_ref()
-            .is_ok_and(|current| current.connected > 1 || current.unreachable.is_empty());
-        let timeout = if is_progressing { ADMISSION_TIMEOUT } else { UNREACHABLE_TIMEOUT };
-        if is_rejected || started.elapsed() >= timeout {
-            return Err(match status {
-                Ok(status) => CommandError::error(format!(
-                    "{}\nThe daemon goes on trying: {}",
-                    status.describe_pending_join(),
-                    suggest(Fix::status())
-                )),
-                Err(_) => {
-                    CommandError::error("the daemon does not answer: journalctl -u baton -n 20")
-                }
-            });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let is_final = |status: &Result<MeshStatus, CommandError>| match status {
+        Ok(status) if status.node.is_some() || status.refused.is_some() => true,
+        Ok(status) if status.connected > 1 || status.unreachable.is_empty() => false,
+        _ => started.elapsed() >= UNREACHABLE_TIMEOUT,
+    };
+    match observe_until(ADMISSION_TIMEOUT, || context.client.status(), is_final).await {
+        Ok(MeshStatus { node: Some(name), .. }) => Ok(name),
+        Ok(status) => Err(CommandError::error(format!(
+            "{}\nThe daemon goes on trying: {}",
+            status.describe_pending_join(),
+            suggest(Fix::status())
+        ))),
+        Err(_) => Err(CommandError::error("the daemon does not answer: journalctl -u baton -n 20")),
     }
 }

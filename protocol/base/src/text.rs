@@ -38,7 +38,7 @@ pub fn shorten(text: &str, bytes_max: usize) -> String {
 }
 
 /// Returns the last character boundary of `text` that is not after `at`.
-fn boundary_before(text: &str, at: usize) -> usize {
+pub fn boundary_before(text: &str, at: usize) -> usize {
     (0..=at.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or_default()
 }
 

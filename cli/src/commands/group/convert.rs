@@ -16,7 +16,7 @@ use crate::options::global::GlobalOptions;
 use crate::options::group::GroupArgument;
 use crate::provision::conversion;
 use crate::provision::queue::MaintenanceQueue;
-use crate::provision::servers::{self, ConfirmOptions};
+use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
 use crate::provision::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{eprint_line, print_done, printable};
 
@@ -114,7 +114,9 @@ pub async fn run(
     }
     ConfirmOptions::without_snippets(yes || dry_run).confirmation(None).confirm(&plans)?;
 
-    let all_servers = connections.clone();
+    let target_of = |(name, access)| ProvisionTarget { name, access, needs_reload: true };
+    let all_servers =
+        Vec::from_iter(queue.plan.order.iter().cloned().zip(connections.clone()).map(target_of));
     let mut pending_servers =
         queue.plan.order.iter().cloned().zip(connections.into_iter().zip(proposals)).collect_map();
     let is_unfinished = |server: &String| {

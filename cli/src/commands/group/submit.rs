@@ -13,6 +13,7 @@ use baton_api::shell::suggest;
 use baton_api::view::ServiceState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
+use baton_provision::document::{self, retry_conflicts};
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::policy::PolicyChange;
@@ -23,7 +24,6 @@ use super::consent::join_names;
 use super::restarts;
 use crate::options::external_balancer::setup_instructions;
 use crate::options::global::GlobalOptions;
-use crate::provision::document::{self, retry_conflicts};
 use crate::provision::settings::{await_joined, await_serving, fetch_group};
 use crate::provision::{balancers, proxy_trust};
 use crate::terminal::output::{OutputFormat, eprint_line};
@@ -134,7 +134,7 @@ impl GroupChange {
             || before.site.default_server != after.site.default_server;
         if has_frontend_change && self.is_file() && preview.differences.is_empty() {
             // An unchanged file was not submitted, and so has started no check of the certificates.
-            document::check_certificates(globals, group).await?;
+            document::check_certificates(&globals.client(), group).await?;
         }
         if has_frontend_change
             || (!after.behind.is_empty() && (self.is_file() || options.affects_servers()))

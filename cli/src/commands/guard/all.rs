@@ -5,19 +5,20 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
 use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
+use baton_api::wait::{Unmet, block_until};
+use baton_rollout::legacy_text::guard::GuardOutcome;
 use serde_json::json;
 use tokio::sync::Mutex;
 
 use super::Arguments;
 use super::progress::{GuardProgress, ServerProgress};
 use crate::laptop::relay::RelayedCommand;
-use crate::maintenance::{COMMAND_SUCCEEDED_MESSAGE, PARTLY_BACK_MESSAGE};
 use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::provision::queue::MaintenanceQueue;
@@ -27,8 +28,6 @@ use crate::terminal::output::{confirm_explicitly, eprint_line, print_done, print
 
 /// How long a server may take to boot and get its services ready.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(900);
-
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 const READ_BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 
@@ -145,9 +144,9 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
 }
 
 impl GuardRun {
-    /// Runs `baton guard` on the server. Returns whether it succeeded, and its output without the
+    /// Runs `baton guard` on the server. Returns its outcome, and its output without the
     /// progress messages about the permit.
-    fn run_guard(&self) -> Result<(bool, String), CommandError> {
+    fn run_guard(&self) -> Result<(GuardOutcome, String), CommandError> {
         let (result, back_message) = (
             self.server.run(&self.command_line, Input::Empty)?,
             format!("{} is back in service", self.name),
@@ -156,27 +155,24 @@ impl GuardRun {
             serde_json::from_slice::<MaintenanceView>(line.as_bytes()).is_err()
                 && *line != back_message
         });
-        let lines =
-            result.stdout.lines().chain(errors).map(|line| format!("{}: {line}", self.name));
-        Ok((result.succeeded, Vec::from_iter(lines).join("\n")))
+        let lines = Vec::from_iter(result.stdout.lines().chain(errors));
+        let output = Vec::from_iter(lines.iter().map(|line| format!("{}: {line}", self.name)));
+        Ok((GuardOutcome::parse(result.succeeded, lines), output.join("\n")))
     }
 
     async fn run_command(&self) -> Result<&'static str, CommandError> {
-        match self.run_guard()? {
-            (true, output) => printable(&output).lines().for_each(eprint_line),
-            (false, message) => {
-                // If only the services are slow to return, the command itself has succeeded and
-                // must not run again.
-                if [COMMAND_SUCCEEDED_MESSAGE, PARTLY_BACK_MESSAGE]
-                    .iter()
-                    .any(|marker| message.contains(marker))
-                {
-                    self.progress.lock().await.record(&self.name, ServerProgress::Done)?;
-                }
-                return Err(CommandError { exit: Exit::Paused, message });
+        let (outcome, message) = self.run_guard()?;
+        match outcome {
+            GuardOutcome::Succeeded | GuardOutcome::NoRebootNeeded => {
+                printable(&message).lines().for_each(eprint_line);
+                return Ok("is back in service");
             }
+            GuardOutcome::NotBack => {
+                self.progress.lock().await.record(&self.name, ServerProgress::Done)?
+            }
+            GuardOutcome::Failed | GuardOutcome::Cut => {}
         }
-        Ok("is back in service")
+        Err(CommandError { exit: Exit::Paused, message })
     }
 
     async fn reboot(&mut self) -> Result<&'static str, CommandError> {
@@ -192,20 +188,16 @@ impl GuardRun {
         let guard_result = if initial_boot_id == current_boot_id {
             self.run_guard()
         } else {
-            Ok((true, String::new()))
+            Ok((GuardOutcome::Succeeded, String::new()))
         };
-        // The reboot may close the connection before the command responds, so only an error message
-        // from baton itself counts as a failure.
-        if let Ok((false, message)) = &guard_result
-            && message.contains(": baton: ")
-        {
+        if let Ok((GuardOutcome::Failed | GuardOutcome::NotBack, message)) = &guard_result {
             return Err(CommandError { exit: Exit::Paused, message: message.clone() });
         }
-        if self.await_return().await? != initial_boot_id {
+        if tokio::task::block_in_place(|| self.await_return())? != initial_boot_id {
             return Ok("has rebooted, and is back in service");
         }
         match guard_result? {
-            (true, output) if output.ends_with(super::NO_REBOOT_MESSAGE) => Ok("needs no reboot"),
+            (GuardOutcome::NoRebootNeeded, _) => Ok("needs no reboot"),
             (_, output) => {
                 Err(CommandError::error(format!("{output}\n{} has not rebooted", self.name)))
             }
@@ -214,15 +206,10 @@ impl GuardRun {
 
     /// Waits until the leader no longer lists a maintenance for the server. Returns the server's
     /// boot id.
-    async fn await_return(&mut self) -> Result<String, CommandError> {
-        let start = Instant::now();
-        loop {
+    fn await_return(&mut self) -> Result<String, CommandError> {
+        block_until(REBOOT_TIMEOUT, || {
             let blocker = match self.server.run_json::<MeshStatus>("status", Input::Empty) {
-                Ok(status) => match status
-                    .maintenance
-                    .iter()
-                    .find(|maintenance| maintenance.node == self.name)
-                {
+                Ok(status) => match status.maintenance.iter().find(|it| it.node == self.name) {
                     Some(maintenance) => maintenance.to_string(),
                     // Only the leader reports which servers are unreachable, so this status is the
                     // leader's.
@@ -240,13 +227,8 @@ impl GuardRun {
                     failed.message
                 }
             };
-            if start.elapsed() > REBOOT_TIMEOUT {
-                return Err(CommandError {
-                    exit: Exit::Paused,
-                    message: format!("{} is not back after its reboot: {blocker}", self.name),
-                });
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            let message = format!("{} is not back after its reboot: {blocker}", self.name);
+            Err(Unmet::NotYet(CommandError { exit: Exit::Paused, message }))
+        })
     }
 }

@@ -20,6 +20,7 @@ use baton_base::text;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_provision::provisioning::apt;
 use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::legacy_text::guard::NO_REBOOT;
 use baton_service::adopted::changes;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
@@ -31,9 +32,6 @@ use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
 use crate::terminal::output::{eprint_line, print_line};
 use crate::terminal::signals::Signals;
-
-/// The only output of `--if-required` when no reboot is needed. `baton guard --all` looks for it.
-const NO_REBOOT_MESSAGE: &str = "no update needs a reboot";
 
 /// Limit for the command line that `baton status` shows as the reason for the maintenance.
 const WORK_BYTES_MAX: usize = 200;
@@ -107,7 +105,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
         return all::run(globals, &arguments).await.map(Into::into);
     }
     if arguments.if_required && !reboot::is_required().await? {
-        eprint_line(NO_REBOOT_MESSAGE);
+        eprint_line(NO_REBOOT);
         return Ok(Exit::Done.into());
     }
     let server_name = local_server_name(globals, arguments.group.as_ref()).await?;

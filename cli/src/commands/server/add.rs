@@ -194,7 +194,7 @@ pub async fn run(
     for server in changed.iter().filter(|server| !view.obstacles.contains_key(server.as_str())) {
         restart(globals, group, server).await?;
     }
-    crate::provision::document::edit(globals, group, |document| {
+    baton_provision::document::edit(&globals.client(), group, |document| {
         document.servers.extend(servers.iter().cloned());
         document.port = port.or(document.port);
         document.separate_files |= separate_files;

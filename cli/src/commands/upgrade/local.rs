@@ -10,11 +10,14 @@ use std::time::Duration;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::shell::suggest;
-use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
+use baton_api::view::{MaintenanceState, MeshStatus};
 use baton_api::wait::{Unmet, require, wait_until};
 use baton_base::id::MaintenanceId;
 use baton_files::access;
 use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::workflow::upgrade::{
+    InstalledBinary, PermitSource, UpgradeObservation, UpgradePermit, UpgradeStep,
+};
 use tempfile::NamedTempFile;
 
 use crate::maintenance::permit::{await_permit, finish, report_with_retry, take_permit};
@@ -55,95 +58,69 @@ pub(super) async fn run(
         .ok_or_else(|| CommandError::refused("this server is in no mesh, and needs no permit: install the new baton like the first one"))?;
     let [replaced_backup, previous_backup] =
         ["replaced", "previous"].map(|name| backup_path(globals, platform, name));
-    let mut open_upgrades =
-        status.maintenance.iter().filter(|it| it.node == server && it.is_upgrade());
-    let interrupted = open_upgrades.next();
-    // The only server of a group could never get a permit. An upgrade stops no service, so it
-    // proceeds without one.
-    let is_only_server =
-        interrupted.is_none() && group_relying_on(&globals.client(), &server).await?.is_some();
-    let was_started_earlier = interrupted.is_some() || (is_only_server && replaced_backup.exists());
-    if was_started_earlier && platform.manager == PackageManager::Dpkg {
+    let earlier = status.maintenance.iter().find(|it| it.node == server && it.is_upgrade());
+    let observation = UpgradeObservation {
+        permit: earlier.map(|maintenance| match maintenance.state {
+            MaintenanceState::Waiting | MaintenanceState::Draining => UpgradePermit::Requested,
+            MaintenanceState::Out => UpgradePermit::Granted,
+            MaintenanceState::Failed | MaintenanceState::Returning => UpgradePermit::Spent,
+        }),
+        has_backup: replaced_backup.exists(),
+        is_only_server: group_relying_on(&globals.client(), &server).await?.is_some(),
+    };
+    if observation.was_interrupted() && platform.manager == PackageManager::Dpkg {
         // After a power cut, apt refuses to work until dpkg has run.
         run_local("dpkg --configure baton", Input::Empty)?;
     }
-    let holds_permit = |maintenance: &&MaintenanceView| {
-        maintenance.state == MaintenanceState::Out && replaced_backup.exists()
-    };
-    let is_usable = |maintenance: &&MaintenanceView| {
-        !matches!(maintenance.state, MaintenanceState::Failed | MaintenanceState::Returning)
-    };
-    let is_up_to_date = is_installed(globals, package);
-    // Assume a half-installed package only if an upgrade was interrupted while installing.
-    // Otherwise the installed baton is intact, and a leftover backup may be of an even older
-    // version.
-    let is_half_installed = is_up_to_date.is_err()
-        && (interrupted.filter(holds_permit).is_some() || (is_only_server && was_started_earlier));
-    let is_up_to_date = !is_half_installed && is_up_to_date?;
-    let permit_id = match (is_up_to_date, interrupted) {
-        (true, None) => {
-            if replaced_backup.exists() {
+    let comparison = is_installed(globals, package);
+    let step = observation.next_step(match comparison {
+        Ok(true) => InstalledBinary::Same,
+        Ok(false) => InstalledBinary::Different,
+        Err(_) => InstalledBinary::Unknown,
+    });
+    let mut permit_id = earlier.map(|maintenance| maintenance.id);
+    let install_result = match step {
+        UpgradeStep::Refuse => return comparison.map(|_| Exit::Refused),
+        UpgradeStep::Skip => {
+            if observation.has_backup {
                 rotate_backup(globals, &server, (&replaced_backup, &previous_backup))?;
             }
             eprint_line(&format!("{server} has this binary already, and is skipped"));
             return Ok(Exit::Done);
         }
-        (true, Some(interrupted)) => Some(interrupted.id),
-        (false, Some(interrupted)) if holds_permit(&interrupted) => {
-            if let Err(reason) = install(globals, package).await {
-                return roll_back(
-                    globals,
-                    (&server, Some(interrupted.id)),
-                    &replaced_backup,
-                    &reason,
-                )
-                .await;
-            }
-            Some(interrupted.id)
-        }
-        (false, _) if is_only_server && is_half_installed => {
-            if let Err(reason) = install(globals, package).await {
-                return roll_back(globals, (&server, None), &replaced_backup, &reason).await;
-            }
-            None
-        }
-        (false, _) => {
+        UpgradeStep::Finish => Ok(()),
+        UpgradeStep::Reinstall => install(globals, package).await,
+        UpgradeStep::Install(source) => {
             // Finish the backup before anything changes. It replaces the backup of an earlier
             // attempt only once the permit is granted.
             let new_backup = copy_installed(&globals.data_dir, platform)?;
-            let permit_id = match interrupted.filter(is_usable) {
-                Some(maintenance) => Some(
-                    await_permit(
-                        globals,
-                        &mut signals,
-                        (&server, maintenance.id),
-                        "nothing was installed",
-                        PERMIT_TIMEOUT,
-                    )
-                    .await?,
-                ),
-                None if is_only_server => {
-                    check_safe_without_permit(&globals.client().status().await?).map(|()| None)?
+            match (source, permit_id) {
+                (PermitSource::EarlierRequest, Some(id)) => {
+                    let consequence = "nothing was installed";
+                    await_permit(globals, &mut signals, (&server, id), consequence, PERMIT_TIMEOUT)
+                        .await?;
                 }
-                None => {
+                (PermitSource::Unneeded, _) => {
+                    check_safe_without_permit(&globals.client().status().await?)?
+                }
+                _ => {
                     let work = MaintenanceWork::Upgrade(version.to_owned());
-                    Some(take_permit(globals, &mut signals, &server, work, PERMIT_TIMEOUT).await?)
+                    let permit = take_permit(globals, &mut signals, &server, work, PERMIT_TIMEOUT);
+                    permit_id = Some(permit.await?);
                 }
-            };
+            }
             // Close the file, because a binary that is open for writing cannot be executed.
             let persist_result =
                 new_backup.persist(&replaced_backup).map(drop).map_err(|it| it.error);
-            let install_result =
-                match persist_result.and_then(|()| File::open(&globals.data_dir)?.sync_all()) {
-                    Ok(()) => install(globals, package).await,
-                    Err(error) => Err(error.to_string()),
-                };
-            if let Err(reason) = install_result {
-                return roll_back(globals, (&server, permit_id), &replaced_backup, &reason).await;
+            match persist_result.and_then(|()| File::open(&globals.data_dir)?.sync_all()) {
+                Ok(()) => install(globals, package).await,
+                Err(error) => Err(error.to_string()),
             }
-            permit_id
         }
     };
+    if let Err(reason) = install_result {
+        return roll_back(globals, (&server, permit_id), &replaced_backup, &reason).await;
+    }
     if let Some(permit_id) = permit_id {
         finish(globals, &mut signals, permit_id, &server).await?;
     }

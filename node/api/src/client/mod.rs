@@ -7,7 +7,7 @@ mod streaming;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http_body_util::combinators::BoxBody;
@@ -28,6 +28,7 @@ use crate::exit::CommandError;
 use crate::fix::Fix;
 use crate::shell::suggest;
 use crate::systemctl::runs_daemon_for;
+use crate::wait::observe_until;
 use baton_files::paths::DATA_DIR;
 
 /// Long enough for a daemon on a busy server to read its state and open its socket.
@@ -167,19 +168,14 @@ async fn send(socket: &Path, request: Request<Body>) -> Result<Response<Incoming
 /// Connects to the daemon, and waits for one that is starting: `systemctl restart baton` returns
 /// before the daemon listens.
 async fn connect(socket: &Path) -> Result<UnixStream, CommandError> {
-    let deadline = Instant::now() + DAEMON_START_TIMEOUT;
-    loop {
-        let error = match UnixStream::connect(socket).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => error,
-        };
-        let is_not_listening =
-            matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
-        if !is_not_listening || Instant::now() >= deadline || !runs_daemon_for(socket) {
-            return Err(unreachable_error(socket, &error));
-        }
-        tokio::time::sleep(CONNECT_RETRY_INTERVAL).await;
-    }
+    let is_starting = |error: &io::Error| {
+        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+            && runs_daemon_for(socket)
+    };
+    let attempt = || UnixStream::connect(socket);
+    observe_until(DAEMON_START_TIMEOUT, attempt, |result| !result.as_ref().is_err_and(is_starting))
+        .await
+        .map_err(|error| unreachable_error(socket, &error))
 }
 
 async fn start_http(

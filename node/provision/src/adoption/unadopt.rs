@@ -7,13 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_base::id::GroupName;
-use baton_rollout::cluster::policy::PolicyChange;
 
 use super::{leave, load_config, restart_here};
-use baton_api::context::{ClientContext, user_name};
+use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
-use baton_api::request::GroupRequest;
 use baton_api::shell::suggest;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
@@ -244,9 +242,7 @@ async fn allow_downtime(
     group: &GroupName,
     allow: bool,
 ) -> Result<(), CommandError> {
-    let change = PolicyChange { allow_downtime: Some(allow), ..PolicyChange::default() };
-    let request = GroupRequest { change, person: user_name() };
-    context.client.set_group(&group, &request).await.map(drop)
+    crate::document::edit(&context.client, group, |it| it.policy.allow_downtime = allow).await
 }
 
 /// Copies the files of the current release into the service's original directory, and restarts the

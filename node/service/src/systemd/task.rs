@@ -16,7 +16,6 @@ use zbus::zvariant::OwnedObjectPath;
 use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
 use crate::launch::TaskTrigger;
 use baton_files::access::FileAccess;
-use baton_host::store::write_atomically_with;
 
 /// A boot clears this directory.
 const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
@@ -138,15 +137,8 @@ pub fn render(
 
 /// Writes the unit file, and returns whether it has changed.
 pub fn write(name: &str, text: &str) -> io::Result<bool> {
-    let text = &*baton_host::systemd_compat::adapt_unit(text)?;
-    let path = Path::new(RUNTIME_UNIT_DIR).join(name);
-    if std::fs::read_to_string(&path).is_ok_and(|current| current == text) {
-        return Ok(false);
-    }
     FileAccess::Public.ensure_directory(RUNTIME_UNIT_DIR)?;
-    write_atomically_with(FileAccess::Public, &path, text.as_bytes())
-        .map_err(io::Error::other)
-        .map(|()| true)
+    super::unit_file::write_into(RUNTIME_UNIT_DIR, name, text)
 }
 
 impl Systemd {

@@ -237,8 +237,12 @@ pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()>
 
 /// Writes the file of any unit, and returns whether it has changed.
 pub(crate) fn write(name: &str, text: &str) -> io::Result<bool> {
+    write_into(UNIT_DIR, name, text)
+}
+
+pub(super) fn write_into(directory: &str, name: &str, text: &str) -> io::Result<bool> {
     let text = &*baton_host::systemd_compat::adapt_unit(text)?;
-    let path = Path::new(UNIT_DIR).join(name);
+    let path = Path::new(directory).join(name);
     if std::fs::read_to_string(&path).is_ok_and(|current| current == text) {
         return Ok(false);
     }

@@ -2,7 +2,7 @@
 //! own test requests), and does not wait for a second check to confirm a problem.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use baton_api::exit::CommandError;
 use baton_api::fix::{Fix, ShellContext};
 use baton_api::problems::Problem;
 use baton_api::view::{MeshStatus, SiteView};
+use baton_api::wait::observe_until;
 use baton_base::collect::CollectTree as _;
 
 /// Time that the voters need to elect a leader, with a margin.
@@ -94,18 +95,13 @@ impl Observations {
     /// Like [`Self::collect`], but if a majority responds, waits for it to elect a leader. The
     /// advice for a lost quorum would do harm in that case.
     async fn collect_after_election(client: &ApiClient) -> Result<Self, CommandError> {
-        let deadline = Instant::now() + ELECTION_TIMEOUT;
-        loop {
-            let is_past_deadline = Instant::now() >= deadline;
-            let observations = Self::collect(client).await?;
+        let is_electing = |observations: &Self| {
             let MeshStatus { leader, voters, .. } = &observations.status;
-            let responding_voters =
-                voters.iter().filter(|it| !observations.health.silent.contains(it)).count();
-            if leader.is_some() || responding_voters * 2 <= voters.len() || is_past_deadline {
-                return Ok(observations);
-            }
-            tokio::time::sleep(ELECTION_TIMEOUT / 10).await;
-        }
+            let responding = voters.iter().filter(|it| !observations.health.silent.contains(it));
+            leader.is_none() && responding.count() * 2 > voters.len()
+        };
+        let collect = || Self::collect(client);
+        observe_until(ELECTION_TIMEOUT, collect, |it| !it.as_ref().is_ok_and(is_electing)).await
     }
 }
 

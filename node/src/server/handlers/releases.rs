@@ -7,7 +7,7 @@ use axum::extract::State;
 use baton_api::version_names::VERSION_ATTEMPTS;
 use baton_protocol::node::{Operation, OperationError};
 use baton_release::header::ReadHeader as _;
-use baton_rollout::legacy_text::VERSION_TAKEN;
+use baton_rollout::legacy_text::is_version_taken;
 
 use super::{Body, NodeExtractor, Reply};
 use crate::driver::{NodeHandle, SeedError, SeedSpec};
@@ -65,7 +65,7 @@ pub(crate) async fn try_seed_and_register(
         match node.submit(Operation::Register { header: seeded.header.clone() }).await {
             // Another server has derived the same version from the time, in the same second.
             Err(OperationError::Refused(reason))
-                if attempts_left > 0 && reason.contains(VERSION_TAKEN) => {}
+                if attempts_left > 0 && is_version_taken(&reason) => {}
             registration => break (seeded, header, registration),
         }
     };

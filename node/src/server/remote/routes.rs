@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
+use baton_api::wait::observe_until;
 use baton_base::id::{GroupName, KeyId, ServiceName};
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::credential::Credential;
@@ -72,20 +73,17 @@ pub(super) fn all() -> RecordingRouter<NodeHandle> {
 /// Looks up a key. Waits briefly if the daemon has just started, because it may not have applied
 /// the log entry of a new key yet.
 async fn find_credential(node: &NodeHandle, key: KeyId) -> Result<Option<Credential>, ApiError> {
-    let deadline = tokio::time::Instant::now() + LOG_CATCH_UP_TIMEOUT;
-    loop {
-        let snapshot = inspect(node, move |node_state, _| {
-            (
-                node_state.cluster().credentials().get(key).cloned(),
-                node_state.agent().has_current_log(),
-            )
-        });
-        let (credential, has_current_log) = snapshot.await?.0;
-        if credential.is_some() || has_current_log || tokio::time::Instant::now() >= deadline {
-            return Ok(credential);
-        }
-        tokio::time::sleep(LOG_CATCH_UP_TIMEOUT / 25).await;
-    }
+    let look_up = || {
+        inspect(node, move |node_state, _| {
+            let credential = node_state.cluster().credentials().get(key).cloned();
+            let may_be_late = credential.is_none() && !node_state.agent().has_current_log();
+            (credential, may_be_late)
+        })
+    };
+    let snapshot = observe_until(LOG_CATCH_UP_TIMEOUT, look_up, |snapshot| {
+        !snapshot.as_ref().is_ok_and(|snapshot| snapshot.0.1)
+    });
+    Ok(snapshot.await?.0.0)
 }
 
 /// Returns the client's credential, unless it is unknown, revoked or expired.

@@ -7,6 +7,7 @@
 //! test request to the site. A level is a version of the mesh's formats and rules.
 
 mod commands;
+pub mod guard;
 
 pub use commands::adapt_commands;
 
@@ -17,7 +18,7 @@ use crate::cluster::rollout::HoldReason;
 pub const AWAITS_APPROVAL: &str = " awaits your approval.";
 
 /// Part of every rejection of a version that already exists.
-pub const VERSION_TAKEN: &str = "with other content";
+const VERSION_TAKEN: &str = "with other content";
 
 /// Prefixes of the other reasons for which a rollout is paused or blocked.
 pub(crate) const SHARED_FAILURE: &str = "most servers fail their probe";
@@ -106,6 +107,11 @@ pub fn fails_check(state: &str) -> bool {
 /// Whether a balancer has rejected its setup because its log lacks the operator command.
 pub fn is_missing_command(rejection: &str) -> bool {
     rejection.contains(NOT_ASSIGNED)
+}
+
+/// Whether a release was rejected because its version exists with other content.
+pub fn is_version_taken(rejection: &str) -> bool {
+    rejection.contains(VERSION_TAKEN)
 }
 
 /// Whether a plan's warning is about a missing balancer.

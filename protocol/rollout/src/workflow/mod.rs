@@ -2,6 +2,7 @@
 //! to the next [`WorkflowStep`]. The command line and the simulator carry out the same plans.
 //!
 //! - [`turns`]: the same work on each server, as in `upgrade`, `guard --all` and provisioning
+//! - [`upgrade`]: one server's turn in an upgrade of baton
 //! - [`document_change`]: the restarts after a group has changed its ports or lost a server
 //! - [`reloads`]: when a daemon restarts for a group's new layout
 //!
@@ -10,6 +11,7 @@
 pub mod document_change;
 pub mod reloads;
 pub mod turns;
+pub mod upgrade;
 
 use core::fmt;
 use core::time::Duration;

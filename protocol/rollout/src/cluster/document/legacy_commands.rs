@@ -1,5 +1,6 @@
 //! Applies a document to a mesh below level 6, which has no command for that. The document is
-//! translated into older commands, which can only add to a definition.
+//! translated into older commands, which can only add to a definition. Level 6 needs one of them,
+//! too, to let the balancers check their certificates.
 
 use super::replacement::ReplaceDocument;
 use crate::cluster::ClusterState;

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use baton_api::client::ApiClient;
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
 use baton_api::wait::{Unmet, wait_until};
 use baton_base::id::GroupName;
 use baton_rollout::cluster::document::GroupDocument;
-
-use crate::options::global::GlobalOptions;
 
 /// How long a change is tried again while other changes get in first.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,35 +28,32 @@ pub async fn retry_conflicts<T, F: Future<Output = Result<T, CommandError>>>(
 /// Applies `edit` to the document. It provisions no server, and does not check that new servers are
 /// like the others.
 pub async fn edit(
-    globals: &GlobalOptions,
+    client: &ApiClient,
     group: &GroupName,
     edit: impl Fn(&mut GroupDocument),
 ) -> Result<(), CommandError> {
-    submit(globals, group, |request| edit(&mut request.document)).await
+    submit(client, group, |request| edit(&mut request.document)).await
 }
 
 /// Lets each balancer check its certificates again.
-pub async fn check_certificates(
-    globals: &GlobalOptions,
-    group: &GroupName,
-) -> Result<(), CommandError> {
-    submit(globals, group, |request| request.checks_certificates = true).await
+pub async fn check_certificates(client: &ApiClient, group: &GroupName) -> Result<(), CommandError> {
+    submit(client, group, |request| request.checks_certificates = true).await
 }
 
 async fn submit(
-    globals: &GlobalOptions,
+    client: &ApiClient,
     group: &GroupName,
     edit: impl Fn(&mut DocumentRequest),
 ) -> Result<(), CommandError> {
     retry_conflicts(|| async {
-        let DocumentView { document, generation, .. } = globals.client().document(group).await?;
+        let DocumentView { document, generation, .. } = client.document(group).await?;
         let mut request = DocumentRequest {
             dry_run: false,
             as_is: true,
             ..DocumentRequest::preview(document, generation)
         };
         edit(&mut request);
-        globals.client().replace_document(group, &request).await.map(drop)
+        client.replace_document(group, &request).await.map(drop)
     })
     .await
 }
