@@ -149,6 +149,7 @@ fn duplicated_node_is_named_as_blocker_even_if_one_copy_serves() {
 
     // The leader now hears only the older copy, and the other members hear the younger one.
     let reason = reason.clone();
+    leader.mesh.raise_to(baton_base::level::Level::SEVENTH);
     for _ in 0..30 {
         leader.advance(1);
         let round = leader.report(node(1)).round;
