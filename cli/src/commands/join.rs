@@ -5,6 +5,8 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::Fix;
+use baton_api::shell::suggest;
 use baton_backup::import;
 use baton_base::id::MeshId;
 use baton_host::daemon;
@@ -72,11 +74,22 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let granted_role = token.verified_grant().map_err(CommandError::refused)?.role;
     let role = if arguments.witness { MemberRole::Witness } else { granted_role };
     crate::package::install_if_missing(globals)?;
+    let status = globals.client().status().await.ok();
+    let has_left = status.as_ref().is_some_and(|status| status.has_left);
+    if has_left
+        && arguments.instead_of.is_none()
+        && let Some(old_mesh) =
+            MeshFile::read_mesh_id(&globals.data_dir).map_err(CommandError::error)?
+    {
+        return Err(CommandError::refused(format!(
+            "this server has left its mesh, or was removed from it. To join as a new server: {}",
+            suggest(Fix::join().option("--instead-of", old_mesh))
+        )));
+    }
     // `--instead-of` may name the token's own mesh. Leave it only if this server is not, or is no
     // longer, a member.
-    let must_rejoin = arguments.instead_of == Some(token.mesh)
-        && globals.client().status().await.is_ok_and(|it| it.node.is_none() || it.has_left);
-    if let Some(old_mesh) = arguments.instead_of.filter(|old| *old != token.mesh || must_rejoin) {
+    let is_outside = has_left || status.is_some_and(|status| status.node.is_none());
+    if let Some(old_mesh) = arguments.instead_of.filter(|old| *old != token.mesh || is_outside) {
         leave(globals, old_mesh)?;
     }
     let mesh = join::join(&globals.data_dir, &token, role).map_err(|error| match error {

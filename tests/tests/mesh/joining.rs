@@ -3,6 +3,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use baton_mesh::trust::token::JoinToken;
 use baton_tests::binaries::{ExitOutput, baton, run, run_with_input};
 use baton_tests::mesh::wait;
 use baton_tests::namespace::Namespace;
@@ -138,4 +139,21 @@ fn failed_join_is_explained_and_succeeds_with_a_new_token() {
     wait("the second knows", || second.log().contains("member of the mesh").then_some(()));
     let again = second.join(&right).assert_code(2);
     assert!(again.stderr.contains("a member of mesh acme already"), "{}", again.stderr);
+}
+
+#[test]
+fn server_that_has_left_is_told_how_to_join_again() {
+    let founder = Server::founder(None);
+    let mut second = Server::new(None);
+    second.join(&founder.cli(&["token"]).assert_code(0).stdout).assert_code(0);
+    second.start("web2");
+    wait("the second knows", || second.json("status")?["node"].is_string().then_some(()));
+    second.cli(&["leave"]).assert_code(0);
+    wait("it has left", || second.json("status")?["has_left"].as_bool()?.then_some(()));
+
+    let token = founder.cli(&["token"]).assert_code(0).stdout;
+    let mesh = token.trim().parse::<JoinToken>().unwrap().mesh;
+    let refusal = second.join(&token).assert_code(2).stderr;
+    assert!(refusal.contains("has left its mesh"), "{refusal}");
+    assert!(refusal.contains(&format!("join --instead-of {mesh}")), "{refusal}");
 }
