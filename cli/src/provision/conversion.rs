@@ -3,7 +3,7 @@
 //! become ready, it returns to its previous units.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
@@ -102,6 +102,7 @@ pub async fn convert_local(
         }
         tokio::task::block_in_place(|| daemon::restart(&globals.client_context()))?;
         report_with_retry(globals, permit_id, WorkState::Succeeded, &server).await?;
+        let deadline = Instant::now() + timeout;
         match (
             wait(globals, &mut signals, permit_id, MaintenanceGoal::Finished, timeout).await?,
             failure.take(),
@@ -130,8 +131,13 @@ pub async fn convert_local(
                     ),
                 });
             }
-            // Switch back only if the service is not ready. After Ctrl-C or a lost quorum it may be
-            // serving traffic, and must not be stopped.
+            // A signal says nothing about the service, which the daemon may be starting right now.
+            (WaitOutcome::Interrupted(_), None) if Instant::now() < deadline => {
+                failure = Some("the command was interrupted. Repeat it to go on".to_owned());
+                break;
+            }
+            // Switch back only if the service is not ready. After a lost quorum it may be serving
+            // traffic, and must not be stopped.
             (WaitOutcome::Interrupted(cause), None) if !is_ready(globals, group, &server).await => {
                 failure = Some(cause.unwrap_or_default())
             }

@@ -1,5 +1,6 @@
 //! Runs `systemctl`, and quotes arguments for systemd unit files.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -49,7 +50,10 @@ pub fn is_disabled(unit: &str) -> bool {
 
 /// Like [`systemctl`], but returns the standard output.
 pub fn systemctl_output(arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new("systemctl").args(arguments).stdin(Stdio::null()).output();
+    // Ctrl-C reaches the terminal's whole process group. It would fail this step although systemd
+    // carries it out, and although the caller has caught the signal in order to finish its work.
+    let output =
+        Command::new("systemctl").args(arguments).stdin(Stdio::null()).process_group(0).output();
     match output {
         Ok(output) if output.status.success() => {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())

@@ -91,10 +91,18 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     assert!(refusal.contains("baton group set web --port 8000"), "{refusal}");
     run_on_laptop(&lab, "baton group set web --port 8000 --yes && baton rollback", 0);
     assert_runs("baton-web.service baton-web:worker-mail.service");
+    lab["web2"].output("cp /etc/baton/web.converted.json /root");
     run_on_laptop(&lab, "baton group convert --back --yes", 0);
     assert_runs("shop-mail.service shop.service");
     lab["web2"]
         .output("systemctl is-enabled shop && grep -E '^[^#]*\\bport *=' /etc/baton/node.toml");
+
+    // A conversion that is killed after its first two steps leaves this state.
+    lab["web2"].output("cp /root/web.converted.json /etc/baton && systemctl disable shop");
+    let refusal = run_on_laptop(&lab, "baton --ssh dev@web2 unadopt -g web", 2);
+    assert!(refusal.contains("group convert web --back"), "{refusal}");
+    run_on_laptop(&lab, "baton group convert --back --yes", 0);
+    lab["web2"].output("systemctl is-enabled shop && ! test -e /etc/baton/web.converted.json");
     assert_all_were_served(&lab);
 
     run_on_laptop(&lab, "baton group maintenance --reason move && curl -s lb1 | grep 503", 0);

@@ -53,6 +53,13 @@ pub async fn run(
             suggest(Fix::convert(group).flag("--back"))
         )));
     }
+    let is_adopted = config.groups.get(group).is_some_and(|settings| settings.unit.is_adopted());
+    if is_adopted && current_path.exists() && crate::conversion::has_begun(group) {
+        return Err(CommandError::refused(format!(
+            "an interrupted conversion of {group} may have disabled your units. First restore them: {}",
+            suggest(Fix::convert(group).flag("--back"))
+        )));
+    }
     if config.groups.get(group).is_some_and(|it| it.site.is_some()) {
         return Err(CommandError::refused(format!(
             "baton has set up this site itself, so there is nothing to give back. To end it: {}",

@@ -20,7 +20,7 @@ use baton_files::paths::{DEFAULT_CONFIG, current_link};
 use baton_host::config::{Config, GroupConfig, edit};
 use baton_host::store::write_atomically_with;
 use baton_service::adopted::WORKERS_LINK;
-use baton_service::conversion::{Conversion, forget_start};
+use baton_service::conversion::{Conversion, FormerUnit, forget_start};
 use baton_service::removal::remove_units;
 use baton_service::systemd::drop_in;
 use baton_source::definition::current_spec;
@@ -152,6 +152,23 @@ impl ServiceConverter {
         Ok(())
     }
 
+    /// Returns whether the server has the `target` units. `node.toml` alone cannot tell, because it
+    /// changes last: an interrupted switch may have disabled the units that it still names.
+    fn has_reached(&self, target: ConversionTarget) -> bool {
+        let is_revived = |former_unit: &FormerUnit| {
+            let drop_in = drop_in::path(&self.settings.unit.with_name(&former_unit.unit));
+            drop_in.exists() && !drop_in.with_file_name(RETIRED_DROP_IN).exists()
+        };
+        match target {
+            ConversionTarget::Written => {
+                self.settings.converted.is_some() && !self.record.units().any(is_revived)
+            }
+            ConversionTarget::Adopted => {
+                self.settings.converted.is_none() && !has_begun(&self.group)
+            }
+        }
+    }
+
     pub fn proposal(&self, target: ConversionTarget) -> ConversionProposal {
         let Self { group, record, .. } = self;
         let units =
@@ -165,8 +182,9 @@ impl ServiceConverter {
             record.units().flat_map(|former_unit| &former_unit.lines).map(display_line),
         );
         lines.dedup();
-        let (changes, notes) = match (target, self.settings.converted.is_some()) {
-            (ConversionTarget::Written, false) => (
+        let (changes, notes) = match target {
+            _ if self.has_reached(target) => Default::default(),
+            ConversionTarget::Written => (
                 vec![
                     format!("stop and disable {units}, whose files stay"),
                     format!(
@@ -182,7 +200,7 @@ impl ServiceConverter {
                 ],
                 self.notes.clone(),
             ),
-            (ConversionTarget::Adopted, true) => (
+            ConversionTarget::Adopted => (
                 vec![format!(
                     "remove baton's units of {group}, and start {units} with the release in service"
                 )],
@@ -190,7 +208,6 @@ impl ServiceConverter {
                     "[run], [[worker]] and [runtime] in baton.toml then have no effect".to_owned(),
                 ],
             ),
-            _ => Default::default(),
         };
         ConversionProposal {
             summary: PlanSummary { changes, notes, ..PlanSummary::default() },
@@ -316,6 +333,11 @@ pub fn hand_port_to_group(group: &GroupName) -> Result<Option<bool>, String> {
     replace(Path::new(DEFAULT_CONFIG), &new_text)
         .map_err(|error| format!("{DEFAULT_CONFIG}: {error}"))?;
     Ok(Some(true))
+}
+
+/// Returns whether a conversion has begun here, and has not been taken back completely.
+pub(crate) fn has_begun(group: &GroupName) -> bool {
+    record_path(group).exists()
 }
 
 fn record_path(group: &GroupName) -> PathBuf {
