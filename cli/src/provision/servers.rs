@@ -140,7 +140,7 @@ pub async fn connect_members(
         }
         let access = connect(globals, name).await.map_err(|failed| CommandError {
             message: format!(
-                "{}\nWithout ssh, run baton server prepare on each server, and add --prepared here",
+                "{}\nWithout ssh, add --prepared here. A server that lacks its settings first needs baton server prepare",
                 failed.message
             ),
             ..failed

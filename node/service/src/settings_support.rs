@@ -258,14 +258,15 @@ impl LocalGroupSettings {
     /// activation command.
     pub fn activation_blocker(&self, group: &str, activation: &Activation) -> Option<String> {
         let directory = activation.directory.as_ref()?;
-        let is_prepared = self.has_plain_directory
-            && (self.activation_hash.is_some() || activation.command.is_none());
-        (!is_prepared).then(|| {
-            format!(
-                "node.toml lacks the group's directory or activation command: {}",
-                suggest(Fix::set_group(group).option("--directory", directory))
-            )
-        })
+        let missing_key = match (self.has_plain_directory, &self.activation_hash) {
+            (false, _) => "directory",
+            (true, None) if activation.command.is_some() => "activate",
+            (true, _) => return None,
+        };
+        Some(format!(
+            "node.toml lacks {missing_key} under [groups.{group}]. Add it there and reload, or let baton write it over ssh: {}",
+            suggest(Fix::set_group(group).option("--directory", directory))
+        ))
     }
 
     /// Returns whether the server is provisioned for images.
@@ -335,5 +336,36 @@ pub fn persist_hint(group: &GroupName, settings: Option<&GroupConfig>) -> String
             suggest(Fix::reload_config())
         ),
         false => format!("run: {}", suggest(Fix::set_group(group).option("--persist", "PATH"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn activation() -> Activation {
+        Activation { directory: Some("/srv/model".to_owned()), command: Some("reload".to_owned()) }
+    }
+
+    fn server(has_plain_directory: bool, command: Option<&str>) -> LocalGroupSettings {
+        let activation_hash = command.map(command_hash);
+        LocalGroupSettings { has_plain_directory, activation_hash, ..Default::default() }
+    }
+
+    #[test]
+    fn blocker_names_the_key_that_node_toml_lacks() {
+        let blocker = |server: LocalGroupSettings| server.activation_blocker("ml", &activation());
+        assert!(blocker(server(false, None)).unwrap().starts_with("node.toml lacks directory "));
+        assert!(blocker(server(true, None)).unwrap().starts_with("node.toml lacks activate "));
+        assert_eq!(blocker(server(true, Some("other"))), None);
+    }
+
+    #[test]
+    fn server_with_another_activation_command_gets_a_warning() {
+        let requested = RequestedSettings { activation: activation(), ..Default::default() };
+        let warnings =
+            |command| server(true, Some(command)).ineffective_settings("ml", &requested, None);
+        assert!(warnings("reload").is_empty());
+        assert!(warnings("other").concat().contains("another activation command"));
     }
 }

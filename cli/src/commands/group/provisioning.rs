@@ -372,7 +372,7 @@ impl GroupChange {
         for name in roles.keys().filter(|name| !members.contains(name)).map(NodeName::to_string) {
             let access = servers::connect(globals, &name).await.map_err(|failed| CommandError {
                 message: format!(
-                    "{}\nIf it is dead: {}. Without ssh, run baton server prepare -g {} --domain … on each balancer, and add --prepared here",
+                    "{}\nIf it is dead: {}. Without ssh, add --prepared here. Each balancer first needs baton server prepare -g {} --domain …",
                     failed.message,
                     suggest(Fix::server_off(&name)),
                     self.group

@@ -34,7 +34,7 @@ pub(crate) fn find(group: &GroupName) -> FrontendLookup {
         }
         GroupLayout { frontend: Some(frontend), .. } => FrontendLookup::Found(frontend),
         GroupLayout { upstream: Some(_), is_used: false, .. } => FrontendLookup::Missing(format!(
-            "no site of nginx leads to {group} yet. Write `include {};` into a location of your site, and reload nginx",
+            "no site of nginx leads to {group} yet. Write `include {};` into a location of your site, and reload nginx. Or let baton write the site, with --domain or --default-server",
             paths.location.display()
         )),
         _ => FrontendLookup::Unknown,
