@@ -148,7 +148,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
         Mutant::StaleServes => return scenario!("rollback-past-the-dead.toml"),
         Mutant::TooManyAbsent | Mutant::AbsentWhileUsed => return scenario!("absent-servers.toml"),
         Mutant::AnyRolloutReplaced | Mutant::PatchByAnybody => (6, false),
-        Mutant::OldEvidence => (9, false),
+        Mutant::OldEvidence => return scenario!("frozen-server.toml"),
         _ => (20, false),
     };
     SimulationOptions { hosts, two_slots, ..SimulationOptions::default() }

@@ -43,6 +43,7 @@ fn scenario_mutants_break_the_expected_rule() {
         (Mutant::MoveForgotten, "says that it never began"),
         (Mutant::SwitchInOneStep, "before the second step"),
         (Mutant::WarmUpIgnored, "rule Warm-up"),
+        (Mutant::OldEvidence, "rule Admission (evidence)"),
         (Mutant::RefusalFinal, "gets no rollout"),
         (Mutant::AfterIgnored, "before the first group runs it"),
         (Mutant::OvertakenPushDeployed, "over a later push"),
