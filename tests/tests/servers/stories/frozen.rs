@@ -42,6 +42,7 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
     assert_superset(&frozen.command_output("nodes"), &json(web, "nodes"), &["addresses"]);
     assert_superset(&frozen.command_output("permits"), &json(web, "permits"), &["failure"]);
     // A service learns its balancer's address only at its next start, as the upgrade steps say.
+    // Most labs have other addresses than the frozen one, which also fills `lacking_proxies`.
     let mut groups = json(web, "group list");
     for group in
         groups.as_array_mut().unwrap().iter_mut().filter(|it| it["watchers"][0].is_string())
@@ -52,7 +53,7 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
     assert_superset(
         &frozen.command_output("group"),
         &groups,
-        &["last_rollout", "serving", "unavailable", "states", "job_problems"],
+        &["last_rollout", "serving", "unavailable", "states", "job_problems", "lacking_proxies"],
     );
 
     let assert_serves = |version: &str| {
