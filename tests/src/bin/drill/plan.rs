@@ -266,6 +266,11 @@ impl PlanGenerator {
             (Domain, _, 1) => &["web2", "lb1"],
             _ => &["lb1"],
         };
+        let front = match (front, kind, balancers) {
+            // The site's nginx would run beside HAProxy, and an admin has to choose the balancer.
+            (Haproxy, Static | Php, ["web1"]) => Nginx,
+            _ => front,
+        };
         let balancers = balancers.iter().map(ToString::to_string).collect();
         DrillSetup { kind, servers, front, balancers, released, default_pace: self.below(4) == 0 }
     }
