@@ -4,45 +4,57 @@
 #![no_main]
 #![allow(dead_code, unused_imports)]
 
-#[path = "../../../node/balancer/src/haproxy_config/additions.rs"]
-mod additions;
-#[path = "../../../node/balancer/src/haproxy_config/backend.rs"]
-mod backend;
 #[path = "../../../node/api/src/balancer_kind.rs"]
 mod balancer_kind;
 #[path = "../../../node/api/src/view/balancer_types.rs"]
 mod balancer_types;
-#[path = "../../../node/balancer/src/haproxy_config/canary.rs"]
-mod canary;
-#[path = "../../../node/balancer/src/haproxy_config/custom_backend.rs"]
-mod custom_backend;
-#[path = "../../../node/balancer/src/haproxy_config/edit.rs"]
-mod edit;
-#[path = "../../../node/balancer/src/haproxy_config/files.rs"]
-mod files;
-#[path = "../../../node/balancer/src/haproxy_config/health_check.rs"]
-mod health_check;
-#[path = "../../../node/balancer/src/haproxy_config/markers.rs"]
-mod markers;
-#[path = "../../../node/balancer/src/haproxy_config/references.rs"]
-mod references;
-#[path = "../../../node/balancer/src/haproxy_config/server_lines.rs"]
-mod server_lines;
-#[path = "../../../node/balancer/src/haproxy_config/settings.rs"]
-mod settings;
-#[path = "../../../node/balancer/src/haproxy_config/syntax.rs"]
-mod syntax;
+#[path = "../../../node/balancer/src/cookie.rs"]
+mod cookie;
+#[path = "../../../node/balancer/src/haproxy_config"]
+mod haproxy_config {
+    pub mod additions;
+    pub mod backend;
+    pub mod cookie;
+    pub mod custom_backend;
+    pub mod edit;
+    pub mod files;
+    pub mod health_check;
+    pub mod markers;
+    pub mod references;
+    pub mod server_lines;
+    pub mod settings;
+    pub mod syntax;
+}
+#[path = "../../../node/api/src/shell.rs"]
+mod shell;
 
-// The included files import from `baton_api`. This crate stands in for it, because they need only
-// two of its files.
+// The included files import from these crates, and need only a few of their files.
 extern crate self as baton_api;
+extern crate self as baton_host;
+
+// Stand-ins for what does not depend on the input, and would need I/O or further libraries.
+mod binary {
+    pub fn is_haproxy_at_least(_: [u32; 2]) -> bool {
+        true
+    }
+}
+mod haproxy_cookie {
+    pub fn unbound_list_id(_: &str) -> u32 {
+        1 << 30
+    }
+}
+mod nginx {
+    pub const ASSET_EXTENSIONS: &str = "css|js";
+}
 
 use balancer_types as view;
 
 use balancer_types::{BalancerServer, BalancerView};
 use baton_files::text_file;
 use baton_rollout::cluster::policy::RolloutStrategy;
+use baton_rollout::fix;
 use baton_rollout::slot::Slot;
+use haproxy_config::{edit, files, settings};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
@@ -61,6 +73,7 @@ fuzz_target!(|data: &[u8]| {
         servers: servers.into_iter().take(if choice(0) { 3 } else { 2 }).map(server).collect(),
         strategy: if choice(1) { RolloutStrategy::Canary } else { RolloutStrategy::Rolling },
         has_process: Some(true),
+        read_here: choice(3),
         ..BalancerView::default()
     };
     let (group, backend) = ("web".parse().unwrap(), choice(2).then(|| "shop".to_owned()));

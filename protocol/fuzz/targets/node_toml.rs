@@ -7,19 +7,22 @@
 mod balancer_kind;
 #[path = "../../../node/host/src/config/mod.rs"]
 mod config;
+#[path = "../../../node/api/src/shell.rs"]
+mod shell;
 #[path = "../../../node/host/src/site.rs"]
 mod site;
 #[path = "../../../node/host/src/user.rs"]
 mod user;
 
 // The included files import from `baton_api`. This crate stands in for it, because they need only
-// one of its files.
+// two of its files.
 extern crate self as baton_api;
 
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
 
 use baton_files::text_file;
+use baton_rollout::fix;
 use libfuzzer_sys::fuzz_target;
 use rustix::fs::{MemfdFlags, memfd_create};
 
