@@ -278,6 +278,9 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
             | "/v1/groups/{group}/sites"
             | "/v1/groups/{group}/rollouts"
             | "/v1/logs/{group}/servers" => vec![b""],
+            "/v1/groups/{group}/queue" => {
+                vec![br#"{"ticket": 1, "waited_ms": 0, "leaves": false}"#]
+            }
             "/v1/builders/{group}" => vec![b""],
             "/v1/builders/{group}/calls" => vec![br#"{"frame": ""}"#],
             "/v1/rollouts/{group}/drafts" => vec![abort],
