@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn blocker_names_the_key_that_node_toml_lacks() {
+    fn blocker_names_the_missing_key() {
         let blocker = |server: LocalGroupSettings| server.activation_blocker("ml", &activation());
         assert!(blocker(server(false, None)).unwrap().starts_with("node.toml lacks directory "));
         assert!(blocker(server(true, None)).unwrap().starts_with("node.toml lacks activate "));
