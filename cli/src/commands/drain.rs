@@ -92,14 +92,14 @@ pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandR
         WaitOutcome::Returned => {
             Err(CommandError::error(format!("somebody has returned {node} meanwhile")))
         }
-        WaitOutcome::Interrupted(_) if is_repeated => {
+        WaitOutcome::Interrupted(..) if is_repeated => {
             let message = format!(
                 "{node} is not drained yet, and the earlier request stands. To withdraw it: {}",
                 suggest(Fix::return_server(&node))
             );
             Err(CommandError { message, exit: Exit::TimedOut })
         }
-        WaitOutcome::Interrupted(blocker) => {
+        WaitOutcome::Interrupted(_, blocker) => {
             report(
                 &globals.client(),
                 Some(node.clone()),
@@ -126,7 +126,7 @@ pub async fn run_return(globals: &GlobalOptions, arguments: ReturnArguments) -> 
             print_done(globals.output, json!({"node": node, "in_service": true}), &summary);
             Ok(Exit::Done)
         }
-        WaitOutcome::Interrupted(blocker) => {
+        WaitOutcome::Interrupted(_, blocker) => {
             let blocker = blocker.map(|it| format!(" ({it})")).unwrap_or_default();
             let message =
                 format!("{node} is still returning{blocker}; see {}", suggest(Fix::status()));

@@ -82,7 +82,7 @@ pub async fn await_permit(
             let text = format!("somebody has returned {server}; {consequence}");
             Err(CommandError::error(text))
         }
-        Ok(WaitOutcome::Interrupted(blocker)) => {
+        Ok(WaitOutcome::Interrupted(_, blocker)) => {
             report_with_retry(globals, maintenance_id, WorkState::Returned, server).await?;
             let blocker = blocker.map(|it| format!(" ({it})")).unwrap_or_default();
             let message = format!("{consequence}, and the request is withdrawn{blocker}");
@@ -113,7 +113,7 @@ pub async fn finish(
             eprint_line(&format!("{server} is back in service"));
             Ok(Exit::Done.into())
         }
-        WaitOutcome::Interrupted(blocker) => {
+        WaitOutcome::Interrupted(_, blocker) => {
             let blocker = blocker.map(|it| format!(": {it}")).unwrap_or_default();
             let message = format!(
                 "{COMMAND_SUCCEEDED} {server} is not back{blocker}. Its permit closes once all \

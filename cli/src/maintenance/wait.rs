@@ -32,9 +32,15 @@ pub enum WaitOutcome {
     Reached,
     /// An admin returned the server to service before the goal was reached.
     Returned,
-    /// The wait timed out, the drain took too long, or a signal arrived. Holds the last known
-    /// blocker.
-    Interrupted(Option<String>),
+    /// Holds the last known blocker.
+    Interrupted(Interruption, Option<String>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interruption {
+    Signal,
+    /// The wait or the drain took too long.
+    Timeout,
 }
 
 /// Waits until the maintenance reaches `goal`. Prints each change to standard error, because
@@ -59,7 +65,7 @@ pub async fn wait(
                     (MaintenanceGoal::OutOfService, Some(MaintenanceState::Out))
                         if signals.has_arrived().await =>
                     {
-                        return Ok(WaitOutcome::Interrupted(None));
+                        return Ok(WaitOutcome::Interrupted(Interruption::Signal, None));
                     }
                     (MaintenanceGoal::OutOfService, Some(MaintenanceState::Out))
                     | (MaintenanceGoal::Finished, None) => {
@@ -71,7 +77,8 @@ pub async fn wait(
                     (MaintenanceGoal::OutOfService, Some(MaintenanceState::Draining))
                         if view.as_ref().is_some_and(|view| view.overdue) =>
                     {
-                        return Ok(WaitOutcome::Interrupted(view.and_then(|view| view.reason)));
+                        let blocker = view.and_then(|view| view.reason);
+                        return Ok(WaitOutcome::Interrupted(Interruption::Timeout, blocker));
                     }
                     // If no leader responds, the queried node may not know of the request yet.
                     (MaintenanceGoal::OutOfService, None) if last_view.is_none() => {}
@@ -88,12 +95,17 @@ pub async fn wait(
             Err(failed) if last_response_at.elapsed() > UNREACHABLE_TIMEOUT => return Err(failed),
             Ok(_) | Err(_) => {}
         }
-        let interrupted = tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => Instant::now() >= deadline,
-            _ = signals.next() => true,
+        let interruption = tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {
+                (Instant::now() >= deadline).then_some(Interruption::Timeout)
+            }
+            _ = signals.next() => Some(Interruption::Signal),
         };
-        if interrupted {
-            return Ok(WaitOutcome::Interrupted(last_view.and_then(|view| view.reason)));
+        if let Some(interruption) = interruption {
+            return Ok(WaitOutcome::Interrupted(
+                interruption,
+                last_view.and_then(|view| view.reason),
+            ));
         }
     }
 }

@@ -3,7 +3,7 @@
 //! become ready, it returns to its previous units.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, Exit};
@@ -24,7 +24,7 @@ use baton_source::definition::current_spec;
 
 use crate::maintenance::MaintenanceWork;
 use crate::maintenance::permit::{report_with_retry, resume_or_take_permit};
-use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};
+use crate::maintenance::wait::{Interruption, MaintenanceGoal, WaitOutcome, wait};
 use crate::options::global::GlobalOptions;
 use crate::options::value::WAIT_TIMEOUT;
 use crate::provision::reloads;
@@ -102,7 +102,6 @@ pub async fn convert_local(
         }
         tokio::task::block_in_place(|| daemon::restart(&globals.client_context()))?;
         report_with_retry(globals, permit_id, WorkState::Succeeded, &server).await?;
-        let deadline = Instant::now() + timeout;
         match (
             wait(globals, &mut signals, permit_id, MaintenanceGoal::Finished, timeout).await?,
             failure.take(),
@@ -132,16 +131,18 @@ pub async fn convert_local(
                 });
             }
             // A signal says nothing about the service, which the daemon may be starting right now.
-            (WaitOutcome::Interrupted(_), None) if Instant::now() < deadline => {
+            (WaitOutcome::Interrupted(Interruption::Signal, _), None) => {
                 failure = Some("the command was interrupted. Repeat it to go on".to_owned());
                 break;
             }
             // Switch back only if the service is not ready. After a lost quorum it may be serving
             // traffic, and must not be stopped.
-            (WaitOutcome::Interrupted(cause), None) if !is_ready(globals, group, &server).await => {
+            (WaitOutcome::Interrupted(_, cause), None)
+                if !is_ready(globals, group, &server).await =>
+            {
                 failure = Some(cause.unwrap_or_default())
             }
-            (WaitOutcome::Interrupted(cause), first_failure) => {
+            (WaitOutcome::Interrupted(_, cause), first_failure) => {
                 failure = first_failure.or(cause);
                 break;
             }

@@ -2,6 +2,7 @@
 //! `--back`, which undoes that.
 
 use baton_tests::lab::laptop::LAPTOP;
+use baton_tests::lab::{Lab, LabServer};
 
 use crate::documents::{
     assert_all_were_served, distinct_responses, edit_and_apply, start, start_users,
@@ -22,9 +23,8 @@ require("http").createServer((request, answer) => request.resume().on("end", () 
 const SITE: &str = "upstream shop {\n  server web1:8000;\n  server web2:8000;\n}\nserver {\n  listen 80 default_server;\n  access_log /var/log/nginx/shop.log;\n  \
     location / {\n    proxy_pass http://shop;\n    proxy_next_upstream off;\n  }\n}\n";
 
-#[test]
-fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
-    let Some(lab) = start(&["web1", "web2", "lb1", "web3"]) else { return };
+/// Starts the shop with a worker on `web1` and `web2`, adopts both units, and deploys once.
+fn adopt_shop(lab: &Lab) {
     for server in [&lab["web1"], &lab["web2"]] {
         server.put_file("/etc/systemd/system/shop.service", format!("{COMMON_UNIT}Environment=COLOUR=red\nExecStartPre=/bin/true\nExecStart=/usr/bin/node shop.js ${{COLOUR}}dish\n"));
         server.put_file(
@@ -47,12 +47,54 @@ fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
         "service = 'shop'\n[ready]\nhttp = 'http://127.0.0.1:8000/'\ndeadline = '15s'\n",
     );
     let shown = run_on_laptop(
-        &lab,
+        lab,
         "baton adopt shop.service shop-mail.service -g web --persist uploads --with dev@web1,dev@web2 --balancer lb1",
         0,
     );
     assert!(["web.count;", "web.cookie;"].iter().all(|include| shown.contains(include)), "{shown}");
-    run_on_laptop(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+    run_on_laptop(lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+}
+
+#[test]
+fn interrupted_conversion_does_not_switch_back_and_its_repetition_finishes() {
+    let Some(lab) = start(&["web1", "web2", "lb1"]) else { return };
+    adopt_shop(&lab);
+    let servers = [&lab["web1"], &lab["web2"]];
+    start_users(&lab, "http://lb1/");
+
+    // The service cannot start, so the command is still waiting when the signal arrives.
+    servers.iter().for_each(|server| drop(server.output("touch /etc/picky")));
+    let output = std::thread::scope(|threads| {
+        let conversion = threads.spawn(|| run_on_laptop(&lab, "baton group convert --yes", 4));
+        lab["lb1"].wait_for("baton status -o json | grep '\"state\":\"returning\"'");
+        for server in servers {
+            server.output(
+                "for pid in $(pgrep -f '^[^ ]*baton .*setup-step'); do kill -INT $pid; done",
+            );
+        }
+        conversion.join().unwrap()
+    });
+    assert!(output.contains("the command was interrupted"), "{output}");
+    let is_converted =
+        |server: &&&LabServer| server.shell("grep ^converted /etc/baton/node.toml").code == 0;
+    assert_eq!(servers.iter().filter(is_converted).count(), 1);
+    servers.iter().for_each(|server| drop(server.output("rm /etc/picky")));
+    run_on_laptop(&lab, "baton group convert --yes", 0);
+    assert_eq!(servers.iter().filter(is_converted).count(), 2);
+
+    // `--back` leaves this state if it is killed before it changes `node.toml`.
+    lab["web2"].output(
+        "cd /etc/systemd/system/shop.service.d && rm baton-converted.conf && touch baton.conf && systemctl enable shop",
+    );
+    run_on_laptop(&lab, "baton group convert --yes", 0);
+    lab["web2"].output("! systemctl is-enabled shop && systemctl is-active baton-web");
+    assert_all_were_served(&lab);
+}
+
+#[test]
+fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
+    let Some(lab) = start(&["web1", "web2", "lb1", "web3"]) else { return };
+    adopt_shop(&lab);
     let assert_described = || {
         let document = run_on_laptop(&lab, "baton group show web", 0);
         let keys =
