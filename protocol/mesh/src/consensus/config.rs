@@ -11,7 +11,7 @@ pub const TICK: Duration = Duration::from_millis(100);
 
 /// Ticks without a message from the leader after which a voter may start an election. The actual
 /// timeout is random, between one and two times this value (1 s to 2 s). A leader that hears from
-/// no quorum for this long steps down.
+/// no quorum for this long steps down. Both grow among slow voters: see `backoff`.
 pub const ELECTION_TICKS: usize = 10;
 
 /// Ticks between two heartbeats of a leader. Five fit into the shortest election timeout, so that a

@@ -97,6 +97,20 @@ pub(super) enum MessageBody {
     TimeoutNow,
 }
 
+impl MessageBody {
+    /// Returns whether a follower, a candidate or a leader gives up for lack of such a message.
+    pub(super) fn is_awaited_by_timeout(&self) -> bool {
+        matches!(
+            self,
+            Self::Append { .. }
+                | Self::Appended { .. }
+                | Self::Heartbeat { .. }
+                | Self::HeartbeatReply { .. }
+                | Self::Vote { pre_vote: false, .. }
+        )
+    }
+}
+
 /// Promise in a message, which must be on the sender's disk before the message is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoterPromise {

@@ -10,6 +10,7 @@
 //!   another.
 //! - A panic in raft-rs stops the voter, not the node.
 
+mod backoff;
 mod config;
 mod disk_records;
 mod election;

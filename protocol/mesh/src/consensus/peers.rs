@@ -1,4 +1,4 @@
-//! Validates messages from other voters and passes them to raft-rs. Also handles lost connections.
+//! Validates messages from other voters and passes them to raft-rs. Also tracks connections.
 
 use super::config::TERM_STEP_MAX;
 use super::event::{DropReason, Output};
@@ -19,6 +19,9 @@ impl Voter {
         let voter = message.from;
         if self.members.node(voter).is_some() {
             self.last_heard.insert(voter, self.now);
+        }
+        if message.body.is_awaited_by_timeout() {
+            self.backoff.on_awaited_message(self.now, message.term);
         }
         match &message.body {
             MessageBody::SnapshotLost => {
@@ -90,8 +93,18 @@ impl Voter {
         }
     }
 
+    pub(super) fn on_peer_connected(&mut self, node: NodeId) {
+        self.streams.start_session(node);
+        if self.members.has_vote(node) {
+            self.backoff.on_connection_change();
+        }
+    }
+
     /// Tells raft-rs that messages to `node` may be lost.
     pub(super) fn on_peer_lost(&mut self, node: NodeId) {
+        if self.members.has_vote(node) {
+            self.backoff.on_connection_change();
+        }
         for voter in self.addresses.voters_on(node) {
             if voter != self.id {
                 self.report_unreachable(voter);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use slog::{Discard, Logger, o};
 
+use super::backoff::ElectionBackoff;
 use super::config::{HEARTBEAT_TICKS, TICK, TICKS_PER_WAKE_MAX, VoterConfig};
 use super::disk_records::{
     RestoreError, StoredVoter, VoterIdentity, read_stored_voter, write_entry, write_hard_state,
@@ -42,6 +43,7 @@ pub struct Voter {
     pub(super) addresses: VoterAddresses,
     pub(super) streams: MessageStreams,
     pub(super) election: ElectionTimeout,
+    pub(super) backoff: ElectionBackoff,
     pub(super) outbox: Outbox,
     pub(super) outputs: VecDeque<Output>,
     pub(super) role: VoterRole,
@@ -157,6 +159,7 @@ impl Voter {
         let mut voter = Self {
             id: identity.voter,
             election: ElectionTimeout::new(config.seed, identity.voter),
+            backoff: ElectionBackoff::new(now),
             config,
             raft,
             members: VoterSet::default(),
@@ -283,7 +286,7 @@ impl Voter {
             Input::Propose { handle, command } => self.propose(handle, command),
             Input::Message { from, message } => self.receive(from, message),
             Input::Persisted(token) => self.on_persisted(token),
-            Input::PeerConnected(node) => self.streams.start_session(node),
+            Input::PeerConnected(node) => self.on_peer_connected(node),
             Input::PeerLost(node) => self.on_peer_lost(node),
             Input::VoterAddresses(voters) => self.addresses.learn(voters, &self.members),
             Input::AddLearner { voter, node } => self.add_learner(voter, node),
@@ -321,9 +324,16 @@ impl Voter {
         if !self.is_raft_leader() && !self.outbox.is_empty() {
             return;
         }
-        let campaigned = self.raft.tick() && !self.is_raft_leader();
-        if campaigned {
+        // The timeout of raft-rs is fixed, so its count is held back. Heartbeats have their own.
+        if !self.backoff.tick(self.now) {
+            let elapsed = &mut self.raft.raft.election_elapsed;
+            *elapsed = elapsed.saturating_sub(1);
+        }
+        let term = self.raft.raft.term;
+        let has_expired = self.raft.tick() && !self.is_raft_leader();
+        if has_expired {
             self.election.count_attempt();
+            self.backoff.on_expiry(term);
         }
         self.election.apply_to(&mut self.raft);
         self.expire_snapshot_offers();

@@ -4,4 +4,5 @@ mod admission;
 mod golden;
 mod random;
 mod scenarios;
+mod slow;
 mod world;

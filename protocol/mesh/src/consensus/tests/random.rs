@@ -13,6 +13,7 @@ const SEEDS: u64 = 500;
 fn run_with_faults(seed: u64, confirms_early: bool) -> RunStats {
     let mut world = World::with_voters(seed, 3, NO_FAULTS);
     world.faults = Faults {
+        latency: 0,
         loss: world.rng.below(15),
         delay: 1 + world.rng.below(100),
         sync: 1 + world.rng.below(400),

@@ -15,7 +15,9 @@ use baton_base::time::Instant;
 pub struct Faults {
     /// Lost messages, in percent.
     pub loss: u64,
-    /// Longest delay of a message, in milliseconds.
+    /// Time that each message takes at least, in milliseconds.
+    pub latency: u64,
+    /// Longest further delay of a message, in milliseconds.
     pub delay: u64,
     /// Longest sync of a disk, in milliseconds.
     pub sync: u64,
@@ -26,7 +28,7 @@ pub struct Faults {
 }
 
 pub const NO_FAULTS: Faults =
-    Faults { loss: 0, delay: 5, sync: 5, fetch_loss: 0, confirms_early: false };
+    Faults { loss: 0, latency: 0, delay: 5, sync: 5, fetch_loss: 0, confirms_early: false };
 
 #[derive(Clone, Debug)]
 enum Event {
@@ -321,7 +323,8 @@ impl World {
         if self.rng.chance(self.faults.loss, 100) {
             return;
         }
-        let delay = self.random_delay(self.faults.delay);
+        let latency = Duration::from_millis(self.faults.latency);
+        let delay = latency + self.random_delay(self.faults.delay);
         let to_voter = message.to;
         assert_eq!(node_of(to_voter), to);
         self.schedule(delay, Event::Deliver { from, to: to_voter, message });
