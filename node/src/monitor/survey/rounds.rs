@@ -1,18 +1,21 @@
 //! The loop that refreshes the survey (the servers' self-checks and the results of test requests to
 //! the sites), or copies it from the leader.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::LogIndex;
 use baton_mesh::membership::FULL_MESH_MAX;
+use baton_protocol::node::Node;
 
 use super::sites::SiteVisitScheduler;
 use super::{Survey, problem_events};
 use crate::monitor::health::DialTargets;
 use crate::monitor::query::{NodeQuery, SurveyQuery};
 use crate::monitor::{Monitor, overview};
+use baton_api::health::MeshHealth;
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::{self, MeshStatus};
 use baton_host::clock;
@@ -37,6 +40,13 @@ struct SurveySchedule {
     mesh_state: (LogIndex, usize),
     has_problems: bool,
     visits: SiteVisitScheduler,
+}
+
+/// Members to which this node and the others connect in their self-checks.
+#[derive(Debug, PartialEq, Eq)]
+struct Dials {
+    own: DialTargets,
+    others: DialTargets,
 }
 
 pub(super) fn is_due(last_run: Option<Instant>, interval: Duration) -> bool {
@@ -116,11 +126,16 @@ impl SurveySchedule {
         let interval = if self.has_problems { ROUND_INTERVAL / 2 } else { SELF_CHECK_INTERVAL };
         if has_changed || is_due(self.checked_at, interval) {
             self.checked_at = Some(Instant::now());
-            let query = NodeQuery::Survey(SurveyQuery::SelfCheck(
-                self.dial_targets(&survey, &status_before),
-            ))
-            .encode();
-            survey.health = monitor.collect_self_checks(&query).await;
+            let dials = match is_leader {
+                true => self.dials_as_leader(&survey.health, &status_before),
+                false => {
+                    let unconnected = monitor.node.inspect(|node, _| unconnected_members(node));
+                    self.dials_without_leader(&survey.health, unconnected.await?)
+                }
+            };
+            let [own_query, others_query] = [dials.own, dials.others]
+                .map(|targets| NodeQuery::Survey(SurveyQuery::SelfCheck(targets)).encode());
+            survey.health = monitor.collect_self_checks(&own_query, &others_query).await;
             if is_leader {
                 survey.followers.update(&monitor.node, &status_before, &survey.health).await;
                 let names = monitor.node.inspect(|node, _| {
@@ -145,19 +160,54 @@ impl SurveySchedule {
         Some(survey)
     }
 
-    fn dial_targets(&mut self, Survey { health, .. }: &Survey, status: &MeshStatus) -> DialTargets {
-        if is_due(self.dialed_at, DIAL_ALL_INTERVAL) {
+    fn dials_as_leader(&mut self, health: &MeshHealth, status: &MeshStatus) -> Dials {
+        let targets = if is_due(self.dialed_at, DIAL_ALL_INTERVAL) {
             self.dialed_at = Some(Instant::now());
-            return DialTargets::All;
-        }
-        let unreachable =
-            health.nodes.iter().flat_map(|node| &node.unreachable).map(|failed| &failed.node);
-        DialTargets::Only(
-            unreachable
-                .chain(&health.silent)
-                .chain(status.silent.iter().flatten())
-                .cloned()
-                .collect_set(),
-        )
+            DialTargets::All
+        } else {
+            let silent = health.silent.iter().chain(status.silent.iter().flatten());
+            DialTargets::Only(unreachable_members(health).chain(silent).cloned().collect_set())
+        };
+        Dials { own: targets.clone(), others: targets }
+    }
+
+    /// If the leader is gone or only slow, all nodes survey at once. None of them asks another to
+    /// dial: in a mesh of twenty, that would be 7,600 handshakes, enough to keep busy servers from
+    /// electing a leader.
+    fn dials_without_leader(&mut self, health: &MeshHealth, mut names: BTreeSet<String>) -> Dials {
+        // This round forgets the failed dials of the others, so a leader must find them again.
+        self.dialed_at = None;
+        names.extend(unreachable_members(health).cloned());
+        Dials { own: DialTargets::Only(names), others: DialTargets::Only(BTreeSet::new()) }
+    }
+}
+
+fn unreachable_members(health: &MeshHealth) -> impl Iterator<Item = &String> {
+    health.nodes.iter().flat_map(|node| &node.unreachable).map(|failed| &failed.node)
+}
+
+fn unconnected_members(node: &Node) -> BTreeSet<String> {
+    let connected = node.connected().collect_set();
+    let members = node.cluster().members().iter().filter(|(id, _)| !connected.contains(id));
+    members.map(|(_, member)| member.name.to_string()).collect_set()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_leader_asks_others_to_dial() {
+        let only =
+            |names: &[&str]| DialTargets::Only(names.iter().map(|it| (*it).into()).collect());
+        let health = MeshHealth { silent: vec!["slow".into()], ..MeshHealth::default() };
+        let (mut schedule, status) = (SurveySchedule::default(), MeshStatus::default());
+        assert_eq!(schedule.dials_as_leader(&health, &status).others, DialTargets::All);
+        assert_eq!(schedule.dials_as_leader(&health, &status).others, only(&["slow"]));
+        assert_eq!(
+            schedule.dials_without_leader(&health, ["dead".into()].into()),
+            Dials { own: only(&["dead"]), others: only(&[]) }
+        );
+        assert_eq!(schedule.dials_as_leader(&health, &status).others, DialTargets::All);
     }
 }
