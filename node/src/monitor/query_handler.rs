@@ -185,17 +185,16 @@ fn reply_blocking<T: serde::Serialize>(
 impl Monitor {
     /// Runs a full self-check on all nodes.
     pub(crate) async fn check_health(&self) -> MeshHealth {
-        let query = NodeQuery::Health.encode();
-        self.collect_self_checks(&query, &query).await
+        self.collect_self_checks(&NodeQuery::Health.encode()).await
     }
 
-    /// Sends an encoded self-check query to this node, and another one to all other nodes.
-    pub(super) async fn collect_self_checks(&self, own: &[u8], others: &[u8]) -> MeshHealth {
-        let nodes = self.node.inspect(|node, _| (node.id(), health::nodes_to_check(node))).await;
-        let Some((local_id, targets)) = nodes else { return MeshHealth::default() };
-        let checks = targets.into_iter().map(|(node, name)| async move {
-            (name, self.fetch_health(node, if node == local_id { own } else { others }).await)
-        });
+    /// Sends an encoded self-check query to all nodes.
+    pub(super) async fn collect_self_checks(&self, payload: &[u8]) -> MeshHealth {
+        let targets =
+            self.node.inspect(|node, _| health::nodes_to_check(node)).await.unwrap_or_default();
+        let checks = targets
+            .into_iter()
+            .map(|(node, name)| async move { (name, self.fetch_health(node, payload).await) });
         let mut mesh_health = MeshHealth::default();
         for (name, health) in join_all(checks).await {
             match health {

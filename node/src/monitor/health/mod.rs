@@ -42,7 +42,7 @@ const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot
 const RUNNING_UNITS: &str = "/run/systemd/units";
 
 /// Members to which a self-check tries to connect.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DialTargets {
     All,
     Only(BTreeSet<String>),

@@ -42,13 +42,6 @@ struct SurveySchedule {
     visits: SiteVisitScheduler,
 }
 
-/// Members to which this node and the others connect in their self-checks.
-#[derive(Debug, PartialEq, Eq)]
-struct Dials {
-    own: DialTargets,
-    others: DialTargets,
-}
-
 pub(super) fn is_due(last_run: Option<Instant>, interval: Duration) -> bool {
     last_run.is_none_or(|at| at.elapsed() >= interval)
 }
@@ -126,16 +119,15 @@ impl SurveySchedule {
         let interval = if self.has_problems { ROUND_INTERVAL / 2 } else { SELF_CHECK_INTERVAL };
         if has_changed || is_due(self.checked_at, interval) {
             self.checked_at = Some(Instant::now());
-            let dials = match is_leader {
-                true => self.dials_as_leader(&survey.health, &status_before),
+            let targets = match is_leader {
+                true => self.leader_targets(&survey.health, &status_before),
                 false => {
                     let unconnected = monitor.node.inspect(|node, _| unconnected_members(node));
-                    self.dials_without_leader(&survey.health, unconnected.await?)
+                    follower_targets(&survey.health, unconnected.await?)
                 }
             };
-            let [own_query, others_query] = [dials.own, dials.others]
-                .map(|targets| NodeQuery::Survey(SurveyQuery::SelfCheck(targets)).encode());
-            survey.health = monitor.collect_self_checks(&own_query, &others_query).await;
+            let query = NodeQuery::Survey(SurveyQuery::SelfCheck(targets)).encode();
+            survey.health = monitor.collect_self_checks(&query).await;
             if is_leader {
                 survey.followers.update(&monitor.node, &status_before, &survey.health).await;
                 let names = monitor.node.inspect(|node, _| {
@@ -160,26 +152,22 @@ impl SurveySchedule {
         Some(survey)
     }
 
-    fn dials_as_leader(&mut self, health: &MeshHealth, status: &MeshStatus) -> Dials {
-        let targets = if is_due(self.dialed_at, DIAL_ALL_INTERVAL) {
+    fn leader_targets(&mut self, health: &MeshHealth, status: &MeshStatus) -> DialTargets {
+        if is_due(self.dialed_at, DIAL_ALL_INTERVAL) {
             self.dialed_at = Some(Instant::now());
-            DialTargets::All
-        } else {
-            let silent = health.silent.iter().chain(status.silent.iter().flatten());
-            DialTargets::Only(unreachable_members(health).chain(silent).cloned().collect_set())
-        };
-        Dials { own: targets.clone(), others: targets }
+            return DialTargets::All;
+        }
+        let silent = health.silent.iter().chain(status.silent.iter().flatten());
+        DialTargets::Only(unreachable_members(health).chain(silent).cloned().collect_set())
     }
+}
 
-    /// If the leader is gone or only slow, all nodes survey at once. None of them asks another to
-    /// dial: in a mesh of twenty, that would be 7,600 handshakes, enough to keep busy servers from
-    /// electing a leader.
-    fn dials_without_leader(&mut self, health: &MeshHealth, mut names: BTreeSet<String>) -> Dials {
-        // This round forgets the failed dials of the others, so a leader must find them again.
-        self.dialed_at = None;
-        names.extend(unreachable_members(health).cloned());
-        Dials { own: DialTargets::Only(names), others: DialTargets::Only(BTreeSet::new()) }
-    }
+/// If the leader is gone or only slow, all nodes survey at once, so they leave out every connection
+/// that works. In a mesh of twenty, all connections would take 7,600 handshakes, enough to keep
+/// busy servers from electing a leader.
+fn follower_targets(health: &MeshHealth, mut unconnected: BTreeSet<String>) -> DialTargets {
+    unconnected.extend(unreachable_members(health).cloned());
+    DialTargets::Only(unconnected)
 }
 
 fn unreachable_members(health: &MeshHealth) -> impl Iterator<Item = &String> {
@@ -187,27 +175,28 @@ fn unreachable_members(health: &MeshHealth) -> impl Iterator<Item = &String> {
 }
 
 fn unconnected_members(node: &Node) -> BTreeSet<String> {
-    let connected = node.connected().collect_set();
+    let connected = node.connected().chain([node.id()]).collect_set();
     let members = node.cluster().members().iter().filter(|(id, _)| !connected.contains(id));
     members.map(|(_, member)| member.name.to_string()).collect_set()
 }
 
 #[cfg(test)]
 mod tests {
+    use baton_api::health::{NodeHealth, UnreachableMember};
+    use baton_mesh::diagnosis::ConnectionFailure;
+
     use super::*;
 
     #[test]
-    fn only_the_leader_asks_others_to_dial() {
-        let only =
-            |names: &[&str]| DialTargets::Only(names.iter().map(|it| (*it).into()).collect());
-        let health = MeshHealth { silent: vec!["slow".into()], ..MeshHealth::default() };
+    fn only_the_leader_tests_connections_that_work() {
+        let only = |names: [&str; 2]| DialTargets::Only(names.map(String::from).into());
+        let failed =
+            UnreachableMember::new("closed".into(), String::new(), ConnectionFailure::Refused);
+        let dialer = NodeHealth { unreachable: vec![failed], ..NodeHealth::default() };
+        let health = MeshHealth { nodes: vec![dialer], silent: vec!["slow".into()] };
         let (mut schedule, status) = (SurveySchedule::default(), MeshStatus::default());
-        assert_eq!(schedule.dials_as_leader(&health, &status).others, DialTargets::All);
-        assert_eq!(schedule.dials_as_leader(&health, &status).others, only(&["slow"]));
-        assert_eq!(
-            schedule.dials_without_leader(&health, ["dead".into()].into()),
-            Dials { own: only(&["dead"]), others: only(&[]) }
-        );
-        assert_eq!(schedule.dials_as_leader(&health, &status).others, DialTargets::All);
+        assert_eq!(schedule.leader_targets(&health, &status), DialTargets::All);
+        assert_eq!(schedule.leader_targets(&health, &status), only(["closed", "slow"]));
+        assert_eq!(follower_targets(&health, ["dead".into()].into()), only(["closed", "dead"]));
     }
 }

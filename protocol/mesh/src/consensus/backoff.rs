@@ -9,8 +9,9 @@ use core::time::Duration;
 
 use baton_base::time::Instant;
 
-/// Largest factor of the timeout. A leader without a quorum then steps down after 8 s to 16 s.
-const FACTOR_MAX: u64 = 8;
+/// Largest factor. It allows round trips of 3 s, beyond which no permit is granted anyway, and keeps
+/// the timeout below the 10 s for which commands wait for an election.
+const FACTOR_MAX: u64 = 4;
 
 /// Time after which the factor halves again.
 const HALF_LIFE: Duration = Duration::from_secs(60);
@@ -28,7 +29,7 @@ enum Timeout {
     Running,
     /// A connection has opened or closed, which explains an expiry.
     Excused,
-    /// It has expired in this term.
+    /// The timeout has expired in this term.
     Expired(u64),
 }
 

@@ -20,7 +20,7 @@ fn elected_slowly(seed: u64, size: usize, latency: u64) -> World {
 
 #[test]
 fn slow_voters_elect_a_leader_and_keep_it() {
-    for (seed, latency) in (0..12).zip([600, 1_500, 2_500].into_iter().cycle()) {
+    for (seed, latency) in (0..12).zip([600, 1_000, 1_500].into_iter().cycle()) {
         let mut world = elected_slowly(seed, if seed % 2 == 0 { 3 } else { 5 }, latency);
         world.run_until(&format!("a leader, seed {seed}"), |world| world.leader().is_some());
         let terms = world.leaders.len();
@@ -32,11 +32,11 @@ fn slow_voters_elect_a_leader_and_keep_it() {
 }
 
 #[test]
-fn timeout_is_short_again_three_minutes_after_an_overload() {
-    let mut world = elected_slowly(1, 3, 2_500);
-    assert_eq!(backoff(&world), 8);
+fn timeout_is_short_again_two_minutes_after_an_overload() {
+    let mut world = elected_slowly(1, 3, 1_500);
+    assert_eq!(backoff(&world), 4);
     world.faults = NO_FAULTS;
-    world.run(185_000);
+    world.run(125_000);
     assert_eq!(backoff(&world), 1);
 }
 
