@@ -9,7 +9,7 @@
 //! If HAProxy cannot reach an agent, it keeps the last state. So while the state of a service is
 //! unknown, the connection is closed without a response.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,6 +25,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use super::check_clients::{self, CheckClients, ClientKind};
 use super::check_history::{CheckHistory, CheckKind};
 use super::{check_request, http_check};
 use baton_host::connection_limit::ConnectionLimiter;
@@ -35,14 +36,6 @@ const CONNECTIONS_MAX: usize = 256;
 
 /// Connections that the kernel holds until they are accepted.
 const BACKLOG: u32 = 1024;
-
-/// Timeout for the client's line. Most clients send none.
-const LINE_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// Timeout for the line of a daemon that selects upstreams for nginx. Such a daemon always names an
-/// instance, and gives up sooner than this. With a short timeout, a busy daemon would get the
-/// response for "no name", and mistake the state of the idle first slot for that of the second.
-const NGINX_DAEMON_LINE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Limit on the client's line. Every group name is shorter.
 const LINE_BYTES_MAX: usize = 128;
@@ -102,8 +95,7 @@ struct AgentData {
     states: BTreeMap<InstanceName, AgentState>,
     releases: BTreeMap<InstanceName, ReleaseId>,
     history: CheckHistory,
-    /// Addresses of the daemons that select upstreams for nginx, at most [`CONNECTIONS_MAX`].
-    nginx_daemons: BTreeSet<IpAddr>,
+    clients: CheckClients,
 }
 
 type SharedAgentData = Arc<Mutex<AgentData>>;
@@ -185,21 +177,18 @@ async fn serve(listener: TcpListener, data: SharedAgentData) {
         let data = data.clone();
         // A client that disconnects early retries in two seconds.
         let response = async move { respond(stream, peer.ip(), &data).await };
-        let response = timeout(NGINX_DAEMON_LINE_TIMEOUT + 2 * RESPONSE_TIMEOUT, response);
+        let response = timeout(check_clients::LONG_TIMEOUT + 2 * RESPONSE_TIMEOUT, response);
         tokio::spawn(limiter.serve(peer.ip(), response));
     }
 }
 
 async fn respond(mut stream: TcpStream, peer: IpAddr, data: &SharedAgentData) -> io::Result<()> {
-    let is_nginx_daemon = lock(data).nginx_daemons.contains(&peer);
-    let line = read_line(
-        &mut stream,
-        if is_nginx_daemon { NGINX_DAEMON_LINE_TIMEOUT } else { LINE_TIMEOUT },
-    )
-    .await;
-    if !is_nginx_daemon && line.ends_with(RELEASE_QUERY_SUFFIX) {
-        lock(data).record_nginx_daemon(peer);
+    let limit = lock(data).clients.line_timeout(peer);
+    let line = read_line(&mut stream, limit).await;
+    if let Some(kind) = client_kind(line.as_deref()) {
+        lock(data).clients.record(peer, kind);
     }
+    let line = line.unwrap_or_default();
     let response = match check_request::requested_group(&line) {
         Some(path) => http_check::response(lock(data).health(path).as_ref()),
         None => {
@@ -219,8 +208,16 @@ async fn respond(mut stream: TcpStream, peer: IpAddr, data: &SharedAgentData) ->
     Ok(())
 }
 
-/// Reads the client's line until it ends or the time is up.
-async fn read_line(stream: &mut TcpStream, limit: Duration) -> String {
+fn client_kind(line: Option<&str>) -> Option<ClientKind> {
+    match line {
+        None => Some(ClientKind::Silent),
+        Some(line) if line.ends_with(RELEASE_QUERY_SUFFIX) => Some(ClientKind::NginxDaemon),
+        Some(line) => check_request::requested_group(line).map(|_| ClientKind::Http),
+    }
+}
+
+/// Reads the client's line until it ends or the time is up. Returns `None` if nothing came in time.
+async fn read_line(stream: &mut TcpStream, limit: Duration) -> Option<String> {
     let mut bytes = Vec::new();
     let mut reader = stream.take(LINE_BYTES_MAX as u64);
     let read = async {
@@ -231,8 +228,10 @@ async fn read_line(stream: &mut TcpStream, limit: Duration) -> String {
             }
         }
     };
-    let _ = timeout(limit, read).await;
-    String::from_utf8_lossy(&bytes).lines().next().unwrap_or_default().trim().to_owned()
+    if timeout(limit, read).await.is_err() && bytes.is_empty() {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&bytes).lines().next().unwrap_or_default().trim().to_owned())
 }
 
 /// Returns the state of the group that the line names, or the worst state of all groups if the line
@@ -255,13 +254,6 @@ fn state_for(line: &str, data: &SharedAgentData) -> Option<AgentState> {
 }
 
 impl AgentData {
-    fn record_nginx_daemon(&mut self, peer: IpAddr) {
-        if self.nginx_daemons.len() >= CONNECTIONS_MAX {
-            self.nginx_daemons.clear();
-        }
-        self.nginx_daemons.insert(peer);
-    }
-
     /// Returns the state for a health path: that of one slot for `web:1` and `web:2`, and otherwise
     /// that of the whole server.
     fn health(&mut self, path: &str) -> Option<AgentState> {
@@ -373,16 +365,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_nginx_daemon_gets_state_of_requested_slot() {
-        let agent = agent(&[("web", AgentState::Idle), ("web:2", up(100))]).await;
-        let question = format!("web:2{RELEASE_QUERY_SUFFIX}\n");
-        assert_eq!(query(&agent, &question).await, "up 100%\n");
-        let mut stream = TcpStream::connect(agent.local_addr()).await.unwrap();
-        sleep(2 * LINE_TIMEOUT).await;
-        stream.write_all(question.as_bytes()).await.unwrap();
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await.unwrap();
-        assert_eq!(text, "up 100%\n");
+    async fn known_client_whose_line_is_late_gets_the_right_response() {
+        let nginx_daemon = (format!("web:2{RELEASE_QUERY_SUFFIX}\n"), "up 100%\n");
+        for (line, expected) in [nginx_daemon, ("GET /web HTTP/1.1\r\n\r\n".into(), "HTTP/1.")] {
+            let agent = agent(&[("web", AgentState::Idle), ("web:2", up(100))]).await;
+            let prompt_response = query(&agent, &line).await;
+            assert!(prompt_response.starts_with(expected), "{prompt_response}");
+            let mut stream = TcpStream::connect(agent.local_addr()).await.unwrap();
+            sleep(2 * check_clients::SHORT_TIMEOUT).await;
+            stream.write_all(line.as_bytes()).await.unwrap();
+            let mut text = String::new();
+            stream.read_to_string(&mut text).await.unwrap();
+            assert_eq!(text, prompt_response);
+        }
     }
 
     #[tokio::test]

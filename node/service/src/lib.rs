@@ -27,6 +27,7 @@
 pub mod adopted;
 pub mod agent_check;
 pub mod boot;
+mod check_clients;
 mod check_history;
 mod check_request;
 pub mod command;
