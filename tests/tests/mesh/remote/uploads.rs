@@ -86,7 +86,12 @@ fn runner_that_is_paused_after_its_upload_connects_again() {
     let mut runner = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut output = BufReader::new(runner.stdout.take().unwrap());
     assert!(output.by_ref().lines().any(|line| line.unwrap().starts_with("uploaded ")));
+    // The runner is paused while it waits for a response. If it is paused between its check of a
+    // connection and its write, it cannot tell whether the request has arrived, and must fail.
+    mesh.freeze(1);
+    std::thread::sleep(Duration::from_secs(1));
     kill_process(Pid::from_child(&runner), Signal::STOP).unwrap();
+    mesh.thaw(1);
     // The server closes a connection that is idle for 30 s.
     std::thread::sleep(Duration::from_secs(35));
     kill_process(Pid::from_child(&runner), Signal::CONT).unwrap();
