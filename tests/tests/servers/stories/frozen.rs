@@ -41,8 +41,11 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
     assert_superset(&frozen.command_output("releases"), &json(web, "releases"), &["held_by"]);
     assert_superset(&frozen.command_output("nodes"), &json(web, "nodes"), &["addresses"]);
     assert_superset(&frozen.command_output("permits"), &json(web, "permits"), &["failure"]);
+    // The daemons have started before the services, and may not have noticed them yet.
+    web.wait_for("baton group list -o json >groups && ! grep -q 'not by baton' groups");
     // A service learns its balancer's address only at its next start, as the upgrade steps say.
-    // Most labs have other addresses than the frozen one, which also fills `lacking_proxies`.
+    // Most labs have other addresses than the frozen one, which also fills `lacking_proxies` and
+    // `proxy_restart`.
     let mut groups = json(web, "group list");
     for group in
         groups.as_array_mut().unwrap().iter_mut().filter(|it| it["watchers"][0].is_string())
@@ -53,7 +56,15 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
     assert_superset(
         &frozen.command_output("group"),
         &groups,
-        &["last_rollout", "serving", "unavailable", "states", "job_problems", "lacking_proxies"],
+        &[
+            "last_rollout",
+            "serving",
+            "unavailable",
+            "states",
+            "job_problems",
+            "lacking_proxies",
+            "proxy_restart",
+        ],
     );
 
     let assert_serves = |version: &str| {
