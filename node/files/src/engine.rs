@@ -97,9 +97,9 @@ impl ContainerEngine {
     }
 
     pub(crate) async fn load(self, archive: Stdio) -> Result<(), String> {
-        self.run(&["load", "--quiet"], (archive, Stdio::piped()), IMAGE_COPY_TIMEOUT)
-            .await
-            .map(drop)
+        let streams = (archive, Stdio::piped());
+        let output = self.run(&["load", "--quiet"], streams, IMAGE_COPY_TIMEOUT).await?;
+        unpacking_error(&output).map_or(Ok(()), |line| Err(format!("{self} load: {line}")))
     }
 
     /// Returns the directory in which the engine keeps its images.
@@ -140,6 +140,12 @@ impl ContainerEngine {
             (false, false) => Err(error_message(&String::from_utf8_lossy(&output.stderr))),
         }
     }
+}
+
+/// With containerd's image store, `docker load` reports a full disk only by this line, and exits
+/// with 0.
+fn unpacking_error(load_output: &str) -> Option<&str> {
+    load_output.lines().find(|line| line.starts_with("Error unpacking image"))
 }
 
 fn is_snap(executable: &Path) -> bool {
@@ -183,6 +189,14 @@ impl FromStr for ContainerEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_unpacking_is_found_after_the_line_of_success() {
+        let (success, failure) =
+            ("Loaded image: baton/shop:1", "Error unpacking image baton/shop:1: no space left");
+        assert_eq!(unpacking_error(success), None);
+        assert_eq!(unpacking_error(&format!("{success}\n{failure}")), Some(failure));
+    }
 
     #[test]
     fn containerd_image_store_is_found_outside_the_docker_directory() {

@@ -21,7 +21,9 @@ pub const CURRENT_LINKS_DIR: &str = "current";
 
 /// Returns the symlink to the files that a group runs. It exists once the group has had a release.
 pub fn current_link(data_dir: &Path, group: &GroupName) -> PathBuf {
-    data_dir.join(CURRENT_LINKS_DIR).join(group.as_str())
+    // The store and the kernel's list of mounts name the real path, and callers compare with those.
+    let real_dir = data_dir.canonicalize();
+    real_dir.as_deref().unwrap_or(data_dir).join(CURRENT_LINKS_DIR).join(group.as_str())
 }
 
 /// Returns whether the path has the extension of a SQLite database.

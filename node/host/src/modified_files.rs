@@ -72,7 +72,7 @@ impl ModifiedFiles {
 
     /// Adds a path within the tree.
     pub fn add(&mut self, path: &Path, expected: ExpectedContent) {
-        if self.files.len() < FILES_MAX && !self.is_unused_bytecode(path) {
+        if self.files.len() < FILES_MAX && !is_unused_bytecode(&self.tree, path) {
             let last_comparison = Mutex::default();
             self.files.push(ModifiedFile { path: path.to_owned(), expected, last_comparison });
         }
@@ -86,21 +86,6 @@ impl ModifiedFiles {
         };
         (self.tree.exists() && self.link.as_ref().is_none_or(is_current))
             .then(|| self.visible_path.join(&file.path))
-    }
-
-    /// Returns whether a path is a cache that Python replaces by itself. Python trusts bytecode
-    /// that has the hash of its source (PEP 552). Other bytecode has the time of its source, which
-    /// differs on each server.
-    fn is_unused_bytecode(&self, path: &Path) -> bool {
-        let has_hash = || {
-            let (file, mut flags) = (open(&self.tree, path)?, [0; 4]);
-            // Bytes 4 to 7 of a `.pyc` file hold its flags, which are zero for timestamp-based
-            // bytecode.
-            file.read_exact_at(&mut flags, 4).ok().map(|()| flags != [0; 4])
-        };
-        path.parent().is_some_and(|parent| parent.ends_with("__pycache__"))
-            && path.extension().is_some_and(|extension| extension == "pyc")
-            && has_hash() != Some(true)
     }
 }
 
@@ -138,6 +123,21 @@ impl ModifiedFile {
 }
 
 /// Opens a file of a tree without following any symlink that the tree's owner may have planted.
+/// Returns whether a path is a cache that Python replaces by itself. Python trusts bytecode
+/// that has the hash of its source (PEP 552). Other bytecode has the time of its source, which
+/// differs on each server.
+pub(crate) fn is_unused_bytecode(tree: &Path, path: &Path) -> bool {
+    let has_hash = || {
+        let (file, mut flags) = (open(tree, path)?, [0; 4]);
+        // Bytes 4 to 7 of a `.pyc` file hold its flags, which are zero for timestamp-based
+        // bytecode.
+        file.read_exact_at(&mut flags, 4).ok().map(|()| flags != [0; 4])
+    };
+    path.parent().is_some_and(|parent| parent.ends_with("__pycache__"))
+        && path.extension().is_some_and(|extension| extension == "pyc")
+        && has_hash() != Some(true)
+}
+
 fn open(tree: &Path, path: &Path) -> Option<File> {
     let parent = DirHandle::open_checked(tree).ok()?.open_subdir(path.parent()?).ok()?;
     parent.open_file(path.file_name()?).ok()

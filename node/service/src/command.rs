@@ -1,17 +1,21 @@
-//! Runs a short command to completion, and then kills any processes that it has left behind.
+//! Runs a short command to completion, and keeps the last lines of its output.
+//!
+//! A check leaves no process behind. A hook may start a program for good, and so has [`run_hook`].
 
 use core::fmt;
+use std::io;
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, SystemTime};
 
+use futures::future::join;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tracing::Instrument as _;
 
 use super::excerpt;
+use super::lasting_pipe::LastingPipe;
 use super::secrets::SecretRedactor;
 use super::systemd::journal;
 
@@ -30,7 +34,7 @@ const LINE_BYTES_MAX: usize = 16 * 1024;
 const LOGGED_LINES_MAX: usize = 100;
 
 /// How long to wait for output after a command has exited. A process that still holds the pipe then
-/// was started by the command, and is killed.
+/// was started by the command.
 const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -85,63 +89,90 @@ impl fmt::Display for CommandExit {
 }
 
 /// Runs a command to completion. Dropping the future kills it.
-pub async fn run(command: Command) -> std::io::Result<CommandExit> {
-    run_with(command, Stdio::null(), None).await
+pub async fn run(command: Command) -> io::Result<CommandExit> {
+    run_with(command, None).await
 }
 
 /// Like [`run`], but also writes the first lines of output to the daemon's log, with `secrets`
 /// redacted.
-pub async fn run_logged(
-    command: Command,
-    input: Stdio,
+pub async fn run_logged(command: Command, secrets: &SecretRedactor) -> io::Result<CommandExit> {
+    run_with(command, Some(secrets)).await
+}
+
+/// Like [`run_logged`], but only `time_limit` kills the command and what it has started. Both
+/// outlive the future and the daemon. Returns `None` after a kill.
+pub(crate) async fn run_hook(
+    mut command: Command,
+    time_limit: Duration,
     secrets: &SecretRedactor,
-) -> std::io::Result<CommandExit> {
-    run_with(command, input, Some(secrets)).await
+) -> io::Result<Option<CommandExit>> {
+    let (output, errors) = (LastingPipe::open()?, LastingPipe::open()?);
+    let mut child = command.process_group(0).stdout(output.writer).stderr(errors.writer).spawn()?;
+    drop(command); // it has the pipes open for writing
+    let (group, readers) = (process_group(&child), (Some(output.reader), Some(errors.reader)));
+    let exit = timeout(time_limit, wait(&mut child, readers, Some(secrets))).await;
+    if exit.is_err() {
+        drop(KillGroupOnDrop(group));
+    }
+    exit.ok().transpose()
 }
 
 async fn run_with(
     mut command: Command,
-    input: Stdio,
     log_redactor: Option<&SecretRedactor>,
-) -> std::io::Result<CommandExit> {
+) -> io::Result<CommandExit> {
     command.process_group(0).kill_on_drop(true);
-    command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    let kill_guard = KillGroupOnDrop::new(&child);
-    let output =
-        tokio::spawn(read_last_lines(child.stdout.take(), log_redactor.cloned()).in_current_span());
-    let errors =
-        tokio::spawn(read_last_lines(child.stderr.take(), log_redactor.cloned()).in_current_span());
-    let status = child.wait().await?;
-    let (errors, output) = (collect_lines(errors).await, collect_lines(output).await);
-    drop(kill_guard);
-    Ok(CommandExit { status, lines: errors.or(output).unwrap_or_default() })
+    let _kill_guard = KillGroupOnDrop(process_group(&child));
+    let readers = (child.stdout.take(), child.stderr.take());
+    wait(&mut child, readers, log_redactor).await
 }
 
-async fn collect_lines(reader: JoinHandle<Option<Vec<String>>>) -> Option<Vec<String>> {
-    let abort = reader.abort_handle();
-    let lines = timeout(OUTPUT_GRACE, reader).await;
-    abort.abort();
-    lines.ok()?.ok()?
+/// Waits for the end of `child`, and reads its standard output and standard error meanwhile.
+async fn wait(
+    child: &mut Child,
+    (output, errors): (Option<impl AsyncRead + Unpin>, Option<impl AsyncRead + Unpin>),
+    log_redactor: Option<&SecretRedactor>,
+) -> io::Result<CommandExit> {
+    let (mut output_lines, mut error_lines) = (Vec::new(), Vec::new());
+    let status = {
+        let mut read = pin!(join(
+            read_last_lines(output, log_redactor, &mut output_lines),
+            read_last_lines(errors, log_redactor, &mut error_lines),
+        ));
+        tokio::select! {
+            _ = &mut read => child.wait().await?,
+            status = child.wait() => {
+                let _ = timeout(OUTPUT_GRACE, read).await;
+                status?
+            }
+        }
+    };
+    Ok(CommandExit {
+        status,
+        lines: if error_lines.is_empty() { output_lines } else { error_lines },
+    })
 }
 
-/// Returns the last non-empty lines, or `None` if there are none. Reads all output, so that the
-/// command never blocks on a full pipe.
+/// Keeps the last non-empty lines in `last_lines`. Reads all output, so that the command never blocks
+/// on a full pipe.
 async fn read_last_lines(
     reader: Option<impl AsyncRead + Unpin>,
-    log_redactor: Option<SecretRedactor>,
-) -> Option<Vec<String>> {
-    let (mut lines_to_log, mut last_lines) = (LOGGED_LINES_MAX, Vec::new());
+    log_redactor: Option<&SecretRedactor>,
+    last_lines: &mut Vec<String>,
+) {
+    let mut lines_to_log = LOGGED_LINES_MAX;
     let mut finish_line = |line: &[u8]| {
         let Some(output) = non_empty_line(line) else { return };
-        if let Some(secrets) = log_redactor.as_ref().filter(|_| lines_to_log > 0) {
+        if let Some(secrets) = log_redactor.filter(|_| lines_to_log > 0) {
             lines_to_log -= 1;
             tracing::info!(output = truncate_line(&secrets.redact(&output)));
         }
         last_lines.push(output);
         last_lines.drain(..last_lines.len().saturating_sub(QUOTED_LINES));
     };
-    let mut reader = reader?;
+    let Some(mut reader) = reader else { return };
     let mut current_line = Vec::new();
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
@@ -155,7 +186,6 @@ async fn read_last_lines(
         }
     }
     finish_line(&current_line);
-    (!last_lines.is_empty()).then_some(last_lines)
 }
 
 fn non_empty_line(line: &[u8]) -> Option<String> {
@@ -166,10 +196,8 @@ fn non_empty_line(line: &[u8]) -> Option<String> {
 /// Kills the process group of a command, after the command has exited or timed out.
 struct KillGroupOnDrop(Option<Pid>);
 
-impl KillGroupOnDrop {
-    fn new(child: &Child) -> Self {
-        Self(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)))
-    }
+fn process_group(child: &Child) -> Option<Pid> {
+    Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
 impl Drop for KillGroupOnDrop {

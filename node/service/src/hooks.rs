@@ -1,10 +1,9 @@
 //! Runs the hooks and the activation command of one service: one at a time, each with a time limit,
-//! and with its output in the daemon's log.
+//! and with its output in the daemon's log. What they start in the background keeps running.
 
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -12,7 +11,7 @@ use baton_base::id::{GroupName, NodeName};
 use baton_files::access::FileAccess;
 use tokio::process::Command;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
 use super::command;
@@ -21,8 +20,8 @@ use super::secrets::SecretRedactor;
 use baton_host::config::{Hook, HooksConfig};
 use baton_host::executable;
 
-/// File in the service's state directory that is locked while an activation command runs.
-const ACTIVATION_LOCK: &str = "activating";
+/// File in the service's state directory that is locked while a hook or an activation command runs.
+const LOCK_FILE: &str = "activating";
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
@@ -34,11 +33,11 @@ pub(crate) struct Hooks {
     group: GroupName,
     port: Option<String>,
     secrets: SecretRedactor,
-    run_lock: Arc<Mutex<()>>,
+    lock_file: Arc<Mutex<PathBuf>>,
 }
 
 impl Hooks {
-    pub(crate) fn new(launcher: &Launcher, node: NodeName) -> Self {
+    pub(crate) fn new(launcher: &Launcher, node: NodeName, state_dir: &Path) -> Self {
         Self {
             config: launcher.config.hooks.clone(),
             activate: launcher.config.activate.clone(),
@@ -47,7 +46,7 @@ impl Hooks {
             group: launcher.group.clone(),
             port: launcher.port(Audience::Users),
             secrets: launcher.secrets.clone(),
-            run_lock: Arc::default(),
+            lock_file: Arc::new(Mutex::new(state_dir.join(LOCK_FILE))),
         }
     }
 
@@ -63,7 +62,7 @@ impl Hooks {
         let hooks = self.clone();
         let run = async move {
             let Some(command) = command else { return Ok(()) };
-            let result = hooks.run_command(command, Stdio::null(), hooks.config.timeout).await;
+            let result = hooks.run_command(command, hooks.config.timeout).await;
             result.map_err(|error| {
                 format!("the hook {hook} failed: {error} (its output: journalctl -u baton)")
             })
@@ -72,43 +71,38 @@ impl Hooks {
     }
 
     /// Runs the activation command, if there is one, for the release that the directory now shows.
-    pub(crate) async fn activate(&self, launch: &Launch, state_dir: &Path) -> Result<(), String> {
+    pub(crate) async fn activate(&self, launch: &Launch) -> Result<(), String> {
         let Some(line) = &self.activate else { return Ok(()) };
         let args = ["/bin/sh", "-c", line].map(str::to_owned);
         let Some(command) = self.command("activate", &args, Some(launch)) else { return Ok(()) };
-        let (path, time_limit) = (state_dir.join(ACTIVATION_LOCK), self.config.activation_timeout);
-        let lock_error = |error| format!("{}: {error}", path.display());
-        // The command inherits the lock as its empty input, and so holds it if the daemon is killed.
-        let input = lock_after_orphan(&path, time_limit).await.map_err(lock_error)?;
         let span = tracing::info_span!("hook", name = "activate", group = %self.group);
-        let result = self.run_command(command, input.into(), time_limit).instrument(span).await;
-        // A program that the command has started for good may still hold the lock.
-        std::fs::remove_file(&path).map_err(lock_error)?;
+        let result =
+            self.run_command(command, self.config.activation_timeout).instrument(span).await;
         let line = command::truncate_line(&self.secrets.redact(line));
         result.map_err(|error| format!("`{line}` failed: {error}"))
     }
 
-    async fn run_command(
-        &self,
-        command: Command,
-        input: Stdio,
-        time_limit: Duration,
-    ) -> Result<(), String> {
-        let _guard = self.run_lock.lock().await;
+    async fn run_command(&self, mut command: Command, time_limit: Duration) -> Result<(), String> {
+        let lock_file = self.lock_file.lock().await;
+        let lock_error = |error| format!("{}: {error}", lock_file.display());
+        // The command inherits the lock as its empty input, and so holds it if the daemon ends.
+        command.stdin(lock_after_orphan(&lock_file, time_limit).await.map_err(lock_error)?);
         let program = command.as_std().get_program().display().to_string();
         let started_at = SystemTime::now();
-        let error =
-            match timeout(time_limit, command::run_logged(command, input, &self.secrets)).await {
-                Ok(Ok(exit)) if exit.status.success() => {
-                    tracing::info!("succeeded");
-                    return Ok(());
-                }
-                Ok(Ok(exit)) => {
-                    exit.with_unit_output(started_at).await.describe_redacted(&self.secrets)
-                }
-                Ok(Err(error)) => format!("{program}: {error}"),
-                Err(_) => format!("killed after {time_limit:?}"),
-            };
+        let result = command::run_hook(command, time_limit, &self.secrets).await;
+        // A program that the command has started for good may still hold the lock.
+        std::fs::remove_file(&*lock_file).map_err(lock_error)?;
+        let error = match result {
+            Ok(Some(exit)) if exit.status.success() => {
+                tracing::info!("succeeded");
+                return Ok(());
+            }
+            Ok(Some(exit)) => {
+                exit.with_unit_output(started_at).await.describe_redacted(&self.secrets)
+            }
+            Ok(None) => format!("killed after {time_limit:?}"),
+            Err(error) => format!("{program}: {error}"),
+        };
         tracing::warn!(error, "failed");
         Err(error)
     }
@@ -135,8 +129,8 @@ impl Hooks {
     }
 }
 
-/// Returns a new locked file at `path`. First waits, for at most `time_limit`, for a command that a
-/// killed daemon has left running. Two at once would take two places of the cap.
+/// Returns a new locked file at `path`. First waits, for at most `time_limit`, for a command that
+/// an earlier daemon has left running. It could otherwise undo the effect of a later one.
 async fn lock_after_orphan(path: &Path, time_limit: Duration) -> io::Result<File> {
     if let Ok(old_lock) = File::open(path) {
         let deadline = Instant::now() + time_limit;
@@ -147,6 +141,7 @@ async fn lock_after_orphan(path: &Path, time_limit: Duration) -> io::Result<File
         }
         std::fs::remove_file(path)?;
     }
+    FileAccess::Private.ensure_directory(path.with_file_name(""))?;
     FileAccess::Private.create_new_file(path)?;
     let file = File::open(path)?;
     file.lock().map(|()| file)
@@ -155,6 +150,60 @@ async fn lock_after_orphan(path: &Path, time_limit: Duration) -> io::Result<File
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Runs a script as a hook. Its background job prints once the file `go` exists, and then makes
+    /// the file `alive`.
+    fn hook_with_background_job(directory: &Path, rest: &str) -> Command {
+        let job = "for _ in $(seq 600); do [ -e go ] && break; sleep 0.1; done; echo a; echo b >&2; >alive";
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", &format!("exec 3<&0; ({job}) & echo $! >pid; {rest}")])
+            .current_dir(directory);
+        command
+    }
+
+    async fn wait_for(condition: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !condition() {
+            assert!(Instant::now() < deadline);
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn background_job_outlives_its_hook_and_can_still_print() {
+        let (directory, secrets) = (tempfile::tempdir().unwrap(), SecretRedactor::default());
+        let hook = hook_with_background_job(directory.path(), "echo cause >&2; exit 3");
+        let exit = command::run_hook(hook, Duration::from_secs(60), &secrets).await;
+        assert_eq!(exit.unwrap().unwrap().to_string(), "exit code 3: cause");
+        std::fs::write(directory.path().join("go"), "").unwrap();
+        wait_for(|| directory.path().join("alive").exists()).await;
+    }
+
+    #[tokio::test]
+    async fn hook_outlives_the_daemon_that_waits_for_it() {
+        let (directory, secrets) = (tempfile::tempdir().unwrap(), SecretRedactor::default());
+        let hook = hook_with_background_job(directory.path(), "wait; echo c; >ended");
+        tokio::select! {
+            _ = command::run_hook(hook, Duration::from_secs(60), &secrets) => panic!("it has ended"),
+            () = wait_for(|| directory.path().join("pid").exists()) => {}
+        }
+        std::fs::write(directory.path().join("go"), "").unwrap();
+        wait_for(|| directory.path().join("ended").exists()).await;
+    }
+
+    #[tokio::test]
+    async fn timeout_kills_the_background_job_too() {
+        let (directory, secrets) = (tempfile::tempdir().unwrap(), SecretRedactor::default());
+        let path = directory.path().join("lock");
+        let mut hook = hook_with_background_job(directory.path(), "wait");
+        // Each process of the hook holds this lock until it ends.
+        hook.stdin(lock_after_orphan(&path, Duration::ZERO).await.unwrap());
+        let exit = command::run_hook(hook, Duration::from_millis(300), &secrets).await;
+        assert!(exit.unwrap().is_none());
+        wait_for(|| File::open(&path).unwrap().try_lock().is_ok()).await;
+        assert!(!directory.path().join("alive").exists());
+    }
 
     #[tokio::test]
     async fn activation_waits_for_the_command_of_a_killed_daemon() {

@@ -43,6 +43,7 @@ pub(crate) mod hooks;
 mod http_check;
 pub mod instance;
 pub mod kind;
+mod lasting_pipe;
 pub(crate) mod launch;
 pub mod leftovers;
 pub mod listener;

@@ -112,7 +112,7 @@ impl Services {
             groups,
             node: config.name.clone(),
             run_dir: config.run_dir.clone(),
-            data_dir: config.data_dir.clone(),
+            data_dir: store.root().to_owned(), // systemd cannot hide a directory behind a link
             store,
             shim,
             agent_check,
@@ -192,7 +192,7 @@ impl Services {
         events: mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> Instance {
         let (group, dir) = (launcher.group.clone(), state_dir(&self.run_dir, &launcher.instance()));
-        let hooks = Hooks::new(&launcher, self.node.clone());
+        let hooks = Hooks::new(&launcher, self.node.clone(), &dir);
         let context = instance::InstanceContext {
             group: group.clone(),
             dir: dir.clone(),

@@ -129,9 +129,14 @@ pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Res
     }
     tracing::info!(%engine, image = name, "loading an image");
     let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
+    let tag = name.clone();
     let write_task =
-        tokio::task::spawn_blocking(move || write_archive(&name, &tree, &mut BufWriter::new(pipe)));
+        tokio::task::spawn_blocking(move || write_archive(&tag, &tree, &mut BufWriter::new(pipe)));
     let load_result = engine.load(archive.into()).await;
+    if load_result.is_err() {
+        // An image that was not unpacked has its name already, and would count as loaded next time.
+        let _ = engine.query(&["image", "rm", &name]).await;
+    }
     match write_task.await {
         Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(format!("its image cannot be read: {error}"))

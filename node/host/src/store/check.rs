@@ -17,6 +17,7 @@ use baton_rollout::agent::releases::CheckScope;
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
 use super::{Store, decode_header, disk, read_header, read_manifest};
 use crate::dir_handle::DirHandle;
+use crate::modified_files::is_unused_bytecode;
 use baton_files::error::StoreError;
 use baton_files::error::{IoContext, path_in_tree};
 use baton_files::parallel;
@@ -40,14 +41,16 @@ impl Store {
         Ok(self.record_damage(release, damaged))
     }
 
-    /// Like [`Self::check`], but skips files that are unchanged since they were last hashed.
+    /// Like [`Self::check`], but skips files that are unchanged since they were last hashed, and
+    /// bytecode that Python does not use.
     pub fn check_changed(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
         let dir = self.release_dir(release)?;
         let tree = self.staged_tree(release).ok();
         let Some(tree) = tree.filter(|_| has_intact_manifest(&dir, release)) else {
             return self.check(release);
         };
-        let damaged = self.damaged_entries(&tree.dir, &tree.manifest, CheckScope::Unverified);
+        let mut damaged = self.damaged_entries(&tree.dir, &tree.manifest, CheckScope::Unverified);
+        damaged.retain(|entry| !is_unused_bytecode(&tree.dir, Path::new(entry.path.as_str())));
         Ok(self.record_damage(release, entry_paths(&tree.dir, &damaged)))
     }
 

@@ -643,7 +643,7 @@ mod tests {
         let context = InstanceContext {
             group: group.clone(),
             dir: dir.path().join("run"),
-            hooks: Hooks::new(&launcher, "web1".parse().unwrap()),
+            hooks: Hooks::new(&launcher, "web1".parse().unwrap(), &dir.path().join("run")),
             launcher,
             settings_key: [0; 32],
             agent_check: None,

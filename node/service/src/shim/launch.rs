@@ -67,6 +67,8 @@ fn exec_service(launch: &LaunchMessage) -> io::Result<()> {
 
 fn environment(start: &StartParams) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from(executable::environment());
+    // Only systemd makes the release read-only. A server cannot pass on files that Python has rewritten.
+    env.insert("PYTHONDONTWRITEBYTECODE".to_owned(), "1".to_owned());
     env.extend(start.env.clone());
     // The shim finds its service's processes by this variable.
     env.extend(std::env::var(MARKER_VAR).map(|marker| (MARKER_VAR.to_owned(), marker)));

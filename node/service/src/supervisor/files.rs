@@ -164,7 +164,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
         for unit in &self.launcher.config.reload {
             reload(unit).await?;
         }
-        self.hooks.activate(&launch, &self.dir).await?;
+        self.hooks.activate(&launch).await?;
         std::fs::remove_file(&marker).map_err(|error| format!("{}: {error}", marker.display()))
     }
 

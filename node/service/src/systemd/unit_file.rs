@@ -94,6 +94,9 @@ pub fn render(unit: &UnitConfig, spec: &UnitSpec<'_>, pre_start_lines: &str) -> 
 
 /// Returns a complete unit file with `lines` in its `[Service]` section. The unit starts after the
 /// units in `dependencies`.
+///
+/// Without `OOMPolicy=continue`, systemd stops all processes, without a drain, if the kernel kills one
+/// worker for lack of memory.
 pub(crate) fn render_template(
     unit: &UnitConfig,
     title: &str,
@@ -119,6 +122,7 @@ pub(crate) fn render_template(
          {lines}\
          Restart=always\n\
          RestartSec=1s\n\
+         OOMPolicy=continue\n\
          \n\
          [Install]\n\
          WantedBy=multi-user.target\n",
