@@ -16,7 +16,7 @@
 //!
 //! Not simulated: changes of a balancer's server list, workers without `once`, suspensions of a
 //! group, conversions, a second group with a process, the installation of packages, voters that lie
-//! about the log or lose synced data, one key on two machines for long, and reordered bytes in a
+//! about the log or lose synced data unnoticed, one key on two machines for long, and reordered bytes in a
 //! connection.
 
 mod engine;
@@ -77,6 +77,8 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
                 ..SimulationOptions::default()
             };
         }
+        Mutant::StalledLeaderStays => return scenario!("leader-disk-hangs.toml"),
+        Mutant::LostVoterReturns => return scenario!("damaged-states.toml"),
         Mutant::MoveForgotten => return scenario!("holder-crashes-when-ready.toml"),
         Mutant::SwitchInOneStep => return scenario!("slow-green.toml"),
         Mutant::WarmUpIgnored => return scenario!("shared-socket.toml"),
@@ -155,7 +157,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
 }
 
 /// Deliberate bugs that the simulator must catch.
-pub const MUTANTS: [Mutant; 115] = [
+pub const MUTANTS: [Mutant; 117] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -249,6 +251,8 @@ pub const MUTANTS: [Mutant; 115] = [
     Mutant::ActivationWithoutPermit,
     Mutant::RoomUnchecked,
     Mutant::LeaderStays,
+    Mutant::StalledLeaderStays,
+    Mutant::LostVoterReturns,
     Mutant::TaskServerSkipped,
     Mutant::StaleServes,
     Mutant::TooManyAbsent,

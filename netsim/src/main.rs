@@ -65,6 +65,9 @@ struct Args {
     /// Let links be missing for good: a star, two cliques, hosts behind NAT, or one-way loss.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "churn"])]
     topologies: bool,
+    /// Let disks hang or fail until an admin must repair them, and let states be damaged.
+    #[arg(long, global = true, conflicts_with = "upgrades")]
+    disks: bool,
     /// Seeds to run in parallel, or threads for a large mesh. Defaults to the number of processors.
     #[arg(long, global = true)]
     threads: Option<usize>,
@@ -189,6 +192,7 @@ fn main() -> anyhow::Result<()> {
         churn: args.churn,
         portions: args.portions,
         topologies: args.topologies,
+        disks: args.disks,
         ..SimulationOptions::default()
     };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);

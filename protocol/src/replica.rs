@@ -277,6 +277,11 @@ impl Replica {
         self.outputs.push_back(Output::Replaced);
     }
 
+    /// Repeats the last [`Output::Persist`] after a while, with the state of that time.
+    pub fn persist_later(&mut self, now: Instant) {
+        self.schedule_persist(now, PERSIST_DELAY);
+    }
+
     fn schedule_persist(&mut self, now: Instant, delay: Duration) {
         self.is_dirty = true;
         self.persist_at = earliest(self.persist_at, Some(now.after(delay + self.persist_backoff)));

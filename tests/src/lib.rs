@@ -16,6 +16,7 @@
 pub mod api;
 pub mod binaries;
 pub mod blue_green;
+pub mod broken_disk;
 pub mod browser;
 pub mod canary;
 pub mod client;

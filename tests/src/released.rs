@@ -19,8 +19,21 @@ pub const FORMAT_4_COMMIT: &str = "fd7c800b";
 
 pub const FORMAT_5_COMMIT: &str = "f1766d83";
 
-/// The upgrade tests start from this commit's package.
 pub const FORMAT_6_COMMIT: &str = "b8169c4b";
+
+/// The upgrade tests start from this commit's package.
+pub const FORMAT_7_COMMIT: &str = "35d50273";
+
+/// The commit of each format, from format 1 on.
+pub const COMMITS: [&str; 7] = [
+    FORMAT_1_COMMIT,
+    FORMAT_2_COMMIT,
+    FORMAT_3_COMMIT,
+    FORMAT_4_COMMIT,
+    FORMAT_5_COMMIT,
+    FORMAT_6_COMMIT,
+    FORMAT_7_COMMIT,
+];
 
 /// Directory with the frozen files of each commit.
 pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
@@ -62,7 +75,7 @@ impl ReleasedData {
 
 /// Returns the Debian package of the last release.
 pub fn package() -> PathBuf {
-    package_of(FORMAT_6_COMMIT)
+    package_of(FORMAT_7_COMMIT)
 }
 
 /// Returns the Debian package of a commit. The first call builds it from the repository's history,

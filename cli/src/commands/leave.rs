@@ -7,6 +7,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::AdminRequest;
 use baton_api::shell::suggest;
+use baton_api::view::MaintenanceState;
 use baton_base::level::Level;
 use baton_host::keys;
 use baton_provision::admission::token;
@@ -66,6 +67,7 @@ pub async fn run(globals: &GlobalOptions, Arguments { timeout }: Arguments) -> C
     let earlier_request = status
         .maintenance
         .iter()
+        .filter(|request| request.state != MaintenanceState::Returning)
         .find(|request| request.node == server && request.work == MAINTENANCE_REASON);
     let maintenance_id = match earlier_request {
         Some(maintenance) => maintenance.id,

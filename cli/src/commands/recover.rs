@@ -70,16 +70,18 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
     };
     let mut messages = Vec::new();
     if !had_key {
-        messages.push(match daemon::restart(&globals.client_context())? {
-            true => "this server can make tokens and deploy releases".to_owned(),
-            false => {
-                let text =
-                    "this server can make tokens and deploy releases; restart the daemon now";
-                print_done(globals.output, json!({"mesh": mesh.name.to_string()}), text);
+        let text = "this server can make tokens and deploy releases";
+        if daemon::restart(&globals.client_context())? {
+            messages.push(text.to_owned());
+            daemon::await_admission(&globals.client_context()).await?;
+        } else {
+            messages.push(format!("{text}; restart the daemon now"));
+            // A takeover is signed here, so it does not wait for that restart.
+            if arguments.lost.is_empty() {
+                print_done(globals.output, json!({"mesh": mesh.name.to_string()}), &messages[0]);
                 return Ok(Exit::Done);
             }
-        });
-        daemon::await_admission(&globals.client_context()).await?;
+        }
     }
     if let Some(leader) = await_leader(globals).await? {
         if had_key && arguments.lost.is_empty() {

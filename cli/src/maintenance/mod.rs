@@ -16,6 +16,7 @@ use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
 use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_api::shell::suggest;
+use baton_api::view::MaintenanceState;
 use baton_api::wait::observe_until;
 use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
@@ -24,9 +25,15 @@ use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
 use baton_rollout::legacy_text::UPGRADE;
 use baton_rollout::legacy_text::guard::PARTLY_BACK;
 
+use crate::terminal::output::eprint_line;
+
 /// How long to wait for the leader to get a health report from after the maintenance. The permit
 /// can close before a restarted daemon has sent its first report.
 const HEALTH_REPORT_TIMEOUT: Duration = HEALTH_REPORT_AGE_MAX.saturating_mul(2);
+
+/// How long a request waits for the end of the last maintenance. A service that does not get ready
+/// holds that up for a minute after `baton return`.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Work for which a server needs a permit.
 pub enum MaintenanceWork {
@@ -68,7 +75,11 @@ pub async fn request(
         reboots,
         person: user_name(),
     };
-    let response = client.maintain(&request).await;
+    let mut response = client.maintain(&request).await;
+    if response.as_ref().is_err_and(|failed| failed.exit == Exit::Conflict) {
+        await_return(client, request.node.as_ref()).await?;
+        response = client.maintain(&request).await;
+    }
     if response.as_ref().is_err_and(|failed| failed.exit == Exit::Refused)
         && let Some(server) =
             request.node.map(|name| name.to_string()).or(client.status().await?.node)
@@ -92,6 +103,21 @@ pub async fn request(
         _ => failed,
     })?;
     accepted.maintenance.ok_or_else(|| CommandError::error("the daemon names no maintenance"))
+}
+
+/// Waits while a server returns from its last maintenance, as it does after an interrupted command.
+/// That ends by itself, and until then the log takes no new request.
+async fn await_return(client: &ApiClient, node: Option<&NodeName>) -> Result<(), CommandError> {
+    let server = node.map(ToString::to_string).or(client.status().await?.node);
+    let is_returning = || async {
+        let mut maintenances = client.maintenance().await?.into_iter();
+        Ok(maintenances
+            .any(|it| Some(it.node) == server && it.state == MaintenanceState::Returning))
+    };
+    if is_returning().await? {
+        eprint_line("waiting until the server is back from its last maintenance");
+    }
+    observe_until(RETURN_TIMEOUT, is_returning, |it| !matches!(it, Ok(true))).await.map(drop)
 }
 
 /// Returns a group that has `server` as its only server and allows no downtime. Such a server gets

@@ -481,9 +481,8 @@ fn final_report(view: &RolloutView) -> String {
         .as_ref()
         .filter(|_| view.phase == RolloutState::Done)
         .map(|guard| [std::slice::from_ref(&guard.text), &guard.remarks].concat().join("\n"));
-    let left_behind_text = (!view.left_behind.is_empty()).then(|| {
-        format!("no answer from {}: each follows when it is back", view.left_behind.join(", "))
-    });
+    let left_behind_text = (!view.left_behind.is_empty())
+        .then(|| format!("left out {}: each follows when it is back", view.left_behind.join(", ")));
     let correction = (view.awaits_correction && !view.awaits_dependency)
         .then(|| "The next deployment replaces this rollout.".to_owned());
     let port_warning =

@@ -17,6 +17,7 @@ use baton_rollout::slot::Slot;
 use crate::engine::event::{Event, Host};
 use crate::engine::outputs::confirms_early;
 use crate::engine::world::World;
+use crate::faults::disks::DiskDefect;
 use crate::network::bulk::Transfer;
 use crate::network::link::ConnId;
 use crate::run::mesh::{group, site};
@@ -53,6 +54,11 @@ pub(crate) enum DaemonEvent {
     /// The oldest pending batch is synced.
     Synced {
         daemon_run: u64,
+    },
+    /// A broken disk has not taken a batch.
+    WriteRefused {
+        daemon_run: u64,
+        defect: DiskDefect,
     },
     /// A batch is reported as synced although it is not. Only mutants (deliberate bugs) cause this.
     FalselySynced {
@@ -113,6 +119,9 @@ impl World {
             DaemonEvent::Clock { daemon_run } => self.tick_wall_clock(host, daemon_run),
             DaemonEvent::Deliver { conn, from } => self.next_frame(conn, from, host),
             DaemonEvent::Synced { daemon_run } => self.finish_sync(host, daemon_run),
+            DaemonEvent::WriteRefused { daemon_run, defect } => defect.response().filter(|_| {
+                self.is_current_run(host, daemon_run) && self.hosts[host].held_batches > 0
+            }),
             DaemonEvent::FalselySynced { daemon_run, token } => {
                 self.is_current_run(host, daemon_run).then_some(Input::Persisted(token))
             }

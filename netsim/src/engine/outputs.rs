@@ -119,6 +119,9 @@ impl World {
                 return machine.store.execute(&self.catalog, command);
             }
         };
+        if machine.disk_defect.is_some() {
+            return Some(StoreEvent::Failed { release, reason: "I/O error".to_owned() });
+        }
         if machine.is_disk_full {
             let reason = "no space left on device".to_owned();
             return Some(StoreEvent::NoRoom { release, missing_bytes: 1, reason });
@@ -147,6 +150,12 @@ impl World {
         let (daemon_run, token) = (self.hosts[host].daemon_run, batch.token);
         self.checker.on_batch_written(self.now, &self.hosts, host, &batch);
         let machine = &mut self.hosts[host];
+        if let Some(defect) = machine.disk_defect {
+            machine.disk.write(batch);
+            machine.held_batches += 1;
+            let refused = DaemonEvent::WriteRefused { daemon_run, defect };
+            return self.schedule_in(delay, Event::Daemon(host, refused));
+        }
         if machine.is_disk_full {
             // The daemon tries again until there is room.
             let disk_full_until = machine.effects.extend(TimedEffect::FullDisk, self.now);

@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{LogIndex, NodeId, NodeName, ReleaseId};
+use baton_base::id::{LogIndex, NodeId, NodeName, ReleaseId, VoterId};
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::rng::Rng;
@@ -66,6 +66,8 @@ pub(crate) struct World {
     pub(crate) shape: MeshShape,
     /// Nodes that never return.
     pub(crate) lost_nodes: BTreeMap<NodeId, NodeName>,
+    /// Voters whose state was damaged.
+    pub(crate) lost_voters: BTreeSet<VoterId>,
     /// Releases of which a copy was lost or corrupted.
     pub(crate) damaged_releases: BTreeSet<ReleaseId>,
     pub(crate) tally: SimulationTally,
@@ -126,6 +128,7 @@ impl World {
             bulk: BulkTransfers::default(),
             shape: shape.clone(),
             lost_nodes: BTreeMap::new(),
+            lost_voters: BTreeSet::new(),
             damaged_releases: BTreeSet::new(),
             tally: SimulationTally::default(),
             shared_initial_state: None,

@@ -145,6 +145,14 @@ impl World {
                 self.hosts[host].is_disk_full = true;
                 self.degrade_for(host, TimedEffect::FullDisk, wait)
             }
+            Fault::BreakDisk { host, defect } => self.break_disk(host, defect).into(),
+            Fault::BreakLeaderDisk { defect } => {
+                self.leader().is_some_and(|host| self.break_disk(host, defect)).into()
+            }
+            Fault::DamageState { host } => self.damage_state(host).into(),
+            Fault::DamageLeaderState => {
+                self.leader().is_some_and(|host| self.damage_state(host)).into()
+            }
             Fault::Rot { host, count } => self.corrupt_stored_chunks(host, count).into(),
             Fault::ServiceDies { host } => self.kill_service(host).into(),
             Fault::ServiceIll { host, wait } => self.make_service_unready(host, wait).into(),

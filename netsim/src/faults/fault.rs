@@ -8,6 +8,7 @@ use baton_rollout::cluster::command::RolloutOperation;
 use serde::Deserialize;
 
 use crate::engine::event::Host;
+use crate::faults::disks::DiskDefect;
 use crate::faults::liar::LiarBehavior;
 
 /// A fault, or a command that an operator submits at an inconvenient time.
@@ -173,6 +174,14 @@ pub(crate) enum Fault {
         #[serde(with = "seconds")]
         wait: Duration,
     },
+    /// Breaks a disk until an admin repairs it.
+    BreakDisk { host: Host, defect: DiskDefect },
+    /// Breaks the disk of the current leader.
+    BreakLeaderDisk { defect: DiskDefect },
+    /// Restarts a daemon, which finds its state damaged and sets it aside.
+    DamageState { host: Host },
+    /// Damages the state of the current leader.
+    DamageLeaderState,
     /// Corrupts stored chunks on a disk. A node notices only when it hashes a chunk, to send it or
     /// to reuse it for another release. A node does not hash a whole release before starting it.
     Rot { host: Host, count: usize },
@@ -288,6 +297,9 @@ impl Fault {
             Self::Maintenance { .. } => "maintenance at the balancer",
             Self::SlowDisk { .. } => "disk slow",
             Self::FullDisk { .. } => "disk full",
+            Self::BreakDisk { .. } => "disk broken",
+            Self::BreakLeaderDisk { .. } => "disk of the leader broken",
+            Self::DamageState { .. } | Self::DamageLeaderState => "state damaged",
             Self::Rot { .. } => "disk rots",
             Self::ServiceDies { .. } => "service dies",
             Self::ServiceIll { .. } => "service ill",
@@ -356,6 +368,10 @@ impl Fault {
             | Self::LoseHolder
             | Self::Sleep { .. }
             | Self::Breaks { .. }
+            | Self::BreakDisk { .. }
+            | Self::BreakLeaderDisk { .. }
+            | Self::DamageState { .. }
+            | Self::DamageLeaderState
             | Self::Rot { .. }
             | Self::ServiceDies { .. }
             | Self::Deploy { .. }
@@ -405,6 +421,8 @@ impl Fault {
             | Self::Maintenance { host, .. }
             | Self::SlowDisk { host, .. }
             | Self::FullDisk { host, .. }
+            | Self::BreakDisk { host, .. }
+            | Self::DamageState { host }
             | Self::Rot { host, .. }
             | Self::ServiceDies { host }
             | Self::PortTaken { host }
@@ -431,6 +449,8 @@ impl Fault {
             | Self::MoveAll
             | Self::RestoreNonVoter { .. }
             | Self::LeaderClock { .. }
+            | Self::BreakLeaderDisk { .. }
+            | Self::DamageLeaderState
             | Self::Breaks { .. }
             | Self::Deploy { .. }
             | Self::Restart

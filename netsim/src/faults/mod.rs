@@ -4,10 +4,12 @@
 //! - `plan`: the faults that a seed draws
 //! - `triggered_actions`: faults that fire at critical moments
 //! - `apply`, `timed_effects`: the effects of faults, and how long they last
+//! - `disks`: broken disks and damaged states
 //! - `liar`: dishonest members
 //! - `shrink`: minimizes a failing plan
 
 pub mod apply;
+pub mod disks;
 pub mod fault;
 pub mod liar;
 pub mod plan;

@@ -16,6 +16,7 @@ use baton_rollout::cluster::command::RolloutOperation;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::apply::describe;
+use crate::faults::disks::DiskDefect;
 use crate::faults::fault::Fault;
 use crate::faults::liar::LiarBehavior;
 use crate::faults::triggered_actions::{Action, Trigger, TriggeredAction};
@@ -219,6 +220,21 @@ impl FaultPlan {
             self.draw_maintenance_requests(world, span);
         }
         self.draw_task_interruption(world, span);
+    }
+
+    /// Draws a disk that breaks, most often the leader's, and a state that is damaged.
+    pub(crate) fn draw_disk_faults(&mut self, world: &mut World) {
+        let defect = if self.rng.chance(1, 2) { DiskDefect::Hangs } else { DiskDefect::Fails };
+        let [broken_host, damaged_host] = [(); 2].map(|()| self.random_host());
+        let faults = [
+            [Fault::BreakLeaderDisk { defect }, Fault::BreakDisk { host: broken_host, defect }],
+            [Fault::DamageLeaderState, Fault::DamageState { host: damaged_host }],
+        ];
+        for [of_leader, of_any_host] in faults {
+            let at = self.random_up_to(Duration::from_secs(60));
+            let fault = if self.rng.chance(2, 3) { of_leader } else { of_any_host };
+            self.add(world, at, fault);
+        }
     }
 
     fn random_up_to(&mut self, span: Duration) -> Duration {

@@ -23,6 +23,7 @@ impl SimulationFailure {
             churn,
             portions,
             topologies,
+            disks,
             settings,
             documents,
             turns,
@@ -51,6 +52,7 @@ impl SimulationFailure {
                 args.extend(churn.then(|| "--churn".to_owned()));
                 args.extend(portions.then(|| "--portions".to_owned()));
                 args.extend(topologies.then(|| "--topologies".to_owned()));
+                args.extend(disks.then(|| "--disks".to_owned()));
                 args.extend(settings.then(|| "--settings".to_owned()));
                 args.extend(documents.then(|| "--documents".to_owned()));
                 args.extend(turns.then(|| "--turns".to_owned()));

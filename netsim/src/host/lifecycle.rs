@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use baton_base::collect::CollectTree as _;
-use baton_base::id::NodeId;
+use baton_base::id::{NodeId, VoterId};
 use baton_base::time::Instant;
 use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Input, Node, OperationError};
@@ -118,7 +118,7 @@ impl World {
         machine.wake_at = None;
         machine.disk.crash(&mut self.rng);
         machine.store.crash(&mut self.rng);
-        machine.synced_until = Instant::ZERO;
+        (machine.synced_until, machine.held_batches) = (Instant::ZERO, 0);
         machine.suspended = None;
         machine.shutdown = None;
         machine.effects.end(TimedEffect::Suspended);
@@ -202,14 +202,16 @@ impl World {
 
     /// Returns whether losing this host would cost the mesh its quorum for good, which no mesh
     /// tolerates. This includes the sole voter of a mesh with two members.
-    fn is_needed_for_quorum(&self, host: Host) -> bool {
-        let survives = |node: &&NodeId| {
-            self.host_by_node.get(*node).is_some_and(|it| *it != host && !self.hosts[*it].is_lost)
+    pub(crate) fn is_needed_for_quorum(&self, host: Host) -> bool {
+        let works = |it: &Host| !self.hosts[*it].is_lost && self.hosts[*it].disk_defect.is_none();
+        let survives = |(id, node): &(&VoterId, &NodeId)| {
+            !self.lost_voters.contains(*id)
+                && self.host_by_node.get(*node).is_some_and(|it| *it != host && works(it))
         };
         let voters = self.checker.newest_state().voters();
         let mut voter_sets =
             [&voters.voters, &voters.outgoing].into_iter().filter(|it| !it.is_empty());
-        voter_sets.any(|voters| voters.values().filter(survives).count() * 2 <= voters.len())
+        voter_sets.any(|voters| voters.iter().filter(survives).count() * 2 <= voters.len())
     }
 
     fn destroy_machine(&mut self, host: Host) {

@@ -8,6 +8,7 @@ use baton_protocol::node::settings::ProcessSettings;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation};
 use baton_rollout::slot::{SideBySide, Slot};
 
+use crate::faults::disks::DiskDefect;
 use crate::faults::liar::Liar;
 use crate::faults::timed_effects::TimedEffects;
 use crate::host::disk::Disk;
@@ -58,6 +59,10 @@ pub(crate) struct SimulatedHost {
     pub(crate) has_restored_disk: bool,
     /// Whether its disk refuses writes.
     pub(crate) is_disk_full: bool,
+    /// What is wrong with its disk, until an admin repairs it.
+    pub(crate) disk_defect: Option<DiskDefect>,
+    /// Number of batches that wait for that repair.
+    pub(crate) held_batches: usize,
     /// Corrupted chunks per thousand that reach the host.
     pub(crate) garbled_permille: u64,
     pub(crate) liar: Option<Liar>,
@@ -118,6 +123,8 @@ impl SimulatedHost {
             is_founder: false,
             has_restored_disk: false,
             is_disk_full: false,
+            disk_defect: None,
+            held_batches: 0,
             garbled_permille: 0,
             liar: None,
             lie_count: 0,

@@ -1,7 +1,8 @@
 //! Invariant: a server that comes back does not serve a stale release (rule Convergence).
 //!
 //! Invariant: only a few servers become absent, which means that the group automatically stops
-//! counting them as members (rule Absence). A server that gets traffic never becomes absent.
+//! counting them as members (rule Absence). A server that gets traffic from a known balancer never
+//! becomes absent.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 use baton_rollout::cluster::ClusterState;
-use baton_rollout::cluster::group::MemberState;
+use baton_rollout::cluster::group::{Group, MemberState};
 use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_rollout::slot::Slot;
 
@@ -110,6 +111,9 @@ impl InvariantChecker {
             ));
         }
         let Some(host) = hosts.iter().position(|it| it.config.node == *node) else { return Ok(()) };
+        if !before.groups().get(&group()).is_some_and(Group::is_watched) {
+            return Ok(());
+        }
         let decided_at = entry.context.as_ref().map_or(self.now, |it| it.at);
         let slot_count = if hosts[host].shares_socket() { 1 } else { hosts[host].slots().count() };
         match Slot::BOTH

@@ -399,6 +399,9 @@ impl RunDriver {
                 self.plan.draw_switch_faults(world);
             }
             self.add_traffic_faults(world);
+            if self.options.disks {
+                self.plan.draw_disk_faults(world);
+            }
             if self.options.jobs {
                 self.plan.draw_job_faults(world);
             }
@@ -459,6 +462,7 @@ impl RunDriver {
         }
         self.rollout_durations[1] += world.now.since(self.stage_started_at);
         world.note("all rollouts are over");
+        world.repair_disks(true);
         if self.has_random_faults() && world.now.since(Instant::ZERO) < LAST_ROUND_DEADLINE {
             return self.start_round(world);
         }

@@ -162,6 +162,7 @@ impl RunDriver {
             world.upgrade_if_too_old(host);
             world.start(host);
         }
+        world.repair_disks(false);
         self.remove_lost_nodes(world);
         self.repair_settings(world);
         self.restore_document(world);

@@ -59,6 +59,8 @@ pub struct SimulationOptions {
     pub portions: bool,
     /// Whether some links are missing for good.
     pub topologies: bool,
+    /// Whether disks hang or fail, and states are damaged.
+    pub disks: bool,
     /// Deliberate bug to enable.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
@@ -87,6 +89,7 @@ impl Default for SimulationOptions {
             churn: false,
             portions: false,
             topologies: false,
+            disks: false,
             mutant: None,
             omitted_items: BTreeSet::new(),
             scenario: None,

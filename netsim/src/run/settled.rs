@@ -26,6 +26,11 @@ impl RunDriver {
         if let Some(permit) = cluster.permits().values().next() {
             return Some(format!("a permit is open: {permit:?}"));
         }
+        if let Some(voter) =
+            cluster.voters().voters.keys().find(|it| world.lost_voters.contains(it))
+        {
+            return Some(format!("voter {voter} has lost its state, and still counts"));
+        }
         if crate::invariants::dead_balancer::stays_off(world) {
             return Some("the balancer counts as off, although its node is back".to_owned());
         }

@@ -79,6 +79,8 @@ fn scenario_mutants_break_the_expected_rule() {
         (Mutant::AnyRolloutReplaced, "rule Correction"),
         (Mutant::StaleServes, "comes back with a stale release"),
         (Mutant::StaleSettingsStay, "rule Settings"),
+        (Mutant::StalledLeaderStays, "progress: Later is not over"),
+        (Mutant::LostVoterReturns, "voter"),
         (Mutant::TooManyAbsent, "servers are absent"),
         (Mutant::AbsentWhileUsed, "becomes absent while it gets users"),
         (Mutant::PortionByAnybody, "one that no publisher has signed"),
@@ -94,6 +96,12 @@ fn scenario_mutants_break_the_expected_rule() {
         let reason = failure.unwrap_or_else(|| panic!("{mutant:?} is not caught")).reason;
         assert!(reason.contains(message), "{mutant:?}: {reason}");
     }
+}
+
+#[test]
+fn rollout_ends_while_the_disk_of_the_first_leader_still_hangs() {
+    let summary = run_scenario(&scenario_dir().join("leader-disk-hangs.toml"), 1);
+    assert!(summary.tally.notable_events.contains_key("rollouts end beside a broken disk"));
 }
 
 #[test]

@@ -140,6 +140,16 @@ fn every_property_holds_under_faults_while_links_are_missing_for_good() {
 }
 
 #[test]
+fn every_property_holds_while_disks_hang_or_fail_and_states_are_damaged() {
+    for hosts in [3, 7] {
+        assert_seeds_pass_with(
+            &SimulationOptions { hosts, disks: true, ..SimulationOptions::default() },
+            1..=SEEDS / 3,
+        );
+    }
+}
+
+#[test]
 fn every_property_holds_while_servers_come_and_go() {
     assert_seeds_pass_with(
         &SimulationOptions { hosts: 9, churn: true, ..SimulationOptions::default() },
@@ -257,6 +267,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::ActivationWithoutPermit
         | Mutant::RoomUnchecked
         | Mutant::LeaderStays
+        | Mutant::StalledLeaderStays
+        | Mutant::LostVoterReturns
         | Mutant::TaskServerSkipped
         | Mutant::ForeignPortBelieved
         | Mutant::StaleServes

@@ -21,7 +21,7 @@ use super::{
 use baton_host::clock;
 use baton_host::keys::{self, MeshFile};
 use baton_host::store::{self, ReleaseFile, Store};
-use baton_node::state_db::{self, STATE_FILE};
+use baton_node::state_db::{self, STATE_FILE, StateDbError};
 
 /// File in the founder's data directory that holds the id of the imported mesh.
 const PREDECESSOR_FILE: &str = "imported-from";
@@ -127,8 +127,10 @@ pub fn predecessor(data_dir: &Path) -> Option<MeshId> {
 /// The server is in another mesh, or the disk fails.
 pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, MeshRestoreError> {
     let (dir, backup_dir) = (store.root(), former_mesh_dir(store.root(), old));
-    let read_records = |path: &Path| {
-        if path.exists() { state_db::read_copy(path) } else { Ok(Default::default()) }
+    // An import is the way out if the only state is damaged. That file moves aside with the others.
+    let read_records = |path: &Path| match path.exists().then(|| state_db::read_copy(path)) {
+        None | Some(Err(StateDbError::Damaged { .. })) => Ok(Default::default()),
+        Some(records) => records,
     };
     let root = keys::load(dir, keys::KeyFile::Root)?;
     // Without a mesh file, go on only if the old root key or a node's state is still here.

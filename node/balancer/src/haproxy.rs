@@ -251,7 +251,15 @@ impl HaProxyClient {
         let mut stream = UnixStream::connect(&self.socket).await?;
         stream.write_all(command.as_bytes()).await?;
         let mut response = Vec::new();
-        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await?;
+        // A server that is missing from a cut list would count as drained.
+        if stream.take(RESPONSE_BYTES_MAX + 1).read_to_end(&mut response).await? as u64
+            > RESPONSE_BYTES_MAX
+        {
+            return Err(io::Error::other(format!(
+                "the response has more than {} MiB; move some backends to another HAProxy",
+                RESPONSE_BYTES_MAX >> 20
+            )));
+        }
         Ok(String::from_utf8_lossy(&response).into_owned())
     }
 }

@@ -1,15 +1,15 @@
 //! Errors that keep a node from starting, or that stop it.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use baton_base::id::GroupName;
 use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::StartError;
+use baton_rollout::fix::Explanation;
 
 use crate::join::JoinError;
 use crate::restore::MeshRestoreError;
-use crate::state_db::{STATE_FILE, StateDbError};
+use crate::state_db::StateDbError;
 use baton_files::error::StoreError;
 use baton_host::keys::KeyError;
 use baton_net::NetError;
@@ -51,14 +51,11 @@ pub enum NodeError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Disk(#[from] StateDbError),
-    /// The founder of the mesh has lost its state.
+    /// The state is damaged or missing, and no other voter has it.
     #[error(
-        "{} has the keys of a mesh, but {STATE_FILE} is missing. Starting anyway would found a second mesh of the \
-         same name. If other servers of the mesh are left, let this one join them again: keep root.key and \
-         signing.key, empty the data directory, and use a new token (baton token --address HOST:PORT, with the \
-         address of another server)", .0.display()
+        "{loss}. This server knows no other voter to fetch it from. Nothing was changed, and the services keep running. {advice}"
     )]
-    StateGone(PathBuf),
+    StateLost { loss: String, advice: Explanation },
     /// The thread that polls the balancer cannot be started.
     #[error("cannot read the load balancer: {0}")]
     Balancer(std::io::Error),

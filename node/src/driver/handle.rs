@@ -120,7 +120,6 @@ pub struct NodeHandle {
     pub(crate) services: Arc<Services>,
     pub(super) packing: PackTracker,
     pub(super) connectivity: Connectivity,
-    pub(crate) disk_space: crate::state_db::DiskSpace,
     pub(crate) scrub: super::ScrubHandle,
     pub(super) can_publish: bool,
     pub(super) store: Arc<Store>,

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use baton_protocol::node::{Input, NodeDiagnostic};
 use baton_rollout::agent::releases::StoreEvent;
+use baton_rollout::agent::report::WriteFault;
 
 use super::Driver;
+use crate::disk_reserve::DiskReserve;
 use baton_host::config::TokenFile;
 use baton_host::{clock, keys};
 
 /// How long the node must be without any connection before it warns.
 pub(super) const ISOLATION_WARNING_DELAY: Duration = Duration::from_secs(5);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Driver {
     /// Logs a diagnostic of the node, and records whether the mesh has admitted this node.
@@ -57,7 +59,7 @@ impl Driver {
     /// During a rollout, frees disk space for its steps, because a balancer writes files even if it
     /// stores no release. Otherwise fills the reserve.
     pub(super) fn maintain_disk_reserve(&mut self) {
-        let reserve = self.resources.disk_space.reserve();
+        let reserve = DiskReserve::new(&self.config.data_dir);
         if self
             .node
             .cluster()
@@ -78,15 +80,12 @@ impl Driver {
         }
     }
 
-    /// While the state cannot be written, deletes an unused release and logs an error once a
-    /// minute.
-    pub(super) fn handle_full_disk(&mut self) {
-        let Some(text) = self.resources.disk_space.full_disk_message() else { return };
-        self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing_bytes: 1 }));
-        if clock::now() >= self.disk_warn_at {
-            self.disk_warn_at = clock::now().after(WARNING_INTERVAL);
-            tracing::error!("{text}");
+    /// Reports a failed write to the node. On a full disk, the node also deletes an unused release.
+    pub(super) fn handle_write_failure(&mut self, fault: WriteFault) {
+        if fault == WriteFault::Full {
+            self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing_bytes: 1 }));
         }
+        self.feed(Input::WriteFailed(fault));
     }
 
     /// While this node has no connection to any other node, logs the unreachable addresses once a
@@ -106,6 +105,10 @@ impl Driver {
 
 fn log_diagnostic(diagnostic: &NodeDiagnostic) {
     match diagnostic {
+        NodeDiagnostic::WriteFault(Some(fault)) => tracing::error!(
+            "this server cannot write its state: {fault}. Its services keep running, and it takes part again once the disk works"
+        ),
+        NodeDiagnostic::WriteFault(None) => tracing::info!("this server can write its state again"),
         NodeDiagnostic::Member { name } => tracing::info!(%name, "member of the mesh"),
         NodeDiagnostic::NotAdmitted { reason } => {
             tracing::error!(reason, "the mesh does not let this server in")

@@ -20,6 +20,7 @@ mod patches;
 mod payload_cache;
 mod pending_queries;
 mod receiving;
+mod recovery;
 mod requests;
 mod scrub;
 mod seeding;
@@ -42,7 +43,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_base::disk::{WriteBatch, WriteToken};
 use baton_base::id::{GroupName, LogIndex};
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
@@ -57,8 +57,7 @@ use baton_rollout::slot::{InstanceName, Slot};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::state_db;
-use crate::state_db::STATE_FILE;
+use crate::state_db::{STATE_FILE, StateWriter, WriteResult};
 use baton_balancer as balancer;
 use baton_balancer::BalancerObservation;
 use baton_balancer::nginx::NginxController;
@@ -80,6 +79,7 @@ use handle::DriverRequest;
 use pack_progress::PackTracker;
 use payload_cache::PayloadCache;
 use pending_queries::PendingQueries;
+use recovery::VotersFile;
 use requests::PendingOperations;
 use startup::StartedNode;
 use storage::StoreResult;
@@ -118,16 +118,16 @@ pub async fn start(
 ) -> Result<(NodeHandle, impl Future<Output = Result<(), NodeError>>), NodeError> {
     let init_system = InitSystem::detect();
     let groups = classify_groups(&config, init_system).map_err(NodeError::NeedsSystemd)?;
-    let identity = identity::load_or_join(&config)?;
+    let mut identity = identity::load_or_join(&config)?;
     // The store's lock keeps a second daemon off this directory.
     let store = Arc::new(Store::open(&config.data_dir)?);
     if let Some(group) = find_orphaned_slot(&config, &store)? {
         return Err(NodeError::SlotInUse(group));
     }
     link_slots(&config, &store)?;
-    startup::check_state(&config.data_dir.join(STATE_FILE))?;
+    let stored_state = recovery::load_state(&config.data_dir, &mut identity)?;
     let address_history = AddressHistory::load(&config.data_dir, identity.node).await?;
-    let disk = state_db::open(&config.data_dir.join(STATE_FILE))?;
+    let (state_writer, write_results) = StateWriter::start(&config.data_dir.join(STATE_FILE))?;
     let agent_check = listen_for_agent_checks(&config).await?;
     let listen = local_addresses::listen_addresses(config.listen);
     let net = Net::start(NetConfig {
@@ -137,7 +137,7 @@ pub async fn start(
     })
     .await?;
     let StartedNode { node, is_founding: is_founder } =
-        startup::start_node(&config, &identity, &net.handle, &disk)?;
+        startup::start_node(&config, &identity, &net.handle, &stored_state)?;
     tracing::info!(
         mesh = %identity.mesh.name,
         node = %config.name,
@@ -170,7 +170,6 @@ pub async fn start(
         services: Arc::clone(&services),
         packing: PackTracker::clone(&packing),
         connectivity: Connectivity::clone(&connectivity),
-        disk_space: disk.disk_space.clone(),
         can_publish: publisher.is_some(),
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
@@ -199,21 +198,13 @@ pub async fn start(
         poll_haproxy_now: poll_now,
         permits_checked_at: LogIndex::default(),
         applied_tx,
-        disk_warn_at: clock::now(),
+        voters_file: VotersFile::start(&config.data_dir, identity.mesh.mesh),
         fill_reserve_at: clock::now(),
         config,
         node,
         instances: BTreeMap::new(),
-        resources: Resources {
-            store,
-            services,
-            net,
-            connectivity,
-            disk_space: disk.disk_space,
-            publisher,
-            query_handler,
-        },
-        batches: disk.batches,
+        resources: Resources { store, services, net, connectivity, publisher, query_handler },
+        state_writer,
         store_commands,
         service_tx,
         result_tx,
@@ -225,9 +216,8 @@ pub async fn start(
         queries: PendingQueries::default(),
         isolation_warn_at: clock::now().after(housekeeping::ISOLATION_WARNING_DELAY),
     };
-    let synced = disk.synced_tokens;
     let input_channels = InputChannels {
-        synced,
+        write_results,
         net_events: events,
         store_results,
         service_events,
@@ -285,7 +275,7 @@ fn watch_balancer(
 }
 
 struct InputChannels {
-    synced: mpsc::UnboundedReceiver<WriteToken>,
+    write_results: mpsc::UnboundedReceiver<WriteResult>,
     net_events: mpsc::Receiver<NetEvent>,
     store_results: mpsc::Receiver<StoreResult>,
     service_events: mpsc::Receiver<(InstanceName, ServiceEvent)>,
@@ -302,7 +292,6 @@ struct Resources {
     services: Arc<Services>,
     net: NetHandle,
     connectivity: Connectivity,
-    disk_space: state_db::DiskSpace,
     publisher: Option<Arc<Signer>>,
     query_handler: QueryHandler,
 }
@@ -312,7 +301,7 @@ struct Driver {
     config: Config,
     node: Node,
     resources: Resources,
-    batches: mpsc::UnboundedSender<WriteBatch>,
+    state_writer: StateWriter,
     store_commands: mpsc::UnboundedSender<StoreCommand>,
     /// The action queue of each instance. A group that was removed from the config has no entry:
     /// the node is about to leave it, and its service must not be touched.
@@ -328,8 +317,7 @@ struct Driver {
     queries: PendingQueries,
     /// When to warn next that this node reaches no other node.
     isolation_warn_at: Instant,
-    /// When to warn next that the disk is full.
-    disk_warn_at: Instant,
+    voters_file: VotersFile,
     /// Earliest time at which the disk reserve is filled again.
     fill_reserve_at: Instant,
     /// Addresses at which others reach this node.
@@ -371,7 +359,7 @@ impl Driver {
         self.report_staged_releases();
         self.apply_outputs();
         if is_founding {
-            self.record_founding(&mut inputs.synced).await?;
+            self.record_founding(&mut inputs.write_results).await?;
         }
         while !self.must_restart {
             self.finish_boot();
@@ -379,51 +367,52 @@ impl Driver {
             self.publish_applied_index();
             let node_timeout = self.sleep_until_timeout();
             tokio::select! {
-                            biased;
-                            token = inputs.synced.recv() => match token {
-                                Some(token) => self.feed(Input::Persisted(token)),
-                                None => return Err(state_write_error()),
-                            },
-                            // The sources that feed reports come first. They have few events, while
-                            // a transfer has thousands a second.
-                            Some((instance, event)) = inputs.service_events.recv() => {
-                                self.feed(Input::Service(instance, event));
-                            }
-                            Some(result) = inputs.results.recv() => self.handle_result(result),
-                            Some(result) = inputs.gate_results.recv() => self.feed(result),
-                            Some(BalancerObservation { group, status, warnings: balancer_warnings, site, closure }) = inputs.balancer_samples.recv() => {
-                                self.report_site_closure(&group, closure);
-                                if self.node.agent().config_warnings().get(&group).map_or(&[][..], Vec::as_slice) != balancer_warnings {
-                                    self.feed(Input::BalancerWarnings(group.clone(), balancer_warnings));
-                                }
-                                if self.node.agent().site(&group) != site.as_ref() {
-                                    self.feed(Input::Site(group.clone(), site));
-                                }
-                                self.feed(Input::Balancer(group, status));
-                            }
-                            Some(seed_event) = self.seeds.next() => self.handle_seed_event(seed_event),
-                            Some(first) = inputs.net_events.recv() => {
-                                batch_with_queued(first, &mut inputs.net_events).for_each(|it| self.handle_net_event(it));
-                            }
-                            Some(ticket) = inputs.failed_uploads.recv() => self.handle_upload_failure(ticket),
-                            Some(request) = inputs.requests.recv() => self.handle_request(request),
-                            _ = second_timer.tick() => {
-                                if self.is_reload_pending && self.operations.is_idle() && self.seeds.is_idle() {
-                                    return Err(NodeError::RestartForReload);
-                                }
-                                self.warn_if_isolated();
-                                self.handle_full_disk();
-            self.maintain_disk_reserve();
-                                self.feed(Input::WallClock(clock::wall()));
-                                self.reserve_connection_slots();
-                            }
-                            _ = memory_trim.tick() => self.trim_memory(),
-                            _ = address_timer.tick() => self.update_addresses(),
-                            Some(first) = inputs.store_results.recv() => {
-                                batch_with_queued(first, &mut inputs.store_results).for_each(|it| self.handle_store_result(it));
-                            }
-                            () = node_timeout => self.feed(Input::Timeout),
-                        }
+                biased;
+                result = inputs.write_results.recv() => match result {
+                    Some(Ok(token)) => self.feed(Input::Persisted(token)),
+                    Some(Err(fault)) => self.handle_write_failure(fault),
+                    None => return Err(state_write_error()),
+                },
+                // The sources that feed reports come first. They have few events, while
+                // a transfer has thousands a second.
+                Some((instance, event)) = inputs.service_events.recv() => {
+                    self.feed(Input::Service(instance, event));
+                }
+                Some(result) = inputs.results.recv() => self.handle_result(result),
+                Some(result) = inputs.gate_results.recv() => self.feed(result),
+                Some(BalancerObservation { group, status, warnings: balancer_warnings, site, closure }) = inputs.balancer_samples.recv() => {
+                    self.report_site_closure(&group, closure);
+                    if self.node.agent().config_warnings().get(&group).map_or(&[][..], Vec::as_slice) != balancer_warnings {
+                        self.feed(Input::BalancerWarnings(group.clone(), balancer_warnings));
+                    }
+                    if self.node.agent().site(&group) != site.as_ref() {
+                        self.feed(Input::Site(group.clone(), site));
+                    }
+                    self.feed(Input::Balancer(group, status));
+                }
+                Some(seed_event) = self.seeds.next() => self.handle_seed_event(seed_event),
+                Some(first) = inputs.net_events.recv() => {
+                    batch_with_queued(first, &mut inputs.net_events).for_each(|it| self.handle_net_event(it));
+                }
+                Some(ticket) = inputs.failed_uploads.recv() => self.handle_upload_failure(ticket),
+                Some(request) = inputs.requests.recv() => self.handle_request(request),
+                _ = second_timer.tick() => {
+                    if self.is_reload_pending && self.operations.is_idle() && self.seeds.is_idle() {
+                        return Err(NodeError::RestartForReload);
+                    }
+                    self.warn_if_isolated();
+                    self.voters_file.update(&self.node);
+                    self.maintain_disk_reserve();
+                    self.feed(Input::WallClock(clock::wall()));
+                    self.reserve_connection_slots();
+                }
+                _ = memory_trim.tick() => self.trim_memory(),
+                _ = address_timer.tick() => self.update_addresses(),
+                Some(first) = inputs.store_results.recv() => {
+                    batch_with_queued(first, &mut inputs.store_results).for_each(|it| self.handle_store_result(it));
+                }
+                () = node_timeout => self.feed(Input::Timeout),
+            }
         }
         Err(NodeError::RestartAfterRestore)
     }
@@ -485,9 +474,14 @@ impl Driver {
     /// Records that the mesh is founded, before any other node hears of it.
     async fn record_founding(
         &mut self,
-        synced: &mut mpsc::UnboundedReceiver<WriteToken>,
+        write_results: &mut mpsc::UnboundedReceiver<WriteResult>,
     ) -> Result<(), NodeError> {
-        let first_token = synced.recv().await.ok_or_else(state_write_error)?;
+        let first_token = loop {
+            match write_results.recv().await.ok_or_else(state_write_error)? {
+                Ok(token) => break token,
+                Err(fault) => self.feed(Input::WriteFailed(fault)),
+            }
+        };
         keys::mark_founded(&self.config.data_dir)?;
         self.feed(Input::Persisted(first_token));
         Ok(())
@@ -553,7 +547,7 @@ impl Driver {
             Output::Transfer(TransferCommand::CancelUpload { to, object, chunks }) => {
                 self.uploads.cancel(Upload { to, object, chunks });
             }
-            Output::Persist(batch) => drop(self.batches.send(batch)),
+            Output::Persist(batch) => self.state_writer.write(batch),
             Output::Store(command) => drop(self.store_commands.send(command)),
             Output::Service(instance, action) => {
                 self.instances.get(&instance).map(|service| service.actions.send(action).is_ok());

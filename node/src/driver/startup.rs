@@ -1,10 +1,11 @@
 //! Creates the [`Node`] at startup: by founding a mesh, which happens once, or from the state on
 //! disk.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use baton_base::collect::CollectTree as _;
-use baton_base::disk::DiskKey;
+use baton_base::disk::{DiskKey, DiskValue};
 use baton_base::id::GroupName;
 use baton_base::level::Level;
 use baton_base::limits::LOG_TAIL_ENTRIES;
@@ -15,7 +16,7 @@ use baton_rollout::cluster::group::Ports;
 
 use super::identity::NodeIdentity;
 use super::{NodeError, local_addresses, upgrade_time};
-use crate::{restore, state_db};
+use crate::restore;
 use baton_host::clock;
 use baton_host::config::{Config, GroupConfig};
 use baton_host::keys::{self, KeyFile};
@@ -28,46 +29,31 @@ pub(super) struct StartedNode {
     pub(super) is_founding: bool,
 }
 
-/// Checks that this daemon can read the state in `path`, before anything is written to that file.
-pub(super) fn check_state(path: &Path) -> Result<(), NodeError> {
-    if path.exists() {
-        Node::check_disk(&state_db::read_copy(path)?)?;
-    }
-    Ok(())
-}
-
 pub(super) fn start_node(
     config: &Config,
     identity: &NodeIdentity,
     net: &NetHandle,
-    disk: &state_db::StateDb,
+    entries: &BTreeMap<DiskKey, DiskValue>,
 ) -> Result<StartedNode, NodeError> {
-    let is_founding = should_found(
-        &config.data_dir,
-        identity,
-        !disk.initial_entries.contains_key(&DiskKey::Incarnation),
-    )?;
+    let is_founding =
+        should_found(&config.data_dir, identity, !entries.contains_key(&DiskKey::Incarnation))?;
     let node_config = node_config(config, identity, net)?;
     let (now, wall) = (clock::now(), clock::wall());
     let name = identity.mesh.name.clone();
     let node = match is_founding {
         true => match restore::load_inherited_state(&config.data_dir)? {
-            Some(state) => Node::found_mesh_with_state(
-                node_config,
-                (now, wall),
-                name,
-                &disk.initial_entries,
-                &state,
-            )?,
+            Some(state) => {
+                Node::found_mesh_with_state(node_config, (now, wall), name, entries, &state)?
+            }
             None => Node::found_mesh(node_config, now, wall, name)?,
         },
-        false => Node::start(node_config, now, wall, &disk.initial_entries)?,
+        false => Node::start(node_config, now, wall, entries)?,
     };
     Ok(StartedNode { node, is_founding })
 }
 
-/// Returns whether the node should found its mesh. A founder that has lost its state must not: it
-/// would start a second log for the same mesh, and both logs would control services.
+/// Returns whether the node should found its mesh. It does so only once, because a second log for
+/// the same mesh would control the same services.
 fn should_found(
     data_dir: &Path,
     identity: &NodeIdentity,
@@ -77,16 +63,14 @@ fn should_found(
     if !has_root_key || !identity.mesh.contacts.voters.nodes.is_empty() {
         return Ok(false);
     }
-    match (is_state_empty, keys::has_founded(data_dir)?) {
-        (true, true) => Err(NodeError::StateGone(data_dir.to_owned())),
-        (true, false) => Ok(true),
-        (false, true) => Ok(false),
-        // The daemon stopped after storing its first batch, but before writing the marker file.
-        (false, false) => {
-            keys::mark_founded(data_dir)?;
-            Ok(false)
-        }
+    if keys::has_founded(data_dir)? {
+        return Ok(false);
     }
+    if !is_state_empty {
+        // The daemon stopped after storing its first batch, but before writing the marker file.
+        keys::mark_founded(data_dir)?;
+    }
+    Ok(is_state_empty)
 }
 
 fn node_config(

@@ -34,7 +34,6 @@ use baton_protocol::node::Node;
 use tokio::sync::watch::Sender;
 
 use crate::driver::{NodeHandle, ScrubHandle};
-use crate::state_db::DiskSpace;
 use baton_api::error::ApiError;
 use baton_host::config::Config;
 use events::EventLog;
@@ -52,7 +51,6 @@ pub(crate) struct MonitorState {
     /// Set when an admin was shown fresher data than the last survey has.
     is_survey_requested: AtomicBool,
     nginx_errors: Sender<BTreeMap<GroupName, String>>,
-    disk_space: OnceLock<DiskSpace>,
     scrub: OnceLock<ScrubHandle>,
     /// Weak, because the services hold the lock of the store, which a reload must get back.
     services: OnceLock<std::sync::Weak<baton_service::services::Services>>,
@@ -60,14 +58,13 @@ pub(crate) struct MonitorState {
 
 impl MonitorState {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
-        let (is_survey_requested, nginx_faults, disk_space, scrub) = Default::default();
+        let (is_survey_requested, nginx_faults, scrub) = Default::default();
         let survey = Sender::new(Survey::load(&config.data_dir));
         Arc::new(Self {
             notifier: Notifier::new(config),
             survey,
             is_survey_requested,
             nginx_errors: nginx_faults,
-            disk_space,
             scrub,
             services: OnceLock::new(),
         })
@@ -89,7 +86,6 @@ impl Monitor {
         let events = EventLog::open(&node.data_dir.join(EVENTS_DIRECTORY));
         state.scrub.get_or_init(|| node.scrub.clone());
         state.services.get_or_init(|| Arc::downgrade(&node.services));
-        state.disk_space.get_or_init(|| node.disk_space.clone());
         tokio::spawn(nginx_errors::forward(Arc::clone(&state), config.balancer.nginx.clone()));
         let monitor = Self { node, events, notifier: state.notifier.clone(), state };
         tokio::spawn(preflight::consistency::report(monitor.node.clone()));

@@ -59,8 +59,10 @@ pub(super) async fn merge_status(
             node,
             voters_to_spare,
             missing_links,
+            mut write_faults,
             ..
         }) => {
+            write_faults.extend(local.write_faults);
             let level =
                 local.level.map(|local| local.with_leader(node.as_ref(), level, silent.as_deref()));
             MeshStatus {
@@ -72,6 +74,7 @@ pub(super) async fn merge_status(
                 level,
                 voters_to_spare,
                 missing_links,
+                write_faults,
                 ..local
             }
         }
@@ -84,6 +87,5 @@ pub(super) async fn merge_status(
     let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
     status.followers = follower_state::load(&monitor.node.data_dir, &groups);
     status.undelivered = monitor.notifier.failures();
-    status.full_disk = monitor.node.disk_space.full_disk_message();
     Ok(status)
 }

@@ -31,8 +31,10 @@ impl Level {
     /// command needs a permit, and a new server waits while only one other server has the files of
     /// its group.
     pub const SEVENTH: Self = Self(7);
+    /// From this level on, a server reports that it cannot write its state or has lost its vote.
+    pub const EIGHTH: Self = Self(8);
     /// Highest level that this binary understands.
-    pub const HIGHEST: Self = Self::SEVENTH;
+    pub const HIGHEST: Self = Self::EIGHTH;
 
     /// Returns the lowest level that can read `frame`. A frame without a valid version byte counts
     /// as the lowest level.
@@ -70,7 +72,7 @@ impl Level {
 }
 
 /// User-visible features, each with the level that introduces it.
-const FEATURES: [(Level, &str); 27] = [
+const FEATURES: [(Level, &str); 28] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -125,6 +127,7 @@ const FEATURES: [(Level, &str); 27] = [
     ),
     (Level::SEVENTH, "a second server gets no users until it shares the files of persist"),
     (Level::SEVENTH, "releases travel compressed between servers, and updates as patches"),
+    (Level::EIGHTH, "rollouts go on without a server that cannot write, and lost votes return"),
 ];
 
 impl Default for Level {

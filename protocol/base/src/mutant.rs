@@ -203,6 +203,10 @@ pub enum Mutant {
     RoomUnchecked,
     /// A leader stays although another voter reaches more members.
     LeaderStays,
+    /// A leader stays although it cannot write its state.
+    StalledLeaderStays,
+    /// A voter that has lost its state votes again under its old id.
+    LostVoterReturns,
     /// A task for each server counts as done after the first one.
     TaskServerSkipped,
     /// A server that has missed a rollout starts the release that it has.

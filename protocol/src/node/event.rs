@@ -33,6 +33,7 @@ use baton_rollout::agent::gates::{GateMeasurement, GateResult};
 use baton_rollout::agent::jobs::{JobAction, LeftoverProcesses};
 use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
 use baton_rollout::agent::removed_groups::ServiceRemains;
+use baton_rollout::agent::report::WriteFault;
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::task::TaskAction;
 use baton_rollout::agent::visit::BalancerSite;
@@ -70,6 +71,8 @@ pub enum Input {
     Transfer(TransferEvent),
     /// A batch of writes is synced to disk.
     Persisted(WriteToken),
+    /// The oldest batch that is not synced could not be written. The driver tries again.
+    WriteFailed(WriteFault),
     /// The store reports a result.
     Store(StoreEvent),
     /// The runtime reports an event of a group's service.
@@ -176,6 +179,8 @@ pub enum Output {
 /// Message for the daemon's diagnostic log, not for the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeDiagnostic {
+    /// The node cannot write its state, or can again.
+    WriteFault(Option<WriteFault>),
     /// This node is a member.
     Member { name: NodeName },
     /// The mesh refused to admit this node.

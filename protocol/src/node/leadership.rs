@@ -78,7 +78,7 @@ impl Node {
 
     /// Handles a leader's request for a report, which shows that the leader is alive.
     pub(super) fn handle_report_request(&mut self, now: Instant, from: NodeId, round: Round) {
-        if self.accepts_log_from(from) && round.term >= self.leader_term {
+        if self.accepts_leader_from(from) && round.term >= self.leader_term {
             self.set_leader(now, Some(from));
         }
         if self.leader == Some(from) {
@@ -93,7 +93,7 @@ impl Node {
     /// changed, so only a newer term counts, unless this node knows no leader.
     pub(super) fn learn_leader(&mut self, now: Instant, from: NodeId, head: LogHead) {
         let is_newer = head.term > self.leader_term || self.leader.is_none();
-        if !self.accepts_log_from(from) || head.leader.is_none() || !is_newer {
+        if !self.accepts_leader_from(from) || head.leader.is_none() || !is_newer {
             return;
         }
         self.set_leader(now, head.leader);

@@ -6,6 +6,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::disk::{DiskKey, Write};
 use baton_base::id::{LogIndex, NodeId, VoterId};
 use baton_base::machine::Machine as _;
+use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_mesh::consensus::{self, Voter, VoterRole};
 use baton_rollout::coordinator::voters::VoterStep;
@@ -49,7 +50,16 @@ impl Node {
         let member = cluster.members().get(&self.config.node);
         let is_incarnation_confirmed =
             member.is_some_and(|member| member.incarnation == self.incarnation);
-        is_incarnation_confirmed && !was_voter && self.failed_voter != Some(id)
+        is_incarnation_confirmed
+            && (!was_voter || mutant::active(Mutant::LostVoterReturns))
+            && self.failed_voter != Some(id)
+    }
+
+    /// Returns the voter that the log has for this node, if the node does not run it and never will.
+    pub(super) fn lost_voter(&self) -> Option<VoterId> {
+        let mut voters = self.cluster().voters().voters.iter();
+        let (id, _) = voters.find(|(_, node)| **node == self.config.node)?;
+        (self.voter.as_ref().map(Voter::id) < Some(*id)).then_some(*id)
     }
 
     fn become_voter(&mut self, now: Instant, id: VoterId) {

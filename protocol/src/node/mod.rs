@@ -12,7 +12,7 @@
 //! ```
 //!
 //! - [`event`] defines the inputs and outputs, and `wiring` routes them between the machines.
-//! - `start` creates a node, and `stored` loads its state from disk.
+//! - `start` creates a node, `stored` loads its state from disk, and `storage` tracks its writes.
 //! - `admission` joins the mesh, `registration` announces the member's details, and `addresses`
 //!   handles address changes and cloned nodes.
 //! - `connections` and [`sessions`] track which peers are connected and trusted, and `messages`
@@ -54,6 +54,7 @@ pub mod requests;
 pub mod sessions;
 pub mod settings;
 mod start;
+mod storage;
 mod stored;
 mod takeover;
 #[cfg(test)]
@@ -62,12 +63,12 @@ mod updates;
 mod voters;
 mod wiring;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::replica::{self, Replica};
 use baton_base::assertion;
 use baton_base::codec;
-use baton_base::disk::{Write, WriteBatch, WriteToken};
+use baton_base::disk::Write;
 use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, Term, VoterId};
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
@@ -99,6 +100,7 @@ use relay::Relay;
 use removals::Removals;
 use requests::PendingRequests;
 use sessions::Sessions;
+use storage::{BatchOwner, PendingWrites};
 use updates::PendingUpdates;
 use voters::VoterSearch;
 
@@ -106,16 +108,6 @@ use voters::VoterSearch;
 /// waits for the next input. Normal operation stays far below this limit, which keeps an endless
 /// loop from blocking the node.
 const ROUNDS_MAX: usize = 10_000;
-
-/// Who must be notified when a batch of writes has been synced.
-#[derive(Clone, Copy, Debug)]
-enum BatchOwner {
-    Agent(WriteToken),
-    Voter(VoterId, WriteToken),
-    /// The daemon restarts after the sync.
-    Restart,
-    Nobody,
-}
 
 /// Node of the mesh.
 pub struct Node {
@@ -155,8 +147,7 @@ pub struct Node {
     catch_up_source: Option<NodeId>,
     /// Last takeover of the mesh by one server.
     takeover: Option<SignedTakeover>,
-    batch_owners: BTreeMap<WriteToken, BatchOwner>,
-    last_token: WriteToken,
+    writes: PendingWrites,
     /// Indexes of the log entries that the voter has on disk.
     stored_entry_indexes: BTreeSet<LogIndex>,
     incarnation: Incarnation,
@@ -234,33 +225,6 @@ impl Node {
         self.voter.as_ref()
     }
 
-    fn persist(&mut self, owner: BatchOwner, mut writes: Vec<Write>) {
-        writes.append(&mut self.first_writes);
-        self.last_token = WriteToken(self.last_token.0 + 1);
-        let token = self.last_token;
-        self.batch_owners.insert(token, owner);
-        self.outputs.push_back(Output::Persist(WriteBatch { token, writes }));
-    }
-
-    fn handle_persisted(&mut self, now: Instant, token: WriteToken) {
-        if !self.is_incarnation_durable {
-            self.is_incarnation_durable = true; // the first batch holds it, and batches are confirmed in order
-            self.registration.next_announce_at = now;
-        }
-        match self.batch_owners.remove(&token) {
-            Some(BatchOwner::Agent(token)) => {
-                self.agent.handle(now, agent::Input::Persisted(token))
-            }
-            Some(BatchOwner::Voter(id, token)) => {
-                if let Some(voter) = self.voter.as_mut().filter(|voter| voter.id() == id) {
-                    voter.handle(now, consensus::Input::Persisted(token));
-                }
-            }
-            Some(BatchOwner::Restart) => self.outputs.push_back(Output::Restart),
-            Some(BatchOwner::Nobody) | None => {}
-        }
-    }
-
     fn handle_input(&mut self, now: Instant, input: Input) {
         match input {
             Input::Timeout => {}
@@ -269,6 +233,7 @@ impl Node {
             Input::Control { from, frame } => self.handle_frame(now, from, &frame),
             Input::Transfer(event) => self.swarm.handle(now, swarm::Input::Transfer(event)),
             Input::Persisted(token) => self.handle_persisted(now, token),
+            Input::WriteFailed(fault) => self.set_write_fault(Some(fault)),
             Input::Store(StoreEvent::Portion(event)) => self.handle_portion_event(now, event),
             Input::Store(event) => self.agent.handle(now, agent::Input::Store(event)),
             Input::Service(instance, event) => {
@@ -335,6 +300,7 @@ impl Node {
         if let Some(voter) = self.voter.as_mut().filter(|voter| is_due(voter.poll_timeout())) {
             voter.handle(now, consensus::Input::Timeout);
         }
+        self.watch_writes(now);
         self.wake_portions(now);
         self.wake_relay(now);
         self.wake_coordinator(now);

@@ -136,7 +136,7 @@ impl Node {
     /// Fetches missing entries after the digest of `node` has shown that its log ends at `index`.
     pub(super) fn handle_head(&mut self, now: Instant, node: NodeId, index: LogIndex) {
         let applied_index = self.cluster().applied();
-        if index <= applied_index || self.is_voting() {
+        if index <= applied_index || !self.follows_log() {
             return;
         }
         let has_relays =

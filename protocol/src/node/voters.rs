@@ -1,6 +1,6 @@
 //! Decides whose statements about the log and the leader a node trusts: only those of the voters.
 //!
-//! - A voter gets the log and the leader from the consensus alone.
+//! - A voter gets the leader from the consensus alone, and also the log, as long as it can write.
 //! - Every other node follows the log, and accepts entries, snapshots and the name of the leader
 //!   only from voters.
 //! - A node without any state, or with a state so old that all its voters are gone, knows the
@@ -14,6 +14,7 @@ use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::consensus::Voter;
 use baton_mesh::membership;
+use baton_mesh::trust::token::{KnownVoters, MeshContacts};
 
 /// Time that a node waits for a connection to one voter before it tries the next one.
 const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,9 +44,31 @@ impl Node {
         }
     }
 
+    /// Returns whether this node gets the log from other voters, and not from the consensus. The
+    /// consensus delivers only stored entries, so without this, commands on a voter that cannot write
+    /// would never see their result.
+    pub(super) fn follows_log(&self) -> bool {
+        !self.is_voting() || (self.write_fault().is_some() && !self.is_leader())
+    }
+
     /// Returns whether this node accepts log entries from `node`.
     pub(super) fn accepts_log_from(&self, node: NodeId) -> bool {
+        self.follows_log() && self.is_voter(node)
+    }
+
+    /// Returns whether this node believes what `node` says about the leader.
+    pub(super) fn accepts_leader_from(&self, node: NodeId) -> bool {
         !self.is_voting() && self.is_voter(node)
+    }
+
+    /// Returns the voters and their addresses. With them, a node that has lost its state finds its
+    /// mesh again.
+    pub fn voter_contacts(&self) -> MeshContacts {
+        let cluster = self.cluster();
+        let nodes = Vec::from_iter(cluster.voters().voters.values().copied());
+        let members = nodes.iter().filter_map(|node| cluster.members().get(node));
+        let addresses = members.flat_map(|it| &it.addresses).map(ToString::to_string).collect();
+        MeshContacts { addresses, voters: KnownVoters { as_of: cluster.applied(), nodes } }
     }
 
     /// Tries to connect to one voter after the other until one responds. In a large mesh a node has

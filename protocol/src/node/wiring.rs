@@ -10,6 +10,7 @@ use crate::wire::Message;
 use baton_base::disk::DiskKey;
 use baton_base::id::{LogIndex, ReleaseId};
 use baton_base::level::Level;
+use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::consensus::{self, Voter, VoterRole};
@@ -201,6 +202,10 @@ impl Node {
                 replica::Output::Push(first_index, entries) => {
                     self.spread_entries(first_index, entries)
                 }
+                // Each write has the whole state, so they must not pile up before a broken disk.
+                replica::Output::Persist(_) if self.write_fault().is_some() => {
+                    self.replica.persist_later(now);
+                }
                 replica::Output::Persist(bytes) => {
                     self.persist(BatchOwner::Nobody, vec![(DiskKey::ClusterState, Some(bytes))]);
                 }
@@ -270,9 +275,16 @@ impl Node {
 
     fn send_report(&mut self, now: Instant, mut report: agent::report::HealthReport) {
         report.unreached_members = self.unreached_members();
+        if self.cluster().level() >= Level::EIGHTH {
+            (report.write_fault, report.lost_voter) =
+                (self.write_fault().cloned(), self.lost_voter());
+        }
         match self.leader {
             Some(leader) if leader == self.config.node => self.handle_report(now, leader, report),
-            Some(leader) => self.send(leader, &Message::Report(report)),
+            Some(leader) => {
+                report.shrink_to(CONTROL_FRAME_BYTES_MAX - 1); // the message adds its variant
+                self.send(leader, &Message::Report(report));
+            }
             None => {}
         }
     }

@@ -134,3 +134,49 @@ fn twenty_servers_activate_under_the_cap_while_the_leader_is_killed() {
     assert_eq!(count(&mesh), 20);
     assert!(most_at_once(&mesh) <= 3, "{}", shell(&mesh, "cat log", 0));
 }
+
+#[test]
+fn deployment_leaves_dead_servers_out_and_they_catch_up() {
+    let mut mesh = start(6, ACTIVATE);
+    shell(&mesh, "baton group set models --absent-after 10s", 0);
+    deploy(&mesh, "v1", 0);
+    let dead = [5, 6];
+    dead.into_iter().for_each(|index| mesh.kill_daemon(index));
+    for version in ["v2", "v3"] {
+        let output = deploy(&mesh, version, 0);
+        let last_lines = Vec::from_iter(output.lines().rev().take(2)).join("\n");
+        assert!(["4 of 4", "n6", "n7"].iter().all(|it| last_lines.contains(it)), "{output}");
+    }
+    for index in dead {
+        mesh.start_daemon(index);
+        let file = mesh.dir().join(format!("model-{index}/model"));
+        wait("it catches up", || std::fs::read_to_string(&file).ok().filter(|it| it == "v3"));
+    }
+    assert_eq!(most_at_once(&mesh), 1);
+}
+
+#[test]
+fn rollback_command_and_button_finish_an_aborted_rollback() {
+    let mesh = start(3, ACTIVATE);
+    let shown = || shell(&mesh, "cat model-?/model", 0);
+    let abort_after_the_first_server = |command: &str, version: &str| {
+        let count = || shown().matches(version).count();
+        let before = count();
+        shell(&mesh, &format!("{command} -g models --no-wait"), 0);
+        wait("the first server has switched", || (count() > before).then_some(()));
+        shell(&mesh, "baton rollout abort -g models", 0);
+    };
+    deploy(&mesh, "v1", 0);
+    deploy(&mesh, "v2", 0);
+    shell(&mesh, "baton group set models --min-healthy 5s", 0);
+    abort_after_the_first_server("baton rollback", "v1");
+    let view = run(&mut mesh.shell(0, "baton rollout show -g models -o json")).stdout;
+    let actions = &serde_json::from_str::<Value>(&view).unwrap()["actions"];
+    assert_eq!(actions[0]["order"], "rollback", "{actions}");
+    shell(
+        &mesh,
+        "baton group set models --min-healthy 0s --allow-unproven; baton rollback -g models",
+        0,
+    );
+    assert_eq!(shown(), "v1v1v1");
+}

@@ -6,6 +6,7 @@
 mod artifacts;
 mod attacks;
 mod balancer;
+mod broken_state;
 mod canary;
 mod command_line;
 mod contents;

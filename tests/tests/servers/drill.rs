@@ -18,18 +18,21 @@ fn run_drill(prepare: impl FnOnce(&mut Command, &std::path::Path)) -> Option<Exi
     Some(run(&mut command))
 }
 
+/// Runs a plan, whose first line is the setup.
+fn run_steps(lines: &[Value]) -> Option<ExitOutput> {
+    let text = String::from_iter(lines.iter().map(|line| format!("{line}\n")));
+    run_drill(|command, directory| {
+        std::fs::write(directory.join("steps"), text).unwrap();
+        command.arg(directory.join("steps"));
+    })
+}
+
 /// Runs steps on one server that is its own balancer, and asserts that the drill fails with the
 /// expected text.
 #[track_caller]
 fn assert_drill_fails(steps: &[Value], expected: &str) {
     let setup = json!({"kind": "process", "servers": 1, "front": "nginx", "balancers": ["web1"], "released": false, "default_pace": false});
-    let text = String::from_iter([setup].iter().chain(steps).map(|line| format!("{line}\n")));
-    let Some(ended) = run_drill(|command, directory| {
-        std::fs::write(directory.join("steps"), text).unwrap();
-        command.arg(directory.join("steps"));
-    }) else {
-        return;
-    };
+    let Some(ended) = run_steps(&[&[setup], steps].concat()) else { return };
     let output = ended.assert_code(1).stdout;
     assert!(output.contains(expected) && output.contains("laptop$ baton init acme"), "{output}");
 }
@@ -50,6 +53,38 @@ fn short_drill_passes() {
         return;
     };
     assert!(ended.assert_code(0).stdout.contains("0 of 1 drills failed"));
+}
+
+/// `web1` has founded the mesh, and so leads at first.
+#[test]
+fn plain_release_survives_broken_disks_a_damaged_state_and_an_aborted_rollback() {
+    let setup = json!({"kind": "plain", "servers": 3, "front": "behind", "balancers": [], "released": false, "default_pace": false});
+    let (deploy, mend) = (json!({"do": ["deploy", "whole"]}), json!("mend"));
+    let steps = [
+        setup,
+        json!({"break": ["hung-disk", 0]}),
+        deploy.clone(),
+        mend.clone(),
+        json!({"break": ["damaged-state", 1]}),
+        mend.clone(),
+        json!({"break": ["power-cut", 2]}),
+        deploy,
+        mend,
+        json!({"do": [{"deploy-bad": "front-page"}, "whole"]}),
+        json!({"do": ["deploy", "whole"]}),
+        json!({"do": ["abort-rollback", "whole"]}),
+    ];
+    let Some(ended) = run_steps(&steps) else { return };
+    assert!(ended.assert_code(0).stdout.contains("0 of 1 drills failed"));
+}
+
+#[test]
+fn refused_advice_violates_rule_advice() {
+    let problem = r#""1 problem needs you" && echo "What needs you" && echo "  go back: baton rollback -g web""#;
+    assert_drill_fails(
+        &[fake_command("status", problem)],
+        r#"rule "advice": baton advises `baton rollback -g web`, and refuses it"#,
+    );
 }
 
 #[test]

@@ -30,7 +30,7 @@ fn setup_from_a_server_deploys_and_rolls_back_without_a_failed_request() {
     assert!((1..=COMMANDS_MAX).contains(&commands), "{steps:#?}");
     let package = debian_package();
     let Some(lab) = Lab::start_three() else { return };
-    lab["web1"].copy_file(&package, "/root/baton_0.7.0-1_amd64.deb");
+    lab["web1"].copy_file(&package, "/root/baton_0.8.0-1_amd64.deb");
     lab.allow_ssh("web1");
     // As after `apt install haproxy`.
     lab["lb1"].shell("systemctl enable --now haproxy").assert_code(0);

@@ -121,7 +121,7 @@ fn install_script_verifies_the_release_checksum() {
     build_packages(web);
     web.put_file("/root/install.sh", include_str!("../../../packaging/install.sh"));
     web.put_file("/etc/profile.d/releases.sh", "export BATON_RELEASES=http://localhost:81\n");
-    web.output("mkdir -p /srv/latest/download /srv/download && ln -s ../latest/download /srv/download/v0.7.0 && cd /srv/latest/download");
+    web.output("mkdir -p /srv/latest/download /srv/download && ln -s ../latest/download /srv/download/v0.8.0 && cd /srv/latest/download");
     web.output("sha256sum *.tar.gz >/srv/latest/download/SHA256SUMS && cp new/*.tar.gz /srv/latest/download");
     web.output("systemd-run busybox httpd -f -p 81 -h /srv");
     web.wait_for("curl -sf localhost:81/latest/download/SHA256SUMS");
@@ -136,7 +136,7 @@ fn install_script_verifies_the_release_checksum() {
             .contains("v0.0.1/SHA256SUMS cannot be downloaded")
     );
     web.output("! test -e /usr/bin/baton && cp *.tar.gz /srv/latest/download && useradd -m ann");
-    install("runuser -u ann -- sh -s v0.7.0 <install.sh").assert_code(0);
+    install("runuser -u ann -- sh -s v0.8.0 <install.sh").assert_code(0);
     web.output("/home/ann/.local/bin/baton --version && ! test -e /usr/bin/baton");
     command(GUIDE, "sh install.sh").follow(&lab, 0);
     web.output("systemctl is-enabled baton && baton init acme && ! ls -d /var/lib/baton-*");

@@ -88,6 +88,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             DaemonError::Node(
                 NodeError::NoMesh
                 | NodeError::NoTokenFile(_)
+                | NodeError::StateLost { .. }
                 | NodeError::Keys(KeyError::FormatV1(_)),
             ) => Exit::Paused,
             DaemonError::Node(NodeError::CopiedDataDir { .. }) => Exit::Refused,

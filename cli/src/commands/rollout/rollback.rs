@@ -25,7 +25,7 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Return to the previous release, or to an older one.
 ///
-/// A rollout that is under way turns back, and a rollback that is under way goes on. The servers still have the release, so nothing is built or sent.
+/// A rollout that is under way turns back, and a rollback that is under way or was aborted goes on. The servers still have the release, so nothing is built or sent.
 ///
 /// Examples:
 ///
@@ -175,12 +175,8 @@ fn rollback_target(
     }
     if last_rollout.previous.is_some() && !last_rollout.back && !last_rollout.restart {
         let RolloutView { group, version, .. } = last_rollout;
-        let state = match last_rollout.phase {
-            RolloutState::Aborted => format!("the rollback of {group} to {version} was aborted"),
-            _ => format!("{group} has gone back to {version} already"),
-        };
         return Err(CommandError::refused(format!(
-            "{state}. To choose another version: {}",
+            "{group} has gone back to {version} already. To choose another version: {}",
             suggest(Fix::roll_back_to(group, "VERSION"))
         )));
     }

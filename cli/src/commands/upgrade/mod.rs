@@ -48,7 +48,7 @@ done
 ///
 /// The other servers are reached over ssh, with your own keys, by their names in the mesh.
 ///
-///   baton upgrade ./baton-0.7.0-linux-x86_64.tar.gz
+///   baton upgrade ./baton-0.8.0-linux-x86_64.tar.gz
 ///
 /// You can go back until the features of the new version are turned on (see baton level), with the file that each server keeps. Without dpkg, its name is
 /// previous-baton:

@@ -18,4 +18,4 @@ usage:
             group: web
             project: .
             queue: true
-            program: 0.7.0
+            program: 0.8.0

@@ -15,7 +15,7 @@ usage:
             environment: << pipeline.deploy.environment_name >>
             version: << pipeline.deploy.target_version >>
             rollback: true
-            program: 0.7.0
+            program: 0.8.0
   workflows:
     rollback:
       jobs:

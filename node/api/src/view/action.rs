@@ -70,8 +70,10 @@ pub(super) fn available_actions(view: &RolloutView, may_promote: bool) -> Vec<Ro
         )
     });
     let rollback = view.returns_to.as_ref().map(|previous| {
+        // After an aborted rollback, `version` is the one to return to.
+        let versions = if previous == version { "another version" } else { version };
         format!(
-            "All servers of {group} that run {version} will return to {previous}, {pace}. Tasks, such as a migration, will not be \
+            "All servers of {group} that run {versions} will return to {previous}, {pace}. Tasks, such as a migration, will not be \
              undone."
         )
     });

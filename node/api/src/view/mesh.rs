@@ -9,6 +9,7 @@ use baton_base::time::Instant;
 use baton_mesh::diagnosis::{ConnectionEvidence, ConnectionFailure, TargetState, diagnose};
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::node::Node;
+use baton_rollout::agent::report::WriteFault;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::roster::Member;
@@ -92,6 +93,9 @@ pub struct MeshStatus {
     /// Words on what is full, while this node cannot write its state.
     #[serde(default)]
     pub full_disk: Option<String>,
+    /// Servers that cannot write their state, each with the cause.
+    #[serde(default)]
+    pub write_faults: BTreeMap<String, WriteFault>,
     /// Last regular visit of each group's site.
     #[serde(default)]
     pub sites: BTreeMap<String, SiteRecord>,
@@ -215,6 +219,8 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
         Vec::from_iter(links.missing_links(now).map(|pair| pair.map(|it| cluster.node_name(it))));
     missing_links.iter_mut().for_each(|pair| pair.sort());
     missing_links.sort();
+    let reported_faults =
+        local_node.coordinator().into_iter().flat_map(|leader| leader.reports().write_faults(now));
     MeshStatus {
         mesh: cluster.mesh().map(|(_, name)| name.to_string()),
         id: local_node.id().to_string(),
@@ -254,7 +260,13 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
         }),
         spreading: active_distributions(local_node, now),
         undelivered: Vec::new(),
-        full_disk: None,
+        full_disk: (local_node.write_fault() == Some(&WriteFault::Full))
+            .then(|| "the disk or the quota of the data directory is full".to_owned()),
+        write_faults: reported_faults
+            .map(|(node, fault, _)| (node, fault))
+            .chain(local_node.write_fault().map(|fault| (local_node.id(), fault)))
+            .map(|(node, fault)| (cluster.node_name(node), fault.clone()))
+            .collect_map(),
         sites: BTreeMap::new(),
         lost_followers: Vec::new(),
         local_setups: BTreeMap::new(),

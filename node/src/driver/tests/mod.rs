@@ -72,10 +72,9 @@ async fn founder_that_lost_its_state_does_not_start_a_second_log() {
     run_until_leader(dir.path()).await.unwrap();
     std::fs::remove_file(dir.path().join(STATE_FILE)).unwrap();
     let error = run_until_leader(dir.path()).await.unwrap_err();
-    assert!(matches!(error, NodeError::StateGone(_)), "{error}");
-    // The next start is refused too, despite the new state file.
+    assert!(matches!(error, NodeError::StateLost { .. }), "{error}");
     let error = run_until_leader(dir.path()).await.unwrap_err();
-    assert!(error.to_string().contains("a new token"), "{error}");
+    assert!(error.to_string().contains("baton import"), "{error}");
 }
 
 #[tokio::test]

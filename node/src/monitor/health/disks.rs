@@ -45,3 +45,10 @@ pub(super) fn usage(data_dir: &Path) -> Vec<Disk> {
     };
     [data_dir].into_iter().chain(CHECKED_PATHS.map(Path::new)).filter_map(measure_disk).collect()
 }
+
+/// Returns how many files can still be created on a disk, or `None` if its file system has no such
+/// limit.
+pub(super) fn free_inodes(directory: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(directory).ok()?;
+    (disk.f_files > 0).then_some(disk.f_favail)
+}

@@ -16,6 +16,7 @@ use baton_base::time::Instant;
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_protocol::node::Node;
 use baton_rollout::agent::balancer::BalancerReading;
+use baton_rollout::agent::report::WriteFault;
 use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
 use baton_rollout::cluster::group::{Group, MemberState};
 use baton_rollout::slot::ServerName;
@@ -160,10 +161,7 @@ impl SelfCheck {
                 notification_errors: state.notifier.errors(),
                 nginx_faults: state.nginx_errors.borrow().clone(),
                 damaged_releases: damaged_releases(node),
-                lacks_room: state
-                    .disk_space
-                    .get()
-                    .is_some_and(|disk_space| disk_space.full_disk_message().is_some()),
+                lacks_room: node.write_fault() == Some(&WriteFault::Full),
                 ..NodeHealth::default()
             },
             config: Arc::clone(config),
@@ -248,7 +246,7 @@ impl SelfCheck {
             has_open_page: self.config.monitoring.web_listen.is_some()
                 && self.config.monitoring.web_sign_in == Some(false),
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
-            disk_free_inodes: crate::state_db::free_inodes(&self.config.data_dir),
+            disk_free_inodes: disks::free_inodes(&self.config.data_dir),
             addresses: if_addrs::get_if_addrs()
                 .unwrap_or_default()
                 .iter()

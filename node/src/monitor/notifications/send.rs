@@ -81,10 +81,9 @@ async fn run_command(
         .env("BATON_SUMMARY", message.title())
         .env("BATON_DETAIL", detail)
         .env("BATON_JSON", message.json(WebhookFormat::Event).to_string());
-    let output =
-        command::run_logged(command, std::process::Stdio::null(), &SecretRedactor::default())
-            .await
-            .map_err(|error| format!("{program}: {error}"))?;
+    let output = command::run_logged(command, &SecretRedactor::default())
+        .await
+        .map_err(|error| format!("{program}: {error}"))?;
     // Everybody in the mesh can read the error, and the output may contain a secret.
     let exit_error = || {
         let message_text = format!(

@@ -1,9 +1,10 @@
-//! Rules for disks that are full or nearly full.
+//! Rules for disks that are full, nearly full or broken.
 
 use baton_api::fix::Fix;
 use baton_api::health::{Disk, NodeHealth};
 use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::format_bytes;
+use baton_rollout::agent::report::WriteFault;
 use baton_rollout::monitor::machine::{
     DISK_FREE_MIN, DiskResource, DiskShortage, INODES_FREE_MIN, disk_shortage,
 };
@@ -35,6 +36,19 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
         problems
     };
     observations.health.nodes.iter().flat_map(server_problems).collect()
+}
+
+/// Reports servers whose disks hang or fail. [`check`] names a full disk, with what fills it.
+pub fn write_faults(observations: &Observations) -> Vec<Problem> {
+    let faults = observations.status.write_faults.iter();
+    let to_problem = |(server, fault): (&String, &WriteFault)| {
+        ProblemKind::Disk
+            .for_server(server, format!("cannot write its state: {fault}"))
+            .with_topic("state")
+            .with_fix(Fix::kernel_log().on(server).hint("for the cause"))
+            .with_fix(Fix::manual("repair the disk; the server then takes part again by itself"))
+    };
+    faults.filter(|(_, fault)| **fault != WriteFault::Full).map(to_problem).collect()
 }
 
 fn disk_problem(server: &str, disk: &Disk) -> Option<Problem> {

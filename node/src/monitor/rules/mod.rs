@@ -36,9 +36,10 @@ pub use drift::held_back_problem;
 type Rule = fn(&Observations) -> Vec<Problem>;
 
 /// Rules whose problems are reported at once.
-const IMMEDIATE_RULES: [Rule; 10] = [
+const IMMEDIATE_RULES: [Rule; 11] = [
     mesh::check,
     disks::check,
+    disks::write_faults,
     servers::services,
     servers::variables,
     servers::notifications,
@@ -227,7 +228,7 @@ mod tests {
 
     #[test]
     fn doctor_and_status_have_the_same_problems() {
-        let changes: [fn(&mut Observations); 8] = [
+        let changes: [fn(&mut Observations); 9] = [
             |observations| observations.status.node = None,
             |observations| observations.status.leader = None,
             |observations| observations.status.silent = None,
@@ -245,6 +246,10 @@ mod tests {
                     .push("notifications to chat fail".to_owned())
             },
             |observations| observations.health.nodes[0].lacks_room = true,
+            |observations| {
+                let fault = baton_rollout::agent::report::WriteFault::Hangs;
+                observations.status.write_faults.insert("web2".to_owned(), fault);
+            },
         ];
         assert_eq!(
             three_servers().into_status(&ProblemTracker::default()).headline(),

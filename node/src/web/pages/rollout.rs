@@ -46,7 +46,7 @@ pub(super) fn rollout(view: &RolloutView) -> Markup {
             }
             (error_guard(view))
             @if !view.left_behind.is_empty() {
-                p { "No answer from " (list_names(&view.left_behind)) ": each follows when it is back." }
+                p { "Left out " (list_names(&view.left_behind)) ": each follows when it is back." }
             }
         }
     }

@@ -114,8 +114,5 @@ fn banner_is_green_only_if_the_mesh_is_observed_to_be_healthy() {
             .contains("baton is not connected to its balancer")
     );
     let back = canary(json!({"goes_back": true, "left_behind": ["web3"]}));
-    assert_contains(
-        &render("/", &back),
-        &["verdict back", "rollback under way", "No answer from web3"],
-    );
+    assert_contains(&render("/", &back), &["verdict back", "rollback under way", "Left out web3"]);
 }

@@ -43,6 +43,8 @@ pub enum Input {
     },
     /// Passes the leadership to this voter.
     TransferLeadership(VoterId),
+    /// This node cannot write. If it leads, it passes the leadership to a voter that can.
+    StepAside,
     /// Response to [`Output::CreateSnapshot`].
     SnapshotReady {
         /// Index from the request.

@@ -120,6 +120,17 @@ impl Voter {
         }
     }
 
+    /// Transfers leadership to a voter that has stored entries which this one has not. Without that
+    /// proof of a better disk, a mesh whose disks are all slow would do nothing but elect.
+    pub(super) fn step_aside(&mut self) {
+        let raft = &self.raft.raft;
+        let is_ahead = |id: &VoterId| {
+            raft.prs().get(id.0).is_some_and(|it| it.matched > raft.raft_log.persisted)
+        };
+        let lagging_voters = self.members.voters.keys().copied().filter(|id| !is_ahead(id));
+        self.transfer_leadership(&Vec::from_iter(lagging_voters));
+    }
+
     /// Transfers leadership to the most advanced of the remaining voters. Recently active ones come
     /// first.
     fn transfer_leadership(&mut self, excluded_voters: &[VoterId]) {

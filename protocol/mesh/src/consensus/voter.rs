@@ -294,6 +294,7 @@ impl Voter {
                 self.propose_change(VoterChange::Replace { promote, remove });
             }
             Input::TransferLeadership(successor) => self.transfer_leadership_to(successor),
+            Input::StepAside => self.step_aside(),
             Input::SnapshotReady { index, data } => self.on_snapshot_ready(index, data),
             Input::SnapshotFetched { index, data } => self.on_snapshot_fetched(index, data),
             Input::SnapshotFailed { index } => self.on_snapshot_failed(index),

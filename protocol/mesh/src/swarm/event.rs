@@ -92,8 +92,8 @@ pub enum CompressionPolicy {
 
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The node wants or serves an object. Ignored if the object is known, if `have` does not fit
-    /// `chunks`, or if [`OBJECTS_MAX`](super::OBJECTS_MAX) objects are known already.
+    /// The node wants or serves an object. Ignored if the object is known, or if `have` does not fit
+    /// `chunks`.
     Want(WantedObject),
     /// An object that was seeded here may travel as patches against the same part of this release.
     PatchBase { object: ObjectId, base: ReleaseId },

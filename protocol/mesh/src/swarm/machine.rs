@@ -17,7 +17,7 @@ use super::neighbor::{SwarmNeighbor, SwarmNeighbors};
 use super::object::ObjectState;
 use super::peer_penalty::PeerPenalties;
 use super::uploads::Uploads;
-use super::{CHUNKS_MAX, OBJECTS_MAX, ObjectId, SwarmMessage, TransferUnit};
+use super::{CHUNKS_MAX, ObjectId, SwarmMessage, TransferUnit};
 use crate::compression::LinkMonitor;
 use crate::membership::FULL_MESH_MAX;
 use baton_base::assertion;
@@ -152,11 +152,7 @@ impl Swarm {
         let bitmap_matches_chunks = u32::try_from(wanted_object.chunks.len())
             .is_ok_and(|len| len == wanted_object.have.len());
         let known = self.objects.contains_key(&object_id);
-        if known
-            || !bitmap_matches_chunks
-            || wanted_object.have.len() > CHUNKS_MAX
-            || self.objects.len() >= OBJECTS_MAX
-        {
+        if known || !bitmap_matches_chunks || wanted_object.have.len() > CHUNKS_MAX {
             tracing::debug!(object = %object_id, known, "not taken into the swarm");
             return;
         }

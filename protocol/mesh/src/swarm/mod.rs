@@ -78,6 +78,3 @@ pub use message::{ObjectId, ReleasePart, SwarmMessage};
 /// Maximum number of chunks in one object, so that its bitmap (128 KiB) fits well into a control
 /// frame. Enough for 64 GiB in chunks of 64 KiB; the chunker uses larger ones from 16 GiB on.
 pub const CHUNKS_MAX: u32 = 1 << 20;
-/// Maximum number of objects that a node wants or serves: two for each release that its services
-/// keep.
-pub const OBJECTS_MAX: usize = 512;

@@ -258,9 +258,6 @@ fn first_nonce(rng: &mut Rng) -> Nonce {
     Nonce(rng.next_u64() / 2)
 }
 
-/// Maximum number of groups without an assignment whose process state is kept.
-const UNASSIGNED_MAX: usize = 64;
-
 impl Agent {
     /// Creates the agent of a node in its `incarnation`, with the journals of its services and its
     /// maintenance, and the gates that it can measure.
@@ -365,7 +362,10 @@ impl Agent {
             site_visits: self.site_visits.report(now),
             worker_limits: self.worker_limits.applied.clone(),
             site_closures: self.site_closures.clone(),
-            unreached_members: BTreeSet::new(), // the node adds them
+            // The node adds these three.
+            unreached_members: BTreeSet::new(),
+            write_fault: None,
+            lost_voter: None,
             config_warnings: self
                 .config_warnings
                 .iter()
@@ -781,9 +781,7 @@ impl Agent {
             self.with_controller(now, &name, |controller, context| {
                 controller.observe(context, slot, &event)
             });
-        } else if self.unassigned_processes.len() < UNASSIGNED_MAX
-            || self.unassigned_processes.contains_key(&name)
-        {
+        } else {
             slot.pick(self.unassigned_processes.entry(name).or_default().each_mut())
                 .observe(now, &event);
         }

@@ -28,9 +28,6 @@ use baton_spec::service::ServiceSpec;
 /// Pause before a release whose staging failed is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Releases that a node may fetch or store. More are refused until some are dropped.
-const RELEASES_MAX: usize = 64;
-
 /// Priority of manifests in the swarm. They go before all content, because the chunks of a release
 /// are unknown without its manifest.
 const MANIFEST_PRIORITY: u8 = 1;
@@ -232,10 +229,11 @@ impl ReleaseManager {
             .map(|trusted| trusted.header)
     }
 
-    /// Starts to fetch a release, unless it is known already.
+    /// Starts to fetch a release, unless it is known already. The number of releases needs no bound
+    /// here, because [`retention`](super::retention) has one for each group and service.
     pub fn fetch(&mut self, signed: &SignedHeader) {
         let id = signed.id();
-        if self.releases.contains_key(&id) || self.releases.len() >= RELEASES_MAX {
+        if self.releases.contains_key(&id) {
             return;
         }
         let Some(header) = self.verify(signed) else { return };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::balancer::BalancerReading;
+use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::config_warning::BalancerConfigWarning;
 use crate::agent::gates::GateReadings;
 use crate::agent::visit::real_site::SiteVisitResult;
@@ -17,9 +17,9 @@ use crate::agent::worker_limits::WorkerLimitsByGroup;
 use crate::cluster::suspension::ClosureReport;
 use crate::legacy_text;
 use crate::slot::Slot;
-use baton_base::codec::Field;
+use baton_base::codec::{self, Field};
 use baton_base::id::{
-    GroupName, Incarnation, NodeId, PermitId, ReleaseId, RevisionId, RolloutId, Round,
+    GroupName, Incarnation, NodeId, PermitId, ReleaseId, RevisionId, RolloutId, Round, VoterId,
 };
 
 /// Response to the leader's request. A node also sends it unprompted when something changes.
@@ -73,9 +73,53 @@ pub struct HealthReport {
     /// Members from which nothing arrives at this node.
     #[serde(with = "Field::<7>")]
     pub unreached_members: BTreeSet<NodeId>,
+    /// Why the node cannot write its state.
+    #[serde(with = "Field::<8>")]
+    pub write_fault: Option<WriteFault>,
+    /// Voter that the log has for this node, and that the node can no longer run.
+    #[serde(with = "Field::<8>")]
+    pub lost_voter: Option<VoterId>,
+}
+
+/// Why a server cannot write its state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum WriteFault {
+    /// A write has not ended for seconds.
+    #[error("its disk does not answer")]
+    Hangs,
+    /// The disk or the quota is full.
+    #[error("its disk is full")]
+    Full,
+    /// Writes fail with this error.
+    #[error("its disk fails: {0}")]
+    Fails(String),
 }
 
 impl HealthReport {
+    /// Reduces the readings of balancers, the largest first, until the report takes at most
+    /// `bytes_max`. The leader would hang up on a larger one, and so hear nothing of this node.
+    pub fn shrink_to(&mut self, bytes_max: usize) {
+        while !self.balancers.is_empty() && codec::encode(self).len() > bytes_max {
+            let statuses = self.balancers.values_mut().map(|reading| &mut reading.status);
+            let seen = statuses.filter(|status| matches!(status, BalancerStatus::Seen(_)));
+            let Some(largest) = seen.max_by_key(|status| codec::encode(status).len()) else {
+                return;
+            };
+            match largest {
+                BalancerStatus::Seen(servers) if servers.values().any(|it| it.routes.is_some()) => {
+                    servers.values_mut().for_each(|server| server.routes = None);
+                }
+                _ => {
+                    let reason = "it has too many servers and groups for one report; move some \
+                                  groups to another balancer";
+                    *largest = BalancerStatus::Unreadable { reason: reason.to_owned() };
+                }
+            }
+        }
+    }
+
     /// Whether `other` agrees in everything that matters for granting and beginning permits. A
     /// change in these fields is reported at once.
     pub fn is_equivalent(&self, other: &Self) -> bool {
@@ -88,6 +132,7 @@ impl HealthReport {
             && self.site_visits == other.site_visits
             && self.worker_limits == other.worker_limits
             && self.site_closures == other.site_closures
+            && self.write_fault == other.write_fault
     }
 }
 
@@ -386,5 +431,53 @@ impl ServiceCondition {
             Self::SwitchedOff { reason } => reason.clone(),
             Self::Undrained { obstacle } => format!("not drained in time: {obstacle}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::balancer::BackendServer;
+    use baton_base::level::Level;
+
+    #[test]
+    fn oversized_report_loses_routes_first_and_then_its_largest_reading() {
+        let reading = |servers: usize| {
+            let server = BackendServer { routes: Some(Vec::new()), ..BackendServer::up() };
+            let servers =
+                (0..servers).map(|it| (format!("n{it}").parse().unwrap(), server.clone()));
+            BalancerReading {
+                round: Round::default(),
+                status: BalancerStatus::Seen(servers.collect()),
+            }
+        };
+        let [small, large] = ["small", "large"].map(|name| name.parse::<GroupName>().unwrap());
+        let balancers = [(small.clone(), reading(2)), (large.clone(), reading(100))].into();
+        let mut report = HealthReport { balancers, ..HealthReport::default() };
+        report.shrink_to(codec::encode(&report).len() - 1);
+        let BalancerStatus::Seen(servers) = &report.balancers[&large].status else { panic!() };
+        assert!(servers.len() == 100 && servers.values().all(|it| it.routes.is_none()));
+        report.shrink_to(500);
+        assert!(matches!(report.balancers[&large].status, BalancerStatus::Unreadable { .. }));
+        assert_eq!(report.balancers[&small], reading(2));
+    }
+
+    #[test]
+    fn encodings_of_level_8_are_frozen() {
+        let with_fault =
+            |fault| HealthReport { write_fault: Some(fault), ..HealthReport::default() };
+        let values = [
+            ("Hangs", with_fault(WriteFault::Hangs)),
+            ("Full", with_fault(WriteFault::Full)),
+            ("Fails", with_fault(WriteFault::Fails("no".to_owned()))),
+            ("LostVoter", HealthReport { lost_voter: Some(VoterId(9)), ..HealthReport::default() }),
+        ]
+        .map(|(name, report)| (name, codec::encode(&report)));
+        assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::EIGHTH));
+        crate::golden::assert_matches(
+            "eighth.txt",
+            include_str!("../../../golden/eighth.txt"),
+            &values,
+        );
     }
 }

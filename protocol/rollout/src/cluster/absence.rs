@@ -1,8 +1,8 @@
 //! Absent servers (rule Absence of `docs/safety.md`).
 //!
-//! A server that is unreachable and gets no traffic for a while is marked absent. Until it returns,
-//! it does not count toward the size of its group, from which the cap (how many servers may be out
-//! of service) is computed.
+//! A server that is unreachable or cannot write for a while is marked absent, unless a balancer
+//! may send to it. Until it returns, it does not count toward the size of its group, from which the
+//! cap (how many servers may be out of service) is computed.
 
 use core::time::Duration;
 

@@ -297,6 +297,9 @@ impl Group {
     /// not bring back the release that the first rollback removed. Restarts change no release, so
     /// they are skipped.
     pub fn rollback_target(&self) -> Option<ReleaseId> {
+        if let Some(release) = self.aborted_rollback_target() {
+            return Some(release);
+        }
         let is_relevant = |rollout: &Rollout| {
             (rollout.previous.is_some() && !rollout.is_restart)
                 || !(rollout.phase.is_over() || rollout.is_catch_up)
@@ -311,12 +314,25 @@ impl Group {
         if !restarts.is_empty() && last_change.phase != RolloutPhase::Done {
             return None;
         }
-        let completed_same_release = |rollout: &Rollout| {
-            rollout.release == last_change.release && rollout.phase == RolloutPhase::Done
-        };
-        let has_returned =
-            last_change.phase.is_over() && earlier_rollouts.iter().any(completed_same_release);
+        let has_returned = last_change.phase.is_over()
+            && earlier_rollouts.iter().any(|it| it.shows_completed(last_change.release));
         last_change.previous.filter(|_| !last_change.is_rolling_back() && !has_returned)
+    }
+
+    /// If the last rollout was a rollback and was aborted, returns the release that it was to reach.
+    fn aborted_rollback_target(&self) -> Option<ReleaseId> {
+        let (last, earlier_rollouts) = self.rollouts.split_last()?;
+        let first_position =
+            |release| earlier_rollouts.iter().position(|it| Some(it.release) == release);
+        let is_rollback = match self.stable == Some(last.release) {
+            true => self.runs_several_releases(),
+            // Otherwise it was to bring back a release that a rollback has removed.
+            false => {
+                self.completed.contains(&last.release)
+                    && first_position(Some(last.release)) <= first_position(self.stable)
+            }
+        };
+        (last.phase == RolloutPhase::Aborted && is_rollback).then_some(last.release)
     }
 
     /// Returns the direction of a rollout to `release`: back if it is a rollback candidate, forward

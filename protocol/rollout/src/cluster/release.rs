@@ -8,6 +8,7 @@ use crate::cluster::permit::Permit;
 use crate::cluster::rollout::Rollout;
 use baton_base::codec::Field;
 use baton_base::id::{KeyId, LogIndex, ReleaseId, ServiceName, Version};
+use baton_base::level::Level;
 use baton_base::limits::RELEASES_PER_SERVICE;
 use baton_base::time::UnixTime;
 use baton_mesh::signed_header::SignedHeader;
@@ -101,8 +102,15 @@ impl ClusterState {
             return Ok(());
         }
         let unused_releases = service_releases().filter(|(id, _)| !self.is_used(**id));
-        let oldest =
-            unused_releases.min_by_key(|(_, release)| release.registered_at).map(|(id, _)| *id);
+        // Staging may have many releases while production has one, and must not displace the
+        // rollback targets of production.
+        let is_kept = |id: ReleaseId| {
+            self.level >= Level::EIGHTH
+                && self.groups.values().any(|group| group.rollback_candidates().any(|it| it == id))
+        };
+        let oldest = unused_releases
+            .min_by_key(|(id, release)| (is_kept(**id), release.registered_at))
+            .map(|(id, _)| *id);
         let oldest = oldest.ok_or_else(|| {
             CommandRejection::Limit(format!("{service} has {RELEASES_PER_SERVICE} releases in use"))
         })?;

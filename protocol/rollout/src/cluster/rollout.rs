@@ -202,6 +202,12 @@ impl Rollout {
         self.rollback_reason().is_some()
     }
 
+    /// Returns whether this rollout proves that the whole group has run `release`.
+    pub(super) fn shows_completed(&self, release: ReleaseId) -> bool {
+        (self.release == release && self.phase == RolloutPhase::Done)
+            || self.previous == Some(release)
+    }
+
     /// Returns whether holders that have not begun yet may begin.
     pub fn may_start(&self) -> bool {
         !self.phase.is_over() && !matches!(self.phase, RolloutPhase::Paused { .. })

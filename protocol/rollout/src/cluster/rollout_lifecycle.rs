@@ -133,7 +133,7 @@ impl ClusterState {
         group.rollouts.push(rollout);
         group.attach_pending_settings(&verified.command, last_settings);
         if group.rollouts.len() > ROLLOUT_HISTORY {
-            group.rollouts.remove(group.least_needed_rollout());
+            group.rollouts.remove(group.least_needed_rollout(self.level));
         }
         let mut events = vec![ClusterEvent::RolloutChanged(id)];
         events.extend(self.reassign_permits(&new_rollout.group));

@@ -161,9 +161,18 @@ impl Rollout {
 
 impl Group {
     /// Returns the position of the rollout to drop from the history first: the oldest one whose
-    /// task results no later rollout needs.
-    pub(super) fn least_needed_rollout(&self) -> usize {
+    /// task results no later rollout needs, and that does not say where a rollback leads.
+    pub(super) fn least_needed_rollout(&self, level: Level) -> usize {
+        let (mut earlier_rollouts, is_change) =
+            (self.rollouts.iter().rev(), |it: &&Rollout| it.previous.is_some() && !it.is_restart);
+        let last_change = earlier_rollouts.find(is_change).filter(|_| level >= Level::EIGHTH);
+        // This one shows that the last change was a rollback.
+        let first_visit = last_change
+            .and_then(|change| earlier_rollouts.find(|it| it.shows_completed(change.release)));
         let is_needed = |rollout: &Rollout| {
+            if last_change.into_iter().chain(first_visit).any(|it| it.id == rollout.id) {
+                return true;
+            }
             let has_run_task = rollout
                 .tasks
                 .iter()

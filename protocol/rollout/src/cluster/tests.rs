@@ -194,13 +194,12 @@ impl TestCluster {
     }
 
     pub(crate) fn raise_level(&mut self) {
-        self.submit_ok(
-            1,
-            ClusterCommand::RaiseLevel(super::level::LevelRaise {
-                level: Level::FOURTH,
-                person: None,
-            }),
-        );
+        self.raise_level_to(Level::FOURTH);
+    }
+
+    pub(crate) fn raise_level_to(&mut self, level: Level) {
+        let raise = super::level::LevelRaise { level, person: None };
+        self.submit_ok(1, ClusterCommand::RaiseLevel(raise));
     }
 
     fn register_as(

@@ -9,7 +9,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::agent::balancer::BalancerStatus;
-use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport};
+use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport, WriteFault};
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
 use crate::cluster::roster::Member;
@@ -51,6 +51,8 @@ pub struct HealthReports {
     /// Members whose older incarnation has reported beside the current one, with the time of its
     /// last report.
     duplicates: BTreeMap<NodeId, Instant>,
+    /// Members that cannot write their state, with the time of the first report that says so.
+    write_faults_since: BTreeMap<NodeId, Instant>,
     /// When each watcher last read each of its balancers. Before the first success, this is the
     /// time of the first attempt.
     read_at: BTreeMap<NodeId, BTreeMap<GroupName, Instant>>,
@@ -71,6 +73,7 @@ impl HealthReports {
             latest_reports: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             duplicates: BTreeMap::new(),
+            write_faults_since: BTreeMap::new(),
             read_at: BTreeMap::new(),
             relayed_members: BTreeSet::new(),
             requests: BTreeMap::new(),
@@ -148,6 +151,10 @@ impl HealthReports {
                 });
                 self.read_at.insert(node, times.collect_map());
             }
+            match report.write_fault {
+                Some(_) => _ = self.write_faults_since.entry(node).or_insert(now),
+                None => _ = self.write_faults_since.remove(&node),
+            }
             self.latest_reports.insert(node, (*asked_at, report));
             has_changed
         }
@@ -158,6 +165,7 @@ impl HealthReports {
         self.latest_reports.retain(|node, _| cluster.members().contains_key(node));
         self.incarnations.retain(|node, _| cluster.members().contains_key(node));
         self.duplicates.retain(|node, _| cluster.members().contains_key(node));
+        self.write_faults_since.retain(|node, _| cluster.members().contains_key(node));
         self.read_at.retain(|node, _| cluster.members().contains_key(node));
         for (node, member) in cluster.members() {
             let is_known = self
@@ -174,6 +182,23 @@ impl HealthReports {
     /// and neither copy may change its services.
     pub fn is_duplicated(&self, now: Instant, node: NodeId) -> bool {
         self.duplicates.get(&node).is_some_and(|heard_at| now.since(*heard_at) <= DUPLICATE_TTL)
+    }
+
+    /// Returns the members whose last report says that they cannot write, with the cause and how
+    /// long that has lasted.
+    pub fn write_faults(
+        &self,
+        now: Instant,
+    ) -> impl Iterator<Item = (NodeId, &WriteFault, Duration)> {
+        self.write_faults_since.iter().filter_map(move |(node, since)| {
+            Some((*node, self.last_report(*node)?.write_fault.as_ref()?, now.since(*since)))
+        })
+    }
+
+    /// Whether `node` can be given a permit, a job or a vote. It must record each of them on its
+    /// disk, and two copies of one node would both act.
+    pub fn can_take_work(&self, now: Instant, node: NodeId) -> bool {
+        !self.is_duplicated(now, node) && !self.write_faults_since.contains_key(&node)
     }
 
     /// Whether the members have had enough time to report to this leader.

@@ -225,7 +225,7 @@ impl GroupPoll<'_> {
             let can_run = report.staged.contains(&release)
                 && !matches!(condition, ServiceCondition::SwitchedOff { .. })
                 && cluster.maintenance_of(node).is_none()
-                && !health_reports.is_duplicated(now, node);
+                && health_reports.can_take_work(now, node);
             // After a failed attempt, the servers are tried round-robin. Otherwise two servers that
             // never begin would pass the run back and forth.
             let was_tried = tried.is_some_and(|tried| node < tried);

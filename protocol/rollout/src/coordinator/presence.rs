@@ -1,7 +1,8 @@
 //! Detects servers that have become absent or have returned, and servers that must catch up with
 //! their group's release.
 //!
-//! An absent server is unreachable and gets no traffic, so it does not count in its group.
+//! An absent server is unreachable or cannot write, and no known balancer sends to it. It does not
+//! count in its group.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -22,36 +23,49 @@ use baton_base::time::Instant;
 /// about its departure.
 pub(super) const DEPARTURE_DELAY: Duration = Duration::from_secs(3);
 
+/// Longest wait for a server that cannot write. A silent server may only be rebooting, and gets the
+/// group's whole `absent_after`.
+const WRITE_FAULT_WAIT_MAX: Duration = Duration::from_secs(30);
+
 impl HealthReports {
-    /// Returns the members that have been unreachable for the group's `absent_after`, and to which
-    /// every balancer is seen to send nothing. The result is empty if the balancers cannot be read.
-    ///
-    /// If an admin has allowed downtime, the wait is shorter and the group needs no balancer.
+    /// Returns the members that the group has waited for long enough.
     pub(super) fn absence_candidates(
         &self,
         now: Instant,
         cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> BTreeSet<NodeId> {
+        let silent = self.unreachable_members(now, cluster).into_iter();
+        let outages = silent
+            .map(|it| (it.node, it.duration))
+            .chain(self.write_faults(now).map(|(node, _, duration)| (node, duration)));
+        let is_due = |(node, duration): &(NodeId, Duration)| {
+            group.members.contains_key(node)
+                && self
+                    .absence_delay(now, cluster, (name, group), *node)
+                    .is_some_and(|delay| *duration >= delay)
+        };
+        outages.filter(is_due).map(|(node, _)| node).collect_set()
+    }
+
+    /// Returns how long the group waits for a member that is silent or cannot write. The result is
+    /// `None` if only an admin can end the wait, as while a balancer may send users to that member.
+    pub(super) fn absence_delay(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        (name, group): (&GroupName, &Group),
+        node: NodeId,
+    ) -> Option<Duration> {
+        let is_unused = !group.is_watched()
+            || self.is_cut_off(now, cluster, name, node)
+            || mutant::active(Mutant::AbsentWhileUsed);
         // A rollback has its own rule for leaving dead servers behind.
         let has_consent = group.has_downtime_consent(cluster.level()) && !group.is_rolling_back();
-        let absent_after =
-            has_consent.then_some(ABSENT_AFTER_MIN).or(group.policy.absent_after.duration());
-        let Some(absent_after) = absent_after else { return BTreeSet::new() };
-        let outages = self
-            .unreachable_members(now, cluster)
-            .into_iter()
-            .filter(|it| it.duration >= absent_after);
-        let is_unused = |node: &NodeId| {
-            self.is_cut_off(now, cluster, name, *node)
-                || (has_consent && !group.is_watched())
-                || mutant::active(Mutant::AbsentWhileUsed)
-        };
-        outages
-            .map(|it| it.node)
-            .filter(|it| group.members.contains_key(it))
-            .filter(is_unused)
-            .collect_set()
+        let delay =
+            has_consent.then_some(ABSENT_AFTER_MIN).or(group.policy.absent_after.duration())?;
+        let has_write_fault = self.last_report(node).is_some_and(|it| it.write_fault.is_some());
+        is_unused.then_some(if has_write_fault { delay.min(WRITE_FAULT_WAIT_MAX) } else { delay })
     }
 
     /// Returns the next server that becomes absent from a group, or returns to it.
@@ -69,8 +83,10 @@ impl HealthReports {
             }) && !mutant::active(Mutant::AbsentWhileUsed)
         };
         let presence = |node, is_absent| PresenceChange { group: name.clone(), node, is_absent };
-        let is_back =
-            |node: &NodeId| self.fresh_report(now, cluster, *node).is_some() || has_traffic(*node);
+        let is_back = |node: &NodeId| {
+            self.fresh_report(now, cluster, *node).is_some_and(|it| it.write_fault.is_none())
+                || has_traffic(*node)
+        };
         if let Some(node) = group.absent_members().find(is_back) {
             return Some(presence(node, false));
         }
@@ -107,7 +123,7 @@ impl HealthReports {
                 _ => false,
             };
             let may_get_permit =
-                cluster.permit_in(name, *node).is_none() && !self.is_duplicated(now, *node);
+                cluster.permit_in(name, *node).is_none() && self.can_take_work(now, *node);
             let lacks_settings = service.settings.revision != group.settings.in_force
                 && group.settings.is_readable_by(*node)
                 && !mutant::active(Mutant::StaleSettingsStay);

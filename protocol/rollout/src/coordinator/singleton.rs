@@ -151,7 +151,7 @@ impl<'a> SingletonPlanner<'a> {
         self.group.members.keys().copied().find(|node| {
             self.may_stay(*node)
                 && self.condition(*node).is_some_and(is_ready)
-                && !self.reports.is_duplicated(self.now, *node)
+                && self.reports.can_take_work(self.now, *node)
         })
     }
 

@@ -158,15 +158,25 @@ impl VoterManager {
         if let Some(learner) = lost_learner {
             return Some(VoterStep::Replace { promote: Vec::new(), remove: vec![*learner] });
         }
+        // The member can vote again only under a new id, which it gets once the old one is gone.
+        let has_lost_its_state = |(voter, node): &(&VoterId, &NodeId)| {
+            reports
+                .fresh_report(now, cluster, **node)
+                .is_some_and(|it| it.lost_voter == Some(**voter))
+        };
+        if let Some((voter, _)) = voters.voters.iter().find(has_lost_its_state) {
+            return Some(VoterStep::Replace { promote: Vec::new(), remove: vec![*voter] });
+        }
         // A voter that seems lost may only lack a link to this leader, so a better leader comes first.
         if let Some(step) = self.improve_reach(now, cluster, reports, links) {
             return Some(step);
         }
         let lost_voters: Vec<_> =
             voters.voters.keys().copied().filter(|voter| self.is_gone(now, *voter)).collect();
-        // A voter that is gone is replaced, even if the remaining members need fewer.
+        // A voter that is gone is replaced, even if the remaining members need fewer. An even number
+        // of voters means that one is missing.
         let desired_count = desired_voter_count(self.candidates(now, cluster, reports).count())
-            .max(voters.voters.len());
+            .max(voters.voters.len() | 1);
         let remaining_count = voters.voters.len() - lost_voters.len();
         let missing_count = desired_count.saturating_sub(remaining_count);
         if missing_count == 0 || (!lost_voters.is_empty() && now < self.next_replacement_at) {
@@ -308,7 +318,8 @@ impl VoterManager {
         eligible_members.min_by_key(rank).map(VoterStep::Nominate)
     }
 
-    /// Returns the members that could vote: their reports are fresh, and they are not leaving.
+    /// Returns the members that could vote: their reports are fresh, they can write, and they are
+    /// not leaving.
     fn candidates<'a>(
         &'a self,
         now: Instant,
@@ -318,7 +329,9 @@ impl VoterManager {
         let members = cluster.members().keys().copied();
         let remaining_members = members
             .filter(|node| !self.removal_requests.contains_key(node) && !cluster.has_left(*node));
-        remaining_members.filter(move |node| reports.fresh_report(now, cluster, *node).is_some())
+        remaining_members.filter(move |node| {
+            reports.fresh_report(now, cluster, *node).is_some_and(|it| it.write_fault.is_none())
+        })
     }
 }
 

@@ -108,7 +108,7 @@ kinds! {
     Copy => "copies", Warning, Both;
     /// A clock is wrong.
     Clock => "clocks", Warning, Both;
-    /// A disk is full, or nearly so.
+    /// A disk is full or nearly so, hangs, or fails.
     Disk => "disks", Warning, Both;
     /// A file differs from its release, and is not repaired yet.
     Damage => "disks", Warning, Both;

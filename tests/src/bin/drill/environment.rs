@@ -2,14 +2,19 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use baton_tests::binaries::run;
+use baton_tests::broken_disk::{BrokenDisk, SyncDefect};
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
 use baton_tests::lab::{Lab, LabImage, LabServer};
+use baton_tests::mesh::wait;
 use baton_tests::package::{debian_package, uncompressed_package};
 use baton_tests::released;
+use rustix::process::Pid;
 use serde_json::Value;
 
 use crate::plan::{DrillFault, DrillFrontend, DrillServiceKind, DrillSetup, ReleaseDefect};
@@ -23,6 +28,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Path of the package under test on the laptop.
 pub const PACKAGE: &str = "/srv/baton.deb";
+
+const ACTIVATE_PATH: &str = "/usr/local/bin/activate";
 
 const CERTIFICATE: &str = "openssl req -x509 -days 90 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.example \
     -addext basicConstraints=critical,CA:FALSE -addext subjectAltName=DNS:shop.example -keyout ~/key.pem -out ~/chain.pem";
@@ -38,6 +45,7 @@ pub struct DrillEnvironment<'a> {
     pub terminal: &'a DrillTerminal,
     /// Active faults, each with its machine.
     faults: Mutex<Vec<(DrillFault, String)>>,
+    broken_disks: Mutex<Vec<BrokenDisk>>,
     faults_caused: AtomicUsize,
     /// Last number used for a release or a variable's value.
     counter: AtomicU32,
@@ -54,8 +62,16 @@ impl<'a> DrillEnvironment<'a> {
         };
         let lab =
             Lab::try_start(system, [LAPTOP].into_iter().chain(names.iter().map(String::as_str)))?;
-        let (faults, faults_caused, counter) = Default::default();
-        Ok(Self { lab, setup: setup.clone(), terminal, faults, faults_caused, counter })
+        let (faults, broken_disks, faults_caused, counter) = Default::default();
+        Ok(Self {
+            lab,
+            setup: setup.clone(),
+            terminal,
+            faults,
+            broken_disks,
+            faults_caused,
+            counter,
+        })
     }
 
     /// Founds the mesh, and deploys the first release. Returns the recovery key.
@@ -78,20 +94,27 @@ impl<'a> DrillEnvironment<'a> {
             "baton init acme --with dev@{}{witnesses}",
             webs.join(",dev@")
         ));
-        let kind = match kind {
-            DrillServiceKind::Process => "--persist uploads --separate-files",
-            DrillServiceKind::Static => "--kind static",
-            DrillServiceKind::Php => "--kind php --persist uploads --separate-files",
-            DrillServiceKind::Docker => "--kind docker --persist /app/uploads --separate-files",
+        let frontend = self.prepare_frontend();
+        let with_port = |options| format!("--port 8000 {options} {frontend}");
+        let options = match kind {
+            DrillServiceKind::Process => with_port("--persist uploads --separate-files"),
+            DrillServiceKind::Static => with_port("--kind static"),
+            DrillServiceKind::Php => with_port("--kind php --persist uploads --separate-files"),
+            DrillServiceKind::Docker => {
+                with_port("--kind docker --persist /app/uploads --separate-files")
+            }
+            DrillServiceKind::Plain => format!("--directory /srv/shop --activate {ACTIVATE_PATH}"),
         };
+        let servers = webs.join(",");
         self.run_setup_command(&format!(
-            "baton group create web --servers {} --port 8000 {kind} {} --yes",
-            webs.join(","),
-            self.prepare_frontend()
+            "baton group create web --servers {servers} {options} --yes"
         ));
         balancers.iter().for_each(|name| self.add_haproxy_frontend(name));
         if !default_pace {
             self.run_setup_command("baton group set web --min-healthy 2s");
+        }
+        if !default_pace && *kind == DrillServiceKind::Plain {
+            self.run_setup_command("baton group set web --absent-after 10s");
         }
         self.run_setup_command(&self.write_release(None).1);
         if *released {
@@ -115,6 +138,11 @@ impl<'a> DrillEnvironment<'a> {
     fn prepare_machine(&self, server: &LabServer) {
         if self.setup.front == DrillFrontend::Haproxy && self.is_balancer(&server.name) {
             server.output("systemctl enable --now haproxy");
+        }
+        if self.setup.kind == DrillServiceKind::Plain {
+            server.put_file(ACTIVATE_PATH, project::ACTIVATE);
+            server.put_file("/etc/systemd/system/consumer.service", project::CONSUMER_UNIT);
+            server.output(&format!("chmod +x {ACTIVATE_PATH} && systemctl enable consumer"));
         }
         if self.setup.kind == DrillServiceKind::Php {
             // These machines also have Apache's default page there, which baton would take for an
@@ -209,7 +237,8 @@ impl<'a> DrillEnvironment<'a> {
         let copy =
             if self.setup.kind == DrillServiceKind::Docker { "cp /bin/busybox ." } else { "true" };
         self.laptop().output(&format!("cd {PROJECT}/{release} && {copy} && chown -R ann: ."));
-        let command = format!("cd {release} && baton deploy -g web --version {release}");
+        let source = if self.setup.kind == DrillServiceKind::Plain { " ." } else { "" };
+        let command = format!("cd {release} && baton deploy{source} -g web --version {release}");
         (release, command)
     }
 
@@ -244,8 +273,30 @@ impl<'a> DrillEnvironment<'a> {
             DrillFault::PowerCut | DrillFault::Loss => server.cut_power(),
             DrillFault::CutNetwork => server.cut_network(),
             DrillFault::FullDisk => server.fill_disk(),
+            DrillFault::HungDisk => self.break_disk(server, SyncDefect::Hangs),
+            DrillFault::FailingDisk => self.break_disk(server, SyncDefect::Fails),
+            DrillFault::DamagedState => {
+                let state = "/var/lib/baton/state.redb";
+                let damage = format!("truncate -s $(($(stat -c %s {state}) / 2)) {state}");
+                server
+                    .output(&format!("systemctl stop baton && {damage} && systemctl start baton"));
+            }
             DrillFault::StoppedBalancer => _ = server.output("systemctl stop nginx haproxy"),
         }
+    }
+
+    fn break_disk(&self, server: &LabServer, defect: SyncDefect) {
+        // The daemon has another process id on this machine than on its server.
+        let pids = || {
+            let namespace = server.output("readlink /proc/self/ns/pid");
+            let pgrep = format!(
+                "for pid in $(pgrep -f '^/usr/bin/baton node'); do \
+                 [ $(readlink /proc/$pid/ns/pid) = '{namespace}' ] && grep -qx disk /proc/$pid/task/*/comm && echo $pid; done"
+            );
+            run(Command::new("sh").args(["-c", &pgrep])).stdout
+        };
+        let daemon = wait("the daemon runs", || Pid::from_raw(pids().trim().parse().ok()?));
+        self.broken_disks.lock().unwrap().push(BrokenDisk::start(daemon, defect));
     }
 
     /// Ends all faults. Returns the servers that were lost, each of which has been given a new
@@ -259,7 +310,10 @@ impl<'a> DrillEnvironment<'a> {
                 DrillFault::Loss => self.recreate_machine(name),
                 DrillFault::CutNetwork => self.lab[name].restore_network(),
                 DrillFault::FullDisk => self.lab[name].free_disk(),
-                DrillFault::StoppedBalancer => {}
+                DrillFault::HungDisk | DrillFault::FailingDisk => {
+                    self.broken_disks.lock().unwrap().clear();
+                }
+                DrillFault::DamagedState | DrillFault::StoppedBalancer => {}
             }
         }
         faults

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 
 use crate::advice::{self, RefusalAdvice};
 use crate::environment::{DrillEnvironment, PACKAGE};
+use crate::judge::{Rule, Violation};
 use crate::plan::{CommandMode, DrillServiceKind, DrillStrategy, OperatorAction, ReleaseDefect};
 use crate::project::{FATAL_COLOR, SECRET_SUFFIX};
 use crate::terminal::TerminalOutput;
@@ -59,7 +60,7 @@ pub struct Operator<'a> {
     members: Mutex<BTreeSet<String>>,
     /// Refusals whose advice has not helped. `None` while a fault or another command may be the
     /// reason for a refusal.
-    dead_ends: Mutex<Option<Vec<String>>>,
+    dead_ends: Mutex<Option<Vec<Violation>>>,
 }
 
 impl<'a> Operator<'a> {
@@ -78,7 +79,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Returns the first refusal that has named no working fix.
-    pub fn take_dead_end(&self) -> Option<String> {
+    pub fn take_dead_end(&self) -> Option<Violation> {
         self.dead_ends.lock().unwrap().take()?.into_iter().next()
     }
 
@@ -108,6 +109,13 @@ impl<'a> Operator<'a> {
                     word_after(&result, "goes back to ")
                         .map(|release| PageClaim::All("release", release)),
                 )
+            }
+            OperatorAction::AbortRollback => {
+                if self.run("baton rollback -g web --no-wait", CommandMode::Whole).code == Some(0) {
+                    // The rollback may have ended already, and this is then refused.
+                    self.run_in_mode("baton rollout abort -g web", mode);
+                }
+                ActionOutcome { change: Some((Facet::Release, None)), unexpected: None }
             }
             OperatorAction::Restart => run_plain("baton restart -g web"),
             OperatorAction::SetVariable => self.set_variable(self.site.next_number(), mode),
@@ -272,7 +280,7 @@ impl<'a> Operator<'a> {
                 gone(&result)
             }
             OperatorAction::Reboot(_) => {
-                if is_needed {
+                if is_needed || self.site.setup.kind == DrillServiceKind::Plain {
                     (self.accept_failures)();
                 }
                 ActionOutcome {
@@ -342,10 +350,11 @@ impl<'a> Operator<'a> {
         if refusal.code != Some(2) || self.dead_ends.lock().unwrap().is_none() {
             return refusal;
         }
-        let record_dead_end = |reason: &str| {
+        let record = |rule, reason: &str| {
             let text = format!("`{line}` is refused, and {reason}:\n{}", refusal.text);
-            self.dead_ends.lock().unwrap().get_or_insert_default().push(text);
+            self.dead_ends.lock().unwrap().get_or_insert_default().push(Violation(rule, text));
         };
+        let record_dead_end = |reason: &str| record(Rule::WayOut, reason);
         let fix = match advice::for_refusal(&refusal.text) {
             RefusalAdvice::Run(fix) => fix,
             RefusalAdvice::AddOption(option) => {
@@ -374,7 +383,9 @@ impl<'a> Operator<'a> {
             let revoke = "for _ in $(seq 60); do baton group set web --allow-downtime=false && break; sleep 1; done";
             self.run_in_mode(revoke, CommandMode::Whole);
         }
-        if fixed.code != Some(0) || result.text == refusal.text {
+        if fixed.code == Some(2) {
+            record(Rule::Advice, &format!("so is `{fix}`:\n{}", fixed.text));
+        } else if fixed.code != Some(0) || result.text == refusal.text {
             record_dead_end(&format!("`{fix}` does not help"));
         }
         result
@@ -447,8 +458,10 @@ const ABANDONED: i32 = 130;
 /// Returns the outcome of a command that changes a facet, and that makes this claim if it succeeds.
 fn outcome(result: &TerminalOutput, facet: Facet, claim: Option<PageClaim>) -> ActionOutcome {
     let is_refused = result.code.is_some_and(|code| REJECTION_CODES.contains(&code));
+    // A balancer that baton does not know may still send to a server that was left out.
+    let is_complete = result.code == Some(0) && !result.text.contains("left out ");
     ActionOutcome {
-        change: (!is_refused).then(|| (facet, claim.filter(|_| result.code == Some(0)))),
+        change: (!is_refused).then(|| (facet, claim.filter(|_| is_complete))),
         unexpected: unexpected_exit(result, &[]),
     }
 }

@@ -17,6 +17,8 @@ pub enum DrillServiceKind {
     Static,
     Php,
     Docker,
+    /// A plain release with an activation command, behind a balancer that baton does not know.
+    Plain,
 }
 
 /// Kind of balancer in front of the group.
@@ -61,6 +63,9 @@ impl DrillSetup {
         if !(1..=SERVERS_MAX).contains(&self.servers) {
             return Err(format!("a setup has 1 to {SERVERS_MAX} servers"));
         }
+        if self.kind == DrillServiceKind::Plain && self.front != DrillFrontend::Behind {
+            return Err("the kind \"plain\" needs the front \"behind\"".to_owned());
+        }
         let is_known = |name: &String| {
             ["lb1", "lb2"].contains(&name.as_str())
                 || self.machines()[..self.servers].contains(name)
@@ -97,6 +102,8 @@ pub enum OperatorAction {
     Deploy,
     DeployBad(ReleaseDefect),
     Rollback,
+    /// A rollback that is aborted at once.
+    AbortRollback,
     Restart,
     SetVariable,
     SetFatalVariable,
@@ -113,6 +120,17 @@ pub enum OperatorAction {
     DrainAndReturn(usize),
     Upgrade,
     RaiseLevel,
+}
+
+impl OperatorAction {
+    /// Whether the action makes sense without a process, variables and a known balancer.
+    fn fits_plain_release(self) -> bool {
+        use OperatorAction::*;
+        matches!(
+            self,
+            DeployBad(_) | Rollback | AbortRollback | Restart | Reboot(_) | Upgrade | RaiseLevel
+        )
+    }
 }
 
 /// How the operator runs a command. Times are in milliseconds from its start.
@@ -141,6 +159,12 @@ pub enum DrillFault {
     Loss,
     CutNetwork,
     FullDisk,
+    /// Writes of the state never end.
+    HungDisk,
+    /// Writes of the state fail.
+    FailingDisk,
+    /// The daemon restarts, and finds only half of its state's file.
+    DamagedState,
     /// Stopped nginx or HAProxy. Only baton's advice starts it again.
     StoppedBalancer,
 }
@@ -191,9 +215,19 @@ impl DrillPlan {
                 _ => steps.push(DrillStep::Do(generator.action(), generator.manner())),
             }
         }
+        if setup.kind == DrillServiceKind::Plain {
+            for step in &mut steps {
+                if let DrillStep::Do(action, _) = step
+                    && !action.fits_plain_release()
+                {
+                    *action = OperatorAction::Deploy;
+                }
+            }
+        }
         // A rollback or an undo needs an earlier change to revert.
         for (back, forth) in [
             (OperatorAction::Rollback, OperatorAction::Deploy),
+            (OperatorAction::AbortRollback, OperatorAction::Deploy),
             (OperatorAction::UndoVariable, OperatorAction::SetVariable),
         ] {
             let first = steps.iter().position(
@@ -254,9 +288,10 @@ impl PlanGenerator {
 
     fn setup(&mut self) -> DrillSetup {
         use {DrillFrontend::*, DrillServiceKind::*};
-        let kind = self.one_of(&[Process, Process, Process, Static, Php, Docker]);
+        let kind = self.one_of(&[Process, Process, Process, Static, Php, Docker, Plain]);
         let (servers, released) = (self.one_of(&[1, 2, 2, 2, 3, 4]), self.below(4) == 0);
         let front = match self.one_of(&[Nginx, Domain, Domain, Haproxy, Behind]) {
+            _ if kind == Plain => Behind,
             Behind if matches!(kind, Static | Php) => Domain,
             front => front,
         };
@@ -284,7 +319,7 @@ impl PlanGenerator {
         let strategy = SetStrategy(self.one_of(&[Rolling, Canary, BlueGreen]));
         #[rustfmt::skip]
         let all = [
-            Deploy, Deploy, Deploy, Deploy, bad, bad, bad, Rollback, Rollback, Restart, SetVariable, SetVariable, SetFatalVariable,
+            Deploy, Deploy, Deploy, Deploy, bad, bad, bad, Rollback, Rollback, AbortRollback, Restart, SetVariable, SetVariable, SetFatalVariable,
             UndoVariable, MovePort, ToggleSecondPort, strategy, strategy, SetUploadLimit, ShowMaintenancePage, AddServer, AddServer,
             Shrink(server), Leave(server), Reboot(server), DrainAndReturn(server),
         ];
@@ -323,7 +358,17 @@ impl PlanGenerator {
             steps.push(DrillStep::Do(self.action(), CommandMode::Overlapping(self.moment())));
         }
         steps.push(DrillStep::Break(
-            self.one_of(&[PowerCut, PowerCut, Loss, CutNetwork, FullDisk, StoppedBalancer]),
+            self.one_of(&[
+                PowerCut,
+                PowerCut,
+                Loss,
+                CutNetwork,
+                FullDisk,
+                HungDisk,
+                FailingDisk,
+                DamagedState,
+                StoppedBalancer,
+            ]),
             self.below(12),
         ));
         if self.below(2) == 0 {

@@ -77,6 +77,24 @@ container.port = 8080
 ready.http = "http://127.0.0.1:${port}/up"
 "#;
 
+/// Activation command of a plain release. It refuses a flawed one, loads the page of any other, and
+/// starts the web server in the background unless that runs.
+pub const ACTIVATE: &str = r#"#!/bin/sh -e
+[ ! -e /srv/shop/flaw ] || { echo "cannot load this release" >&2; exit 1; }
+mkdir -p /var/lib/loaded/assets
+cd /var/lib/loaded
+cp /srv/shop/assets/* assets
+cp /srv/shop/index.html next
+mv next index.html
+touch baton-health
+pgrep -f '^busybox httpd' >/dev/null || { nohup busybox httpd -fv -p 80 -h /var/lib/loaded & }
+"#;
+
+/// Starts the web server of a plain release at boot.
+pub const CONSUMER_UNIT: &str = "[Unit]\nConditionPathExists=/var/lib/loaded\nBefore=baton.service\n\
+    [Service]\nType=exec\nExecStart=busybox httpd -f -p 80 -h /var/lib/loaded\n\
+    [Install]\nWantedBy=multi-user.target\n";
+
 /// Returns whether a release has a flaw, by its name.
 pub fn is_bad(release: &str) -> bool {
     release.ends_with("-bad")
@@ -92,7 +110,9 @@ pub fn files(
     // for a process or container. An image cannot have `assets`.
     let finds_files = matches!(setup.front, DrillFrontend::Nginx | DrillFrontend::Domain)
         && matches!(setup.kind, DrillServiceKind::Process | DrillServiceKind::Docker);
-    let style = match setup.kind == DrillServiceKind::Docker && !finds_files {
+    let style = match matches!(setup.kind, DrillServiceKind::Docker | DrillServiceKind::Plain)
+        && !finds_files
+    {
         true => "assets/shop.css".to_owned(),
         false => format!("assets/{release}.css"),
     };
@@ -108,8 +128,12 @@ pub fn files(
             DOCKER_TOML.to_owned(),
         ),
         DrillServiceKind::Php => (vec![("index.php", PHP)], String::new()),
-        DrillServiceKind::Static => (vec![("index.html", "@PAGErelease=@RELEASE ")], String::new()),
+        DrillServiceKind::Static | DrillServiceKind::Plain => {
+            (vec![("index.html", "@PAGErelease=@RELEASE ")], String::new())
+        }
     };
+    let is_plain = setup.kind == DrillServiceKind::Plain;
+    files.extend(flaw.filter(|_| is_plain).map(|_| ("flaw", "@FLAW")));
     if !finds_files && setup.kind != DrillServiceKind::Docker {
         toml += "assets = ['assets']\n";
     }
@@ -141,7 +165,9 @@ pub fn files(
         (setup.kind == DrillServiceKind::Docker)
             .then(|| ("Dockerfile".to_owned(), DOCKERFILE.to_owned())),
     );
-    files.push(("baton.toml".to_owned(), format!("service = 'shop'\n{toml}")));
+    files.extend(
+        (!is_plain).then(|| ("baton.toml".to_owned(), format!("service = 'shop'\n{toml}"))),
+    );
     files
 }
 
@@ -151,5 +177,7 @@ fn is_closed_by_release(setup: &DrillSetup) -> bool {
 
 /// Returns whether the operator's nginx config snippet blocks `CLOSED_PATH`.
 pub fn is_closed_by_snippet(setup: &DrillSetup) -> bool {
-    !is_closed_by_release(setup) && setup.front != DrillFrontend::Haproxy
+    !is_closed_by_release(setup)
+        && setup.front != DrillFrontend::Haproxy
+        && setup.kind != DrillServiceKind::Plain
 }

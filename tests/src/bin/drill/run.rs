@@ -41,7 +41,10 @@ pub fn run_drill(
         let recovery_key = site.initialize();
         let judge = Judge::new(
             &site,
-            Users::start(&site.endpoint(), plan.setup.kind != DrillServiceKind::Static),
+            Users::start(
+                &site.endpoint(),
+                !matches!(plan.setup.kind, DrillServiceKind::Static | DrillServiceKind::Plain),
+            ),
         );
         let (excuse, forget) =
             (|| judge.start_grace_period(), |name: &str| judge.record_deleted_orders(name));
@@ -147,9 +150,7 @@ impl Run<'_> {
             }
             self.await_all(running)
         })?;
-        if let Some(dead_end) = self.operator.take_dead_end() {
-            return Err(Violation(Rule::WayOut, dead_end));
-        }
+        self.operator.take_dead_end().map_or(Ok(()), Err)?;
         self.judge.record_claims(&Vec::from_iter(
             outcomes.iter().filter_map(|outcome| outcome.change.clone()),
         ));
@@ -196,7 +197,8 @@ impl Run<'_> {
 
     fn inject(&self, fault: DrillFault, choice: usize, members: &[String]) {
         let setup = &self.site.setup;
-        let has_own_nginx = setup.front == DrillFrontend::Behind
+        let has_own_nginx = (setup.front == DrillFrontend::Behind
+            && setup.kind != DrillServiceKind::Plain)
             || matches!(setup.kind, DrillServiceKind::Static | DrillServiceKind::Php);
         let fits = |name: &&String| {
             // A server that reboots may not answer at all.
@@ -214,11 +216,16 @@ impl Run<'_> {
         // The loss of a majority, or of the only certificate, needs more than a new machine.
         let is_replaceable = members.len() > 2
             && !(setup.front == DrillFrontend::Domain && setup.balancers == [name.as_str()]);
-        self.judge.start_grace_period();
-        self.site.inject(
-            if fault == DrillFault::Loss && !is_replaceable { DrillFault::PowerCut } else { fault },
-            &self.site.lab[name],
-        );
+        let injected_fault = match fault {
+            DrillFault::Loss if !is_replaceable => DrillFault::PowerCut,
+            DrillFault::DamagedState if members.len() <= 2 => DrillFault::PowerCut,
+            fault => fault,
+        };
+        // The services do not depend on baton's state.
+        if ![DrillFault::HungDisk, DrillFault::FailingDisk].contains(&injected_fault) {
+            self.judge.start_grace_period();
+        }
+        self.site.inject(injected_fault, &self.site.lab[name]);
         if fault == DrillFault::Loss {
             self.judge.record_deleted_orders(name);
         }

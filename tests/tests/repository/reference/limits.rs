@@ -95,6 +95,11 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/balancer/src/domains/certificate.rs", "FILE_BYTES_MAX", Bytes, "size of a file of `--certificate`"),
         ("protocol/rollout/src/agent/certificate.rs", "ATTEMPTS_PER_HOUR_MAX", Count, "attempts of a balancer to get one certificate, in an hour"),
         ("protocol/base/src/limits.rs", "BALANCER_SERVERS_MAX", Count, "servers in a backend that baton reads"),
+        ("node/balancer/src/haproxy.rs", "RESPONSE_BYTES_MAX", Bytes, "statistics of one HAProxy. Beyond that, it counts as unreadable"),
+        ("protocol/base/src/limits.rs", "CONTROL_FRAME_BYTES_MAX", Bytes, "report of a server. Beyond that, the largest groups of its balancer lose their routes, and then count as unreadable"),
+        ("protocol/mesh/src/consensus/config.rs", "SNAPSHOT_BYTES_MAX", Bytes, "state of the mesh that a server fetches"),
+        ("protocol/src/node/storage.rs", "WRITE_TIMEOUT", Seconds, "wait for a write of the state, until a server steps aside"),
+        ("protocol/rollout/src/coordinator/presence.rs", "WRITE_FAULT_WAIT_MAX", Seconds, "wait of a group without a balancer for a server that cannot write"),
     ]),
     ("One server", &[
         ("node/host/src/config/file.rs", "FILE_BYTES_MAX", Bytes, "size of `node.toml`"),

@@ -24,8 +24,8 @@ use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_tests::binaries::{ExitOutput, baton, run};
 use baton_tests::released::{
-    FORMAT_1_COMMIT, FORMAT_2_COMMIT, FORMAT_3_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT,
-    FORMAT_6_COMMIT, ReleasedData,
+    COMMITS, DIRECTORY, FORMAT_1_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT, FORMAT_6_COMMIT,
+    FORMAT_7_COMMIT, ReleasedData,
 };
 
 fn text(path: &Path) -> String {
@@ -132,7 +132,7 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
         baton_release::trust::release::verify(&release.signed, mesh, cluster.credentials())
             .unwrap();
         assert_eq!(store.check(*id).unwrap(), Vec::<std::path::PathBuf>::new());
-        let is_site = store.manifest(*id).unwrap().service().unwrap().is_files_only;
+        let is_site = store.manifest(*id).unwrap().service().is_none_or(|it| it.is_files_only);
         assert!(
             is_site
                 || text(&store.tree(*id).unwrap().join("static/numbers")).ends_with("\n20000\n")
@@ -142,10 +142,7 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
 
 #[test]
 fn data_of_format_2_and_later_opens_intact() {
-    [FORMAT_2_COMMIT, FORMAT_3_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT, FORMAT_6_COMMIT]
-        .map(ReleasedData::unpack)
-        .iter()
-        .for_each(assert_opens_intact);
+    COMMITS[1..].iter().for_each(|commit| assert_opens_intact(&ReleasedData::unpack(commit)));
 }
 
 #[test]
@@ -215,6 +212,20 @@ fn format_6_groups_keep_their_document_snippets_worker_and_build_key() {
     assert!(publisher.rights.permissions.contains(&Permission::Build));
 }
 
+#[test]
+fn format_7_groups_keep_their_affinity_activation_and_plain_releases() {
+    let frozen = ReleasedData::unpack(FORMAT_7_COMMIT);
+    let cluster = stored_cluster_state(&frozen.data_dir("web2"));
+    let [api, models] = ["api", "models"].map(|name| &cluster.groups()[&name.parse().unwrap()]);
+    assert!(api.has_affinity() && models.members.values().all(|it| it.has_activation));
+    assert_eq!(cluster.version_of(models.stable.unwrap()), "m2");
+    let store = Store::open(&frozen.data_dir("web2")).unwrap();
+    let releases =
+        store.list().into_iter().filter(|it| Some(&it.service) == models.service.as_ref());
+    let weights = releases.map(|it| text(&store.tree(it.id).unwrap().join("weights")));
+    assert_eq!(String::from_iter(weights), "m1\nm2\nm3\n");
+}
+
 fn assert_opens_intact(frozen: &ReleasedData) {
     for server in ["web1", "web2", "lb1"] {
         let dir = frozen.data_dir(server);
@@ -236,39 +247,82 @@ fn assert_opens_intact(frozen: &ReleasedData) {
     Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true, &|_| None).unwrap();
 }
 
-/// This pins the rules of each released level, including the wording of the audit log.
-#[test]
-fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
-    replay(&ReleasedData::unpack(FORMAT_2_COMMIT), Level::LOWEST);
-    replay(&ReleasedData::unpack(FORMAT_3_COMMIT), Level::THIRD);
-    replay(&ReleasedData::unpack(FORMAT_4_COMMIT), Level::FOURTH);
-    replay(&ReleasedData::unpack(FORMAT_5_COMMIT), Level::FIFTH);
-    replay(&ReleasedData::unpack(FORMAT_6_COMMIT), Level::SIXTH);
-}
-
-fn replay(frozen: &ReleasedData, level: Level) {
+/// Returns the log of `web1` from its first entry up to the stored state, and that state's bytes.
+fn stored_log(frozen: &ReleasedData) -> (Vec<CommittedEntry>, Vec<u8>) {
     let disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
-    let saved: ClusterState = codec::decode_large(&disk[&DiskKey::ClusterState]).unwrap();
+    let last = stored_cluster_state(&frozen.data_dir("web1")).applied();
     let config = VoterConfig::with_snapshot_interval(1, LOG_TAIL_ENTRIES);
-    let (mut cluster, mut voter) =
-        (ClusterState::default(), Voter::restore(config, Instant::ZERO, &disk).unwrap());
+    let (mut log, mut voter) = (Vec::new(), Voter::restore(config, Instant::ZERO, &disk).unwrap());
     while let Some(output) = voter.poll_output() {
         match output {
             Output::Persist(batch) => voter.handle(Instant::ZERO, Input::Persisted(batch.token)),
-            Output::Committed { index, entry, .. } if index <= saved.applied() => {
-                _ = cluster.apply(index, &entry)
-            }
+            Output::Committed { index, entry, .. } if index <= last => log.push(entry),
             _ => {}
         }
     }
     // A voter persists that an entry is committed only when it stores the next entry.
-    let last = saved.applied();
-    if cluster.applied() < last {
+    if (log.len() as u64) < last.0 {
         let entry: LogEntry = codec::decode(&disk[&DiskKey::Entry(last)]).unwrap();
-        cluster.apply(last, &CommittedEntry::Command(entry.command().unwrap().to_vec()));
+        log.push(CommittedEntry::Command(entry.command().unwrap().to_vec()));
     }
-    assert_eq!(cluster.level(), level);
-    assert_eq!(codec::encode(&cluster), &*disk[&DiskKey::ClusterState]);
+    (log, disk[&DiskKey::ClusterState].to_vec())
+}
+
+/// Applies the entries of `log` that `cluster` does not have yet.
+fn replay(mut cluster: ClusterState, log: &[CommittedEntry]) -> ClusterState {
+    for entry in &log[cluster.applied().0 as usize..] {
+        cluster.apply(cluster.applied().next(), entry);
+    }
+    cluster
+}
+
+/// This pins the rules of each released level, including the wording of the audit log.
+#[test]
+fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
+    for (level, commit) in (2..).zip(&COMMITS[1..]) {
+        let (log, stored_state) = stored_log(&ReleasedData::unpack(commit));
+        let cluster = replay(ClusterState::default(), &log);
+        assert_eq!(cluster.level(), Level(level));
+        assert_eq!(codec::encode(&cluster), stored_state);
+    }
+}
+
+/// A daemon saves its state seconds after its log, so a stopped one usually has such a tail.
+#[test]
+fn frozen_states_with_an_unapplied_tail_lead_to_the_recorded_state() {
+    for commit in &COMMITS[1..] {
+        let frozen = ReleasedData::unpack(commit);
+        let (log, stored_state) = stored_log(&frozen);
+        let archive = Path::new(DIRECTORY).join(commit).join("tails.tar.gz");
+        let states = tempfile::tempdir().unwrap();
+        let tar = |mode| {
+            run(Command::new("tar")
+                .args([mode])
+                .arg(&archive)
+                .arg("-C")
+                .arg(states.path())
+                .arg("."))
+        };
+        if !archive.exists() && std::env::var_os("BATON_FREEZE_TAILS").is_some() {
+            for tail in [1, 2, 4, 8, 16, 32, log.len() / 2] {
+                let state = replay(ClusterState::default(), &log[..log.len() - tail]);
+                let path = states.path().join(state.applied().to_string());
+                std::fs::write(path, codec::encode(&state)).unwrap();
+            }
+            tar("-czf").assert_code(0);
+        }
+        tar("-xzf").assert_code(0);
+        let states = contents(states.path());
+        assert!(states.len() >= 6, "{commit}");
+        for (path, bytes) in states {
+            let earlier_state: ClusterState = codec::decode_large(&bytes).unwrap();
+            assert!(earlier_state.applied().0 < log.len() as u64, "{commit}: {path}");
+            assert!(
+                codec::encode(&replay(earlier_state, &log)) == stored_state,
+                "{commit}: {path}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -310,34 +364,28 @@ fn an_interrupted_migration_can_be_repeated() {
     );
 }
 
+/// Released versions have no file `voters`, so their founder knows nobody to fetch its state from.
 #[test]
 fn damaged_or_newer_state_is_reported_and_left_untouched() {
-    for commit in [
-        FORMAT_1_COMMIT,
-        FORMAT_2_COMMIT,
-        FORMAT_3_COMMIT,
-        FORMAT_4_COMMIT,
-        FORMAT_5_COMMIT,
-        FORMAT_6_COMMIT,
-    ] {
-        let command = if commit == FORMAT_1_COMMIT { "migrate" } else { "node" };
+    for commit in COMMITS {
+        let (command, damage_code) =
+            if commit == FORMAT_1_COMMIT { ("migrate", 1) } else { ("node", 4) };
         let frozen = ReleasedData::unpack(commit);
         let dir = frozen.data_dir("web1");
-        let (path, disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());
+        let (path, mut disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());
         let whole = std::fs::read(&path).unwrap();
-        let mut newer = whole.clone();
-        let state = &disk[&DiskKey::ClusterState][..200];
-        (0..whole.len())
-            .filter(|at| whole[*at..].starts_with(state))
-            .for_each(|at| newer[at] = 200);
-        for (bytes, expected) in [
-            (newer, "a newer baton"),
-            (whole[..whole.len() / 2].to_vec(), STATE_FILE),
-            (b"no database".repeat(999), STATE_FILE),
+        let newer_state = [&[200], &disk[&DiskKey::ClusterState][1..]].concat();
+        disk.insert(DiskKey::ClusterState, newer_state.into());
+        let writes = disk.into_iter().map(|(key, value)| (key, Some(value)));
+        baton_node::state_db::replace(&path, writes.collect()).unwrap();
+        for (bytes, code, expected) in [
+            (std::fs::read(&path).unwrap(), 1, "a newer baton"),
+            (whole[..whole.len() / 2].to_vec(), damage_code, "is damaged"),
+            (b"no database".repeat(999), damage_code, "is damaged"),
         ] {
             std::fs::write(&path, bytes).unwrap();
             let before = contents(&dir);
-            let output = run_on(&dir, &[command]).assert_code(1).stderr;
+            let output = run_on(&dir, &[command]).assert_code(code).stderr;
             assert!(
                 output.contains(expected) && !output.contains("panicked"),
                 "{commit}: {output}"

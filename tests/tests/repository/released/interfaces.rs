@@ -8,10 +8,7 @@ use std::process::Command;
 use baton_host::config::Config;
 use baton_spec::service;
 use baton_tests::binaries::{baton, run};
-use baton_tests::released::{
-    DIRECTORY, FORMAT_1_COMMIT, FORMAT_2_COMMIT, FORMAT_3_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT,
-    FORMAT_6_COMMIT,
-};
+use baton_tests::released::{COMMITS, DIRECTORY};
 use serde_json::Value;
 
 /// Another test checks that this description matches the code.
@@ -117,14 +114,7 @@ fn current_interfaces() -> CurrentInterfaces {
 #[test]
 fn no_released_interface_is_removed() {
     let (mut current, mut gone) = (current_interfaces(), Vec::new());
-    for commit in [
-        FORMAT_1_COMMIT,
-        FORMAT_2_COMMIT,
-        FORMAT_3_COMMIT,
-        FORMAT_4_COMMIT,
-        FORMAT_5_COMMIT,
-        FORMAT_6_COMMIT,
-    ] {
+    for commit in COMMITS {
         let list = std::fs::read_to_string(format!("{DIRECTORY}/{commit}/interfaces.txt")).unwrap();
         assert!(list.lines().count() > 100);
         gone.extend(

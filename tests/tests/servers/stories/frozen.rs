@@ -6,7 +6,7 @@ use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
 use baton_tests::released::{
     FORMAT_1_COMMIT, FORMAT_2_COMMIT, FORMAT_3_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT,
-    FORMAT_6_COMMIT, ReleasedData, assert_superset,
+    FORMAT_6_COMMIT, FORMAT_7_COMMIT, ReleasedData, assert_superset,
 };
 use serde_json::Value;
 
@@ -181,6 +181,21 @@ fn format_v6_data_still_works_with_snippets_worker_and_build_key() {
             .map(|server| server.output("pgrep -cf '^[^ ]*sleep 86400' || true"));
         matches!(workers.collect::<String>().as_str(), "10" | "01").then_some(())
     });
+}
+
+#[test]
+fn format_v7_data_still_works_with_activation_and_a_seeded_release() {
+    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_7_COMMIT, 7, &["api", "chat", "feed"])
+    else {
+        return;
+    };
+    assert!(lab["lb1"].output("curl -si 127.0.0.1").contains("Set-Cookie"));
+    for (command, version) in [("rollback", "m1"), ("level raise && baton deploy m3", "m3")] {
+        lab["web1"].output(&format!("baton {command} -g models"));
+        for server in &lab.servers()[..2] {
+            assert_eq!(server.output("cat /var/lib/baton-loaded"), version);
+        }
+    }
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn assert_served(lab: &Lab, version: &str) {
 
 /// Returns the servers that run the current binary.
 fn upgraded_servers(lab: &Lab) -> Vec<&str> {
-    let is_upgraded = |it: &&LabServer| it.output("baton level highest") == "7";
+    let is_upgraded = |it: &&LabServer| it.output("baton level highest") == "8";
     lab.servers().iter().filter(is_upgraded).map(|it| it.name.as_str()).collect()
 }
 
@@ -82,7 +82,7 @@ fn assert_history(lab: &Lab, audit: &Value) {
         wait("the same audit log", || {
             (json(server, "audit") == json(&lab["web1"], "audit")).then_some(())
         });
-        assert_eq!(json(server, "level")["mesh"], 7);
+        assert_eq!(json(server, "level")["mesh"], 8);
         let rollouts = json(server, "rollout list -g web");
         let versions: Vec<_> =
             rollouts.as_array().unwrap().iter().map(|it| it["version"].as_str().unwrap()).collect();
@@ -119,7 +119,7 @@ fn upgrade_downgrade_and_level_raise_fail_no_request_on_five_servers() {
     let rejection = web.shell("baton upgrade old.deb").assert_code(2).stderr;
     assert!(rejection.contains("too old"), "{rejection}");
     follower.output("apt-get install --yes --reinstall --allow-downgrades ./old.deb");
-    follower.wait_for("journalctl -u baton | grep -q 'format version 7'");
+    follower.wait_for("journalctl -u baton | grep -q 'format version 8'");
     // With a state file from before the level was raised, the old daemon starts.
     follower.output("systemctl stop baton && mv /var/lib/baton/state.redb risen && cp -a state.redb /var/lib/baton && systemctl start baton");
     web.wait_for(&format!("baton status | grep -q 'the upgrade is needed on {}'", follower.name));

@@ -41,7 +41,7 @@ fn readme_setup_upgrades_and_downgrades_without_a_failed_request() {
 
     let users = LoadClient::browse((lb1.address, 80).into(), 30);
     for (package, baton_version, version) in
-        [(&new, env!("CARGO_PKG_VERSION"), "v2"), (&old, "0.6.0", "v3")]
+        [(&new, env!("CARGO_PKG_VERSION"), "v2"), (&old, "0.7.0", "v3")]
     {
         laptop.copy_file(package, "/srv/baton.deb");
         laptop.output("chmod a+r /srv/baton.deb");
@@ -132,7 +132,7 @@ fn suggested_command_corrects_the_port_and_the_scheme_of_sites_from_0_6_0() {
     let Some(lab) = Lab::start_with(LabImage::Applications, ["web1", "lb1", LAPTOP]) else {
         return;
     };
-    let old = released::package();
+    let old = released::package_of(released::FORMAT_6_COMMIT);
     ["web1", "lb1"].into_iter().for_each(|server| lab[server].install_package(&old));
     lab["lb1"].output("rm /etc/nginx/sites-enabled/default");
     let laptop = lab.set_up_laptop(&old);

@@ -20,7 +20,7 @@ const MAKE_OLDER: &str =
 /// unpacked contents in `files`.
 fn repack(server: &LabServer, name: &str, change: &str) {
     server.output(&format!(
-        "rm -rf files && dpkg-deb -R baton_0.7.0-1_amd64.deb files && {change} && dpkg-deb -Znone --build files {name}.deb"
+        "rm -rf files && dpkg-deb -R baton_0.8.0-1_amd64.deb files && {change} && dpkg-deb -Znone --build files {name}.deb"
     ));
 }
 
@@ -47,7 +47,7 @@ fn an_upgrade_replaces_each_daemon_and_no_service() {
     let package = debian_package();
     let Some(lab) = Lab::start(["web1", "web2"]) else { return };
     let web = &lab["web1"];
-    web.copy_file(&package, "/root/baton_0.7.0-1_amd64.deb");
+    web.copy_file(&package, "/root/baton_0.8.0-1_amd64.deb");
     repack(web, "old", MAKE_OLDER);
     web.output("apt-get install --yes ./old.deb");
     for server in lab.servers() {
@@ -61,8 +61,8 @@ fn an_upgrade_replaces_each_daemon_and_no_service() {
     let services = || lab.servers().iter().map(|it| it.output("pgrep -f 'shop[.]js'")).collect();
     let (before, old): (Vec<_>, _) = (services(), daemon_checksums(&lab));
 
-    web.output("baton upgrade baton_0.7.0-1_amd64.deb");
-    let new = web.output("dpkg-deb -x baton_0.7.0-1_amd64.deb new && cksum <new/usr/bin/baton");
+    web.output("baton upgrade baton_0.8.0-1_amd64.deb");
+    let new = web.output("dpkg-deb -x baton_0.8.0-1_amd64.deb new && cksum <new/usr/bin/baton");
     assert!(!old.contains(&new));
     assert_eq!(daemon_checksums(&lab), [new.as_str(); 2]);
     assert_eq!(services(), before);
@@ -72,7 +72,7 @@ fn an_upgrade_replaces_each_daemon_and_no_service() {
 fn single_server_upgrades_and_its_rejections_name_its_group() {
     let Some(lab) = Lab::start(["web1"]) else { return };
     let web = &lab["web1"];
-    web.copy_file(&debian_package(), "/root/baton_0.7.0-1_amd64.deb");
+    web.copy_file(&debian_package(), "/root/baton_0.8.0-1_amd64.deb");
     repack(web, "old", MAKE_OLDER);
     web.output("apt-get install --yes ./old.deb");
     web.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n");
@@ -90,7 +90,7 @@ fn single_server_upgrades_and_its_rejections_name_its_group() {
     }
 
     let (service, old) = (web.output("pgrep -f 'shop[.]js'"), daemon_checksums(&lab));
-    web.output("baton upgrade baton_0.7.0-1_amd64.deb");
+    web.output("baton upgrade baton_0.8.0-1_amd64.deb");
     assert_ne!(daemon_checksums(&lab), old);
     web.output("baton upgrade /var/lib/baton/previous.deb");
     assert_eq!((web.output("pgrep -f 'shop[.]js'"), daemon_checksums(&lab)), (service, old));
@@ -101,7 +101,7 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
     let package = debian_package();
     let Some(lab) = Lab::start(["web1", "web2", "web3", "web4", "lb1"]) else { return };
     let web = &lab["web1"];
-    web.copy_file(&package, "/root/baton_0.7.0-1_amd64.deb");
+    web.copy_file(&package, "/root/baton_0.8.0-1_amd64.deb");
     repack(web, "old", MAKE_OLDER);
     repack(
         web,
@@ -120,7 +120,7 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
     lab.start_balancer();
     // An earlier version may not have `baton upgrade`, so the new binary runs the command.
     web.output(
-        "dpkg-deb -x baton_0.7.0-1_amd64.deb new && ln -s /root/new/usr/bin/baton /usr/local/bin",
+        "dpkg-deb -x baton_0.8.0-1_amd64.deb new && ln -s /root/new/usr/bin/baton /usr/local/bin",
     );
 
     let status: Value = serde_json::from_str(&web.output("baton status -o json")).unwrap();
@@ -157,10 +157,10 @@ fn upgrade_in_steps(lab: &Lab, old: &[String]) {
     assert_eq!(daemon_checksums(lab), old);
 
     // Two versions side by side, with a rollout.
-    command(UPGRADES, "baton upgrade ./baton_0.7.0-1_amd64.deb --server").follow(lab, 0);
+    command(UPGRADES, "baton upgrade ./baton_0.8.0-1_amd64.deb --server").follow(lab, 0);
     put_shop(web, "/root/build", "v2");
     web.output("baton deploy ./build -g web --version v2 --no-wait");
-    web.shell("baton upgrade baton_0.7.0-1_amd64.deb").assert_code(5);
+    web.shell("baton upgrade baton_0.8.0-1_amd64.deb").assert_code(5);
     web.output("baton rollout show -g web --wait");
     let [_, all] = baton_tests::guide::exact_steps(UPGRADES, "Upgrade");
     assert!(all.run(lab).assert_code(0).stderr.contains("web2 has this binary already"));

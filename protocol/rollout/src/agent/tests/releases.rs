@@ -73,6 +73,15 @@ fn rollback_targets_stay_and_releases_that_cannot_run_are_deleted() {
 }
 
 #[test]
+fn needed_release_is_fetched_beside_any_number_of_kept_ones() {
+    let targets = Vec::from_iter(1..=100);
+    let mut agent = agent_with(1..=100, history(100, &targets, &[]));
+    agent.handle(Instant::ZERO, Input::Announced(signed(101)));
+    let report = agent.report(Instant::ZERO);
+    assert_eq!((report.staged.len(), report.fetching.len()), (100, 1));
+}
+
+#[test]
 fn full_disk_evicts_failed_releases_first_and_then_the_oldest() {
     let mut agent = agent_with([1, 2, 5, 7, 8, 9], history(6, &[5, 2, 1], &[8]));
     let mut went = Vec::new();

@@ -27,6 +27,71 @@ fn a_second_rollback_does_not_bring_the_bad_release_back() {
 }
 
 #[test]
+fn aborted_rollback_can_be_repeated() {
+    let target = |mesh: &TestCluster| mesh.cluster.groups()[&mesh.group].rollback_target();
+    let start_and_abort = |mesh: &mut TestCluster, release| {
+        let applied = mesh.submit(1, ClusterCommand::CreateRollout(mesh.rollback(release)));
+        mesh.rollout = RolloutId(applied.index);
+        mesh.steer(RolloutOperation::Abort).unwrap();
+    };
+    for is_deployment_complete in [true, false] {
+        let mut mesh = TestCluster::new(3, "1");
+        let good = mesh.cluster.groups()[&mesh.group].stable.unwrap();
+        if is_deployment_complete {
+            mesh.complete();
+        } else {
+            let (release, rollout) = (mesh.new_release, mesh.rollout);
+            mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
+            mesh.begin(1).unwrap();
+            let proof = CloseProof::Ready { release, rollout, settings: Default::default() };
+            mesh.close(1, 1, proof).unwrap();
+            mesh.steer(RolloutOperation::Abort).unwrap();
+        }
+        for _ in 0..2 {
+            start_and_abort(&mut mesh, good);
+            assert_eq!(target(&mesh), Some(good), "{is_deployment_complete}");
+        }
+    }
+}
+
+#[test]
+fn many_restarts_do_not_displace_the_rollback_target() {
+    let mut mesh = TestCluster::new(3, "1");
+    mesh.raise_level_to(Level::EIGHTH);
+    let good = mesh.cluster.groups()[&mesh.group].stable.unwrap();
+    let target_after_restarts = |mesh: &mut TestCluster| {
+        mesh.complete();
+        for _ in 0..2 * baton_base::limits::ROLLOUT_HISTORY {
+            let (group, person) = (mesh.group.clone(), String::new());
+            let expected_generation = mesh.cluster.groups()[&group].generation;
+            let restart =
+                ClusterCommand::Restart { group, expected_generation, person, only_node: None };
+            mesh.rollout = RolloutId(mesh.submit(1, restart).index);
+            mesh.steer(RolloutOperation::Abort).unwrap();
+        }
+        mesh.cluster.groups()[&mesh.group].rollback_target()
+    };
+    assert_eq!(target_after_restarts(&mut mesh), Some(good));
+    let applied = mesh.submit(1, ClusterCommand::CreateRollout(mesh.rollback(good)));
+    mesh.rollout = RolloutId(applied.index);
+    assert_eq!(target_after_restarts(&mut mesh), None, "the bad release must not return");
+}
+
+#[test]
+fn many_newer_releases_do_not_displace_the_rollback_target() {
+    let mut mesh = TestCluster::new(3, "1");
+    mesh.raise_level_to(Level::EIGHTH);
+    let good = mesh.cluster.groups()[&mesh.group].stable.unwrap();
+    mesh.complete();
+    let (_, publisher) = test_signer();
+    for sequence in 10..10 + baton_base::limits::RELEASES_PER_SERVICE as u64 {
+        mesh.register(&publisher, sequence);
+    }
+    assert_eq!(mesh.cluster.groups()[&mesh.group].rollback_candidates().next(), Some(good));
+    assert_eq!(mesh.cluster.releases().len(), baton_base::limits::RELEASES_PER_SERVICE);
+}
+
+#[test]
 fn a_rollback_after_a_restart_undoes_the_last_deployment() {
     let mut mesh = TestCluster::new(3, "1");
     let good = mesh.cluster.groups()[&mesh.group].stable;

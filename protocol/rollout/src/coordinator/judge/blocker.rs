@@ -65,6 +65,7 @@ impl<'a> RolloutEvaluation<'a> {
         }
         let reason = self
             .lost_holder_blocker()
+            .or_else(|| self.write_fault_blocker(behind))
             .or_else(|| self.slow_disk_blocker(behind, target).map(explain))
             .or_else(|| self.hotfix_advice(behind))
             .or_else(|| self.task_blocker())
@@ -311,22 +312,42 @@ impl<'a> RolloutEvaluation<'a> {
             };
             return Some(reason.append(cap_advice));
         }
-        let will_become_absent = self.is_unreachable(first_server)
-            && self.group.counts(first_server)
-            && self.group.can_spare_one()
-            && self.reports.is_cut_off(self.now, self.cluster, name, first_server);
-        let absent_after = self.group.policy.absent_after.duration();
-        let advice = match absent_after
-            .filter(|_| will_become_absent && self.cluster.level() >= Level::FOURTH)
-        {
-            Some(absent_after) => format!(
-                "after {} s of silence, the rollout goes on without it. To go on now",
-                absent_after.as_secs()
-            ),
-            None => "fix it, or take it out of the count".to_owned(),
+        Some(explain(summary).append(self.exclusion_advice(first_server)).append(cap_advice))
+    }
+
+    /// Describes a server that is still to be updated, and cannot write its state.
+    fn write_fault_blocker(self, behind: &BTreeSet<NodeId>) -> Option<Explanation> {
+        let (node, fault, _) = self.reports.write_faults(self.now).find(|(node, ..)| {
+            behind.contains(node) || self.permits_under_cap().any(|it| it.node == *node)
+        })?;
+        let reason = explain(format!("{} cannot write its state: {fault}", self.node_name(node)));
+        let is_dispensable =
+            self.group.can_do_without(node) && self.cluster.permit_in(self.name, node).is_none();
+        Some(match is_dispensable {
+            true => reason.append(self.exclusion_advice(node)),
+            false => reason.append("; the rollout goes on once that disk works"),
+        })
+    }
+
+    /// Says whether the rollout will go on without a server by itself, and how an admin lets it.
+    fn exclusion_advice(self, node: NodeId) -> Explanation {
+        let Self { now, cluster, reports, name, group, .. } = self;
+        let delay = reports.absence_delay(now, cluster, (name, group), node).filter(|_| {
+            group.counts(node) && group.can_spare_one() && cluster.level() >= Level::FOURTH
+        });
+        let delay = delay.filter(|_| !reports.is_duplicated(now, node));
+        let advice = match delay.map(|it| it.as_secs()) {
+            Some(seconds) if self.is_unreachable(node) => {
+                format!(
+                    "; after {seconds} s of silence, the rollout goes on without it. To go on now"
+                )
+            }
+            Some(seconds) if reports.write_faults(now).any(|(it, ..)| it == node) => {
+                format!("; after {seconds} s, the rollout goes on without it. To go on now")
+            }
+            _ => "; fix it, or take it out of the count".to_owned(),
         };
-        let quarantine = Fix::quarantine(self.node_name(first_server), name);
-        Some(explain(format!("{summary}; {advice}")).suggest(": ", quarantine).append(cap_advice))
+        explain(advice).suggest(": ", Fix::quarantine(self.node_name(node), name))
     }
 
     /// Returns the start of a reason if a server must stay in service because it is the last one in

@@ -560,7 +560,7 @@ impl<'a> RolloutEvaluation<'a> {
                         && !report.services.get(self.name).is_some_and(is_switched_off)
                 };
                 report.is_some_and(may_move)
-                    && !self.reports.is_duplicated(self.now, *node)
+                    && self.reports.can_take_work(self.now, *node)
                     && self
                         .reports
                         .balancer_blocker(self.now, self.cluster, self.name, *node)

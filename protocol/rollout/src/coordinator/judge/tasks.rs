@@ -57,7 +57,7 @@ impl RolloutEvaluation<'_> {
         report.is_some_and(|report| report.staged.contains(&self.rollout.release))
             && self.rollout.due_task().is_none_or(|task| !task.progress.done.contains(&node))
             && self.cluster.permit_blocking_task(self.name, node).is_none()
-            && !self.reports.is_duplicated(self.now, node)
+            && self.reports.can_take_work(self.now, node)
             && self.fits_cap(node)
     }
 

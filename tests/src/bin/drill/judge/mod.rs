@@ -1,4 +1,4 @@
-//! The judge of a drill compares what the users get with what baton reports. It checks the five
+//! The judge of a drill compares what the users get with what baton reports. It checks the six
 //! rules in `docs/testing.md`.
 //!
 //! Requests may fail only in a grace period, which starts with a fault or a deliberately bad
@@ -36,6 +36,7 @@ pub enum Rule {
     True,
     Done,
     WayOut,
+    Advice,
     Kept,
 }
 
@@ -49,6 +50,7 @@ impl Display for Violation {
             Rule::True => "true",
             Rule::Done => "done",
             Rule::WayOut => "way out",
+            Rule::Advice => "advice",
             Rule::Kept => "kept",
         };
         write!(f, "breaks the rule \"{rule}\": {}", self.1.trim_end())

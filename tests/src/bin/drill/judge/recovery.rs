@@ -37,7 +37,7 @@ impl Judge<'_> {
                     if std::mem::replace(&mut noted, problems.clone()) != problems {
                         self.site.terminal.note(&format!("baton status: {problems}"));
                     }
-                    if last_fix.elapsed() > FIX_DELAY && self.run_next_fix(&problems, &mut tried) {
+                    if last_fix.elapsed() > FIX_DELAY && self.run_next_fix(&problems, &mut tried)? {
                         last_fix = Instant::now();
                     }
                 }
@@ -100,8 +100,8 @@ impl Judge<'_> {
     }
 
     /// Runs the first command of the advice that has not run yet, and returns whether there was
-    /// one.
-    fn run_next_fix(&self, problems: &str, tried: &mut BTreeSet<String>) -> bool {
+    /// one. Checks the rule "advice": baton does not refuse a command that it advises.
+    fn run_next_fix(&self, problems: &str, tried: &mut BTreeSet<String>) -> JudgeResult<bool> {
         let commands = |text: &str| {
             advice::suggested_commands(&text.replace("upgrade FILE", &format!("upgrade {PACKAGE}")))
         };
@@ -115,7 +115,7 @@ impl Judge<'_> {
             );
         }
         let Some(fix) = fixes.into_iter().find(|fix| tried.insert(fix.clone())) else {
-            return false;
+            return Ok(false);
         };
         if fix.contains("--allow-downtime") {
             self.start_grace_period();
@@ -132,11 +132,21 @@ impl Judge<'_> {
                 .filter(|(word, _)| fix.contains(word))
                 .map(|(_, facet)| (facet, None)),
         ));
-        self.site.terminal.run_and_record(
+        let result = self.site.terminal.run_and_record(
             self.site.laptop(),
             &advice::confirmed(&fix),
             interrupt_after(RECOVERY_TIMEOUT / 2),
         );
-        true
+        // The problem may have ended by itself just before the command.
+        let is_still_advised = || {
+            ["status", "doctor", "rollout show -g web"].iter().any(|query| {
+                commands(&self.site.query(&format!("baton {query}")).text).contains(&fix)
+            })
+        };
+        if result.code == Some(2) && is_still_advised() {
+            let text = format!("baton advises `{fix}`, and refuses it:\n{problems}{}", result.text);
+            return Err(Violation(Rule::Advice, text));
+        }
+        Ok(true)
     }
 }
