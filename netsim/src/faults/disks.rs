@@ -69,8 +69,7 @@ impl World {
         let (cluster, machine) = (self.checker.newest_state(), &self.hosts[host]);
         let rollout = cluster.groups().get(&group()).and_then(|it| it.active_rollout());
         let names_host = |reason: &str| {
-            reason.contains(&format!("{} ", machine.config.name))
-                && !reason.contains("goes on without it")
+            reason.contains(machine.config.name.as_str()) && !reason.contains("goes on without it")
         };
         cluster.permit_of(machine.config.node).is_some()
             || rollout.is_some_and(

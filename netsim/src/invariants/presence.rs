@@ -19,7 +19,7 @@ use baton_rollout::slot::Slot;
 use super::InvariantChecker;
 use super::log::CommittedCommand;
 use crate::engine::event::Host;
-use crate::host::service::ProcessState;
+use crate::host::service::{AgentResponse, ProcessState};
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
@@ -43,7 +43,12 @@ impl DaemonStartTimes {
             ServiceAction::Start { release } if service.process == ProcessState::None => {
                 Some(*release)
             }
-            ServiceAction::Balance(BalancerInstruction::Up) if service.drained => service.release(),
+            // Until its drain has ended, a service has users, and changes only under a permit.
+            ServiceAction::Balance(BalancerInstruction::Up)
+                if service.drained && service.agent_response != AgentResponse::Drain =>
+            {
+                service.release()
+            }
             _ => None,
         };
         let Some((daemon, release)) = machine.daemon.as_ref().zip(release) else { return Ok(()) };

@@ -509,6 +509,9 @@ impl RunDriver {
         // A rollout of the site may also have just begun, with its task on each server.
         let timeout = timeout
             + if self.shape.has_site { self.rollout_timeout(world, 1) } else { Duration::ZERO };
+        // A disk has just been repaired, and its server has yet to catch up.
+        let timeout = timeout
+            + if self.options.disks { self.rollout_timeout(world, 1) } else { Duration::ZERO };
         if world.now.since(self.stage_started_at) > timeout {
             let text = format!("progress: not settled after {timeout:?}: {reason}");
             world.checker.fail(&text);

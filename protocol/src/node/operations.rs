@@ -413,6 +413,9 @@ impl Node {
     }
 
     fn describe_no_quorum(&self) -> String {
+        if let Some(fault) = self.write_fault() {
+            return format!("this server cannot write its state: {fault}. Use another server");
+        }
         let voters = self.cluster().voters();
         let total = voters.voters.len();
         let is_reachable =

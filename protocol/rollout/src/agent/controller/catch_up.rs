@@ -5,9 +5,11 @@
 
 use crate::agent::report::ServiceCondition;
 use crate::agent::service::InstanceProcess;
+use crate::cluster::group::MemberState;
 use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
 
+use super::assignment::VariableAccess;
 use super::output::BalancerInstruction;
 use super::withdrawal::ServiceUsage;
 use super::{ControllerContext, ServiceController};
@@ -19,10 +21,9 @@ impl ServiceController {
     /// Returns the release that the service must catch up to. That is the installed release if only
     /// its settings are stale.
     pub(in crate::agent) fn missed_release(&self) -> Option<ReleaseId> {
-        let differs_from_installed = |desired_release: &ReleaseId| {
-            self.journal.installed.is_some_and(|installed| {
-                installed != *desired_release || self.has_missed_settings(installed)
-            })
+        let differs_from_installed = |desired_release: &ReleaseId| match self.journal.installed {
+            Some(installed) => installed != *desired_release || self.has_missed_settings(installed),
+            None => self.has_nothing_to_start(),
         };
         // After a switch of blue-green, the other slot takes over.
         let runs_in_spare_slot =
@@ -34,6 +35,23 @@ impl ServiceController {
                 && !runs_in_spare_slot(release)
                 && !self.state.is_under_permit()
         })
+    }
+
+    /// Whether a member without an installed release has no process either. It has lost its state,
+    /// or was absent during the group's first rollout.
+    fn has_nothing_to_start(&self) -> bool {
+        self.assignment.member_state != MemberState::New
+            && !self.assignment.has_activation
+            && self.assignment.access == VariableAccess::Open
+            && matches!(self.active.process, InstanceProcess::Stopped { .. })
+    }
+
+    /// Whether the group has gone on to another release while the disk recorded the one to start.
+    pub(super) fn is_start_outdated(&self) -> bool {
+        let missed_release = self.missed_release().filter(|it| Some(*it) != self.journal.installed);
+        missed_release.is_some()
+            && self.assignment.held_permit.is_none()
+            && !self.assignment.has_activation
     }
 
     /// Whether the service is stale, and maintenance has taken it out of its balancers.

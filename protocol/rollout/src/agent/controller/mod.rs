@@ -346,6 +346,9 @@ impl ServiceController {
                     failpoint::reach(Failpoint::BegunRecorded);
                     self.continue_replacement(context);
                 }
+                AfterRecording::Start if self.is_start_outdated() => {
+                    self.enter(ServiceState::Steady)
+                }
                 AfterRecording::Start => self.start(),
                 AfterRecording::Shift => self.on_shifted(context),
             }
