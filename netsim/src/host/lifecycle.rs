@@ -203,7 +203,12 @@ impl World {
     /// Returns whether losing this host would cost the mesh its quorum for good, which no mesh
     /// tolerates. This includes the sole voter of a mesh with two members.
     pub(crate) fn is_needed_for_quorum(&self, host: Host) -> bool {
-        let works = |it: &Host| !self.hosts[*it].is_lost && self.hosts[*it].disk_defect.is_none();
+        let daemons = || self.hosts.iter().filter_map(|machine| machine.daemon.as_ref());
+        let works = |other: &Host| {
+            let machine = &self.hosts[*other];
+            let is_cut_off = daemons().any(|daemon| daemon.has_cut_off(machine.config.node));
+            !machine.is_lost && machine.disk_defect.is_none() && !is_cut_off
+        };
         let survives = |(id, node): &(&VoterId, &NodeId)| {
             !self.lost_voters.contains(*id)
                 && self.host_by_node.get(*node).is_some_and(|it| *it != host && works(it))

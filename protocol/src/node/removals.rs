@@ -52,6 +52,11 @@ impl Removals {
 }
 
 impl Node {
+    /// Returns whether this node has cut off a member whose removal the log does not have yet.
+    pub fn has_cut_off(&self, node: NodeId) -> bool {
+        self.removals.contains(node)
+    }
+
     /// Cuts off a server at the request of an admin on this node. The mesh must keep its majority
     /// of voters, if it has one.
     pub(super) fn cut_off(
