@@ -103,6 +103,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
         Mutant::RealSiteIgnored => return scenario!("real-site-fails.toml"),
         Mutant::NoServerReturns => return scenario!("one-route-fails-late.toml"),
         Mutant::PreviousTrusted => return scenario!("migration-breaks-old-release.toml"),
+        Mutant::BrokenReleaseReturns => return scenario!("rollback-past-a-migration.toml"),
         Mutant::HangsIgnored => return scenario!("pages-hang.toml"),
         Mutant::SuspicionIgnored => return scenario!("quiet-site.toml"),
         Mutant::ErrorsIgnored => return scenario!("release-errs.toml"),
@@ -157,7 +158,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
 }
 
 /// Deliberate bugs that the simulator must catch.
-pub const MUTANTS: [Mutant; 117] = [
+pub const MUTANTS: [Mutant; 118] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -273,6 +274,7 @@ pub const MUTANTS: [Mutant; 117] = [
     Mutant::RealSiteIgnored,
     Mutant::NoServerReturns,
     Mutant::PreviousTrusted,
+    Mutant::BrokenReleaseReturns,
     Mutant::HangsIgnored,
     Mutant::SuspicionIgnored,
 ];

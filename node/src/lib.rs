@@ -5,7 +5,9 @@
 //! without a cycle. From the top:
 //!
 //! - `daemon` starts all other parts.
-//! - `web`, `server` and `monitor` serve the web page and the API, and find problems.
+//! - `web` and `server` serve the web page and the API.
+//! - `checks` finds the problems of a change in the `facts` that it would meet on the servers.
+//! - `monitor` finds the problems of a running mesh.
 //! - `server_list`, `domains`, `haproxy_cookies`, `local_nginx`, `legacy_sites` and `reload` work
 //!   beside the event loop.
 //! - `driver` is the event loop. It uses nothing of `baton_source`, and of `baton_api` only the
@@ -13,10 +15,12 @@
 //! - `restore`, `gates`, `join`, `http`, `site_visitor`, `state_db` and `disk_reserve` are the
 //!   base.
 
+mod checks;
 pub mod daemon;
 mod disk_reserve;
 mod domains;
 pub mod driver;
+mod facts;
 mod gates;
 mod haproxy_cookies;
 mod http;

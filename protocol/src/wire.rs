@@ -88,6 +88,8 @@ pub enum Message {
     Portion(#[serde(with = "Variant::<5>")] SignedPortion),
     /// See [`LinkMessage`].
     Links(#[serde(with = "Variant::<7>")] LinkMessage),
+    /// To a server that the log has removed, in place of its admission.
+    Removed(#[serde(with = "Variant::<8>")] ()),
 }
 
 #[cfg(test)]

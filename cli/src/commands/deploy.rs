@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::problem::{self, Problem, ProblemKind};
+use baton_base::id::GroupName;
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::input::Input;
 use baton_deploy::{DeployOptions, going_back, job, plan};
@@ -19,9 +21,11 @@ use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::source::{AssetArguments, ImageArguments};
 use crate::options::value::parse_duration;
+use crate::provision::settings::fetch_group;
 use crate::terminal::output::show;
 use crate::terminal::signals::before_hangup;
 use crate::transfer::deployment::{self, RelayedDeployment};
+use crate::views::lost_commit;
 use crate::views::rollout::follow;
 
 /// Roll out a project, a directory, a file, an image or a seeded version, and wait for the end.
@@ -149,11 +153,6 @@ impl Arguments {
             .clone()
             .resolve_for(&context.client, self.service_for(input).as_ref())
             .await?;
-        if let Some(directory) = input.directory().filter(|_| globals.remote_client.is_none())
-            && let Ok(past_rollouts) = context.client.past_rollouts(&group).await
-        {
-            crate::views::lost_commit::warn(directory, &past_rollouts);
-        }
         Ok(DeployOptions {
             input_name: Repository::without_credentials(self.source()),
             group,
@@ -188,8 +187,16 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         let exit = follow(&context, globals.output, group, rollout, no_wait, timeout).await?;
         return Ok(if exit == Exit::RolledBack { Exit::Done } else { exit });
     }
+    problem::stop(&lost_commit(globals, &input, group).await)?;
     let started_rollout = baton_deploy::deploy(&context, &input, &request).await?;
     follow(&context, globals.output, group, started_rollout, no_wait, timeout).await
+}
+
+/// Errors are ignored, because the deployment reports them.
+async fn lost_commit(globals: &GlobalOptions, input: &Input, group: &GroupName) -> Option<Problem> {
+    let directory = input.directory().filter(|_| globals.remote_client.is_none())?;
+    let problem = lost_commit::find(directory, &globals.client().past_rollouts(group).await.ok()?)?;
+    lost_commit::unless_intended(problem, &fetch_group(globals, group).await.ok()?)
 }
 
 pub async fn run_plan(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
@@ -199,14 +206,16 @@ pub async fn run_plan(globals: &GlobalOptions, arguments: Arguments) -> CommandR
     }
     let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
     let mut plan = plan::preview(&context, &input, &request).await?;
-    plan.frozen.take_if(|_| arguments.ignore_freeze);
+    plan.problems.retain(|problem| problem.kind != ProblemKind::Freeze || !arguments.ignore_freeze);
+    plan.problems.extend(lost_commit(globals, &input, &request.group).await);
     show(globals.output, &plan, plan::describe);
     for warning in changes::hidden_change_warnings(&context.data_dir, Some(&request.group)) {
         globals.print_progress(|| warning);
     }
-    match (&plan.blocked, &plan.frozen) {
-        (Some(_), _) => Ok(Exit::Refused),
-        (None, Some(_)) => Ok(Exit::Frozen),
-        (None, None) => Ok(Exit::Done),
+    let blockers = plan.problems.iter().filter(|problem| problem.blocks);
+    match blockers.map(|problem| problem.kind == ProblemKind::Freeze).min() {
+        Some(false) => Ok(Exit::Refused),
+        Some(true) => Ok(Exit::Frozen),
+        None => Ok(Exit::Done),
     }
 }

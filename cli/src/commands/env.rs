@@ -44,7 +44,7 @@ const WARNINGS_MAX: usize = 20;
 pub enum EnvSubcommand {
     /// Set a variable on all servers of a group, and restart them in turn.
     ///
-    /// Asks for the value, or reads it from standard input, byte for byte. If the service fails with it, the old value returns.
+    /// Asks for the value, or reads it from standard input. A single line loses its line break, and anything else arrives byte for byte. If the service fails with it, the old value returns.
     /// Only the servers of the group and the recovery key can read it.
     ///
     ///   baton env set STRIPE_KEY -g web
@@ -84,7 +84,7 @@ pub enum EnvSubcommand {
     },
     /// Bring back the values from before the last change of variables or vars, and restart the servers in turn.
     ///
-    /// If changes still wait for a deployment, drops those instead. Variables for builds only stay as they are.
+    /// If changes still wait for a deployment, drops those instead. Variables for builds only stay as they are. In a new group, restores the variables of the removed group of that name.
     ///
     /// Example:  baton env undo -g web
     Undo {
@@ -256,6 +256,7 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
                     globals,
                     transfer::uploaded_source(globals)?.as_ref().map_or(&archive, |it| &it.path),
                     &group,
+                    &client.variables(&group).await?,
                 )?;
                 return options.restore(globals, &group, values_by_scope).await;
             }
@@ -360,17 +361,17 @@ fn read_values(names: Vec<String>) -> Result<BTreeMap<String, String>, CommandEr
             "the value of {name} is not text in UTF-8: encode it, for example with base64"
         ))
     })?;
+    // `echo` and editors end a line, and a password with that line break would be a wrong one.
+    let value = match Vec::from_iter(value.lines().take(2))[..] {
+        [line] => line.to_owned(),
+        _ => value,
+    };
     // Empty input may come from a failed command earlier in the pipeline, which must not erase a
     // secret.
     if value.is_empty() {
         return Err(CommandError::refused(format!(
             "standard input is empty. For an empty value: echo {name}= | baton env import"
         )));
-    }
-    if value.ends_with('\n') && value.lines().count() == 1 {
-        eprint_line(&format!(
-            "warning: the value of {name} ends with a line break, which the service gets, too. Unlike echo, printf %s adds none"
-        ));
     }
     Ok([(name, value)].into())
 }
@@ -428,13 +429,18 @@ fn read_archive(
     globals: &GlobalOptions,
     file: &Path,
     group: &GroupName,
+    current_variables: &[VariableView],
 ) -> Result<BTreeMap<VariableScope, BTreeMap<String, String>>, CommandError> {
     let scratch =
         access::temporary_directory(&globals.data_dir, ".import-").map_err(CommandError::error)?;
     let MeshArchive { cluster, mesh, .. } =
         MeshArchive::open(file, scratch.path()).map_err(CommandError::refused)?;
-    let vault_and_group = cluster.vault(group).zip(cluster.groups().get(group));
-    let (vault, archived_group) = vault_and_group
+    let settings = cluster.groups().get(group).map(|archived| &archived.settings);
+    let removed =
+        cluster.removed_variables(group).filter(|_| !settings.is_some_and(|it| it.has_variables()));
+    let (vault, settings) = cluster
+        .vault(group)
+        .zip(removed.or(settings))
         .ok_or_else(|| CommandError::refused(format!("the archive has no group {group}")))?;
     let text = match std::io::stdin().is_terminal() {
         true => prompt_secret("Recovery key of the mesh that was exported")?,
@@ -446,8 +452,7 @@ fn read_archive(
             "this is not the recovery key of the mesh that was exported",
         ));
     }
-    let (settings, newest_with_build_only) =
-        (&archived_group.settings, archived_group.settings.newest_with_build_only());
+    let newest_with_build_only = settings.newest_with_build_only();
     let (mut values, mut values_by_scope) = (
         vault.open(settings.keys(), &newest_with_build_only, &[&root_key]),
         BTreeMap::<_, BTreeMap<_, _>>::new(),
@@ -457,8 +462,12 @@ fn read_archive(
             Some((value, scope)) => {
                 _ = values_by_scope.entry(scope).or_default().insert(name.clone(), value.0)
             }
+            None if current_variables.iter().any(|variable| variable.name == *name) => {}
             None => {
-                eprint_line(&format!("warning: {name} is damaged in the archive, and is left out"))
+                return Err(CommandError::refused(format!(
+                    "{name} is damaged in the archive, so nothing was changed. Set it first, and then repeat this command: {}",
+                    suggest(Fix::set_variable(name).option("-g", group).flag("--no-restart"))
+                )));
             }
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::fix::Fix;
+use baton_api::problem::{self, ProblemKind};
 use baton_api::request::RestartRequest;
 use baton_api::shell::suggest;
 use baton_api::view::GroupView;
@@ -93,9 +94,10 @@ async fn find_blocker(
 ) -> Result<Option<String>, CommandError> {
     let client = globals.client();
     let observe = || async {
-        let plan = fetch(&client, group, None).await?;
-        let lasting = plan.preflight_failure().or(plan.conflict).or(plan.frozen);
-        Ok((lasting.or(plan.lost_data.into_iter().next()), plan.blocked))
+        let plan = fetch(&client, group, None).await?.for_restart();
+        let lasting =
+            plan.problems.iter().find(|it| it.stops_command() || it.kind == ProblemKind::Persist);
+        Ok((lasting.map(problem::describe), plan.describe_blockers()))
     };
     let may_clear = |result: &Result<_, CommandError>| matches!(result, Ok((None, Some(_))));
     let (lasting, passing) = observe_until(BLOCKER_TIMEOUT, observe, |it| !may_clear(it)).await?;

@@ -13,7 +13,6 @@ use baton_api::view::{BlockerOutlook, GroupView, ServiceState, list_names};
 use baton_api::wait::{require, wait_until};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
-use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait;
 use baton_node::monitor::rules;
 use serde_json::json;
@@ -76,9 +75,6 @@ impl SettingsRolloutOptions {
             globals.client_context(),
             SettingsRequest { no_restart, no_error_guard, person: user_name(), ..request },
         );
-        if !no_restart && !request.dry_run {
-            check_databases(globals, group, &request).await?;
-        }
         let SettingsChangeResponse { changed, rollout } = context
             .client
             .change_settings(&group, &request)
@@ -166,41 +162,6 @@ impl SettingsRolloutOptions {
 pub fn retry_command(view: &GroupView) -> Option<String> {
     let failed_rollout = view.last_rollout.as_ref().filter(|rollout| rollout.awaits_correction)?;
     Some(suggest(Fix::deploy(&failed_rollout.version, &view.name)))
-}
-
-/// Rejects a change whose restart would discard a database inside a container, as for a deployment.
-/// An undo only gets a warning.
-async fn check_databases(
-    globals: &GlobalOptions,
-    group: &GroupName,
-    request: &SettingsRequest,
-) -> Result<(), CommandError> {
-    let client = globals.client();
-    // Errors are ignored here, because the change itself reports them.
-    let Ok(view) = fetch_group(globals, group).await else { return Ok(()) };
-    if request.build_only || view.rollout.is_some_and(|state| !state.is_finished()) {
-        return Ok(());
-    }
-    let Ok(plan) = fetch(&client, group, None).await else { return Ok(()) };
-    if plan.discarded.is_none() && plan.lost_data.is_empty() {
-        return Ok(());
-    }
-    let dry_run_result = client
-        .change_settings(&group, &SettingsRequest { dry_run: true, ..request.clone() })
-        .await?;
-    if dry_run_result.changed.is_empty() && view.settings.pending.is_empty() {
-        return Ok(());
-    }
-    if let Some(reason) = plan.discarded.as_ref().filter(|_| !request.undo) {
-        return Err(CommandError::refused(format!(
-            "{reason}\nNothing was changed. To set values without a restart, add --no-restart"
-        )));
-    }
-    plan.discarded
-        .iter()
-        .chain(&plan.lost_data)
-        .for_each(|loss| eprint_line(&format!("warning: {loss}")));
-    Ok(())
 }
 
 /// Warns about settings that have no effect on some servers, and about files that visitors will

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::health::LocalSetup;
+use baton_api::problem::{self, ProblemKind};
 use baton_api::shell::suggest;
 use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
@@ -77,12 +78,14 @@ impl GroupSnippets<'_> {
                     ))
                 })
             };
-            for path in files.keys().filter(|path| !is_read(path) && !is_referenced(path)) {
-                eprint_line(&format!(
-                    "warning: nginx reads only *.conf, and no line names {path} as /etc/nginx/baton-{directory}/{}{}",
+            let is_unread =
+                |path: &&String| !is_read(path) && !is_referenced(path) && !path.ends_with(".md");
+            if let Some(path) = files.keys().find(is_unread) {
+                return Err(CommandError::refused(format!(
+                    "nginx reads only *.conf, and no line names {path} as /etc/nginx/baton-{directory}/{}{}. Rename or remove that file",
                     self.group,
                     &path[directory.len()..]
-                ));
+                )));
             }
         }
         self.mesh
@@ -120,7 +123,7 @@ impl GroupSnippets<'_> {
     }
 
     /// Returns the snippets for new servers that read these `targets`. For snippets that exist only
-    /// as files on another server, offers to store them in the mesh, or prints a warning.
+    /// as files on another server, offers to store them in the mesh, or refuses.
     pub async fn for_new_servers(
         self,
         targets: &BTreeSet<SnippetTarget>,
@@ -157,11 +160,21 @@ impl GroupSnippets<'_> {
                     let locations = paths
                         .iter()
                         .filter_map(|path| baton_host::snippet_files::local_path(group, path));
-                    eprint_line(&format!(
-                        "warning: a new server does not get these lines of {server}, so a path that they close is open there: {}. To give lines to all servers: {}",
+                    let text = format!(
+                        "a new server does not get these lines of {server}, so a path that they close would be open there: {}",
                         baton_api::text::list_paths(&Vec::from_iter(locations)),
-                        suggest(Fix::set_group(group).option("--lines", "DIRECTORY"))
-                    ));
+                    );
+                    let fix = Fix::set_group(group).option("--lines", "DIRECTORY");
+                    let problem = (ProblemKind::PublicFiles
+                        .blocker(text)
+                        .with_topic(format!("lines-of-{server}")))
+                    .with_fix(fix.hint("to give lines to all servers"));
+                    let intended =
+                        self.status.group(group).map(|view| view.settings.intended.clone());
+                    let intentions = (group, &intended.unwrap_or_default());
+                    problem::stop(
+                        &problem.unless_intended(intentions, "if only that server needs them"),
+                    )?;
                 }
             }
         }

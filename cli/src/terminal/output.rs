@@ -79,15 +79,6 @@ pub fn confirm_default_yes(question: &str) -> bool {
     prompt_yes_no(std::io::stdout(), &format!("{question} [Y/n] "), true, None).unwrap_or(true)
 }
 
-/// Like [`confirm_default_yes`], for a harmful step: a user must type "yes". The prompt goes to
-/// standard error, next to the warning. A timeout counts as yes, because Ansible and `ssh -t` give
-/// a script a terminal that nobody watches.
-pub fn confirm_despite_warning(question: &str) -> bool {
-    let question =
-        format!("{question} Without an answer in {PROMPT_TIMEOUT:?}, it goes on. [y/N] ");
-    prompt_yes_no(std::io::stderr(), &question, false, Some(PROMPT_TIMEOUT)).unwrap_or(true)
-}
-
 /// Returns `true` only if a user types "yes" on a terminal.
 pub fn confirm_explicitly(question: &str) -> bool {
     prompt_yes_no(std::io::stderr(), &format!("{question} [y/N] "), false, None) == Some(true)

@@ -62,7 +62,10 @@ pub async fn run(
                 ssh::Input::Empty,
             )
         {
-            lost_commit::warn(checkout, &past_rollouts);
+            let finding = lost_commit::find(checkout, &past_rollouts).zip(status.group(&group));
+            let problem =
+                finding.and_then(|(problem, view)| lost_commit::unless_intended(problem, view));
+            baton_api::problem::stop(&problem)?;
         }
         if will_build {
             server = connect_to_builder(laptop, &status, &group)

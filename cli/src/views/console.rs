@@ -29,10 +29,6 @@ impl Console for TerminalConsole {
         confirm_default_yes(question)
     }
 
-    fn confirm_despite_warning(&self, question: &str) -> bool {
-        crate::terminal::output::confirm_despite_warning(question)
-    }
-
     fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>> {
         Some(Arc::new(Bar(bar(self.0)?)))
     }

@@ -36,7 +36,7 @@ const REQUESTS_MIN: usize = 100;
 /// finds it.
 type ForbiddenState = (&'static str, u64, fn(&World, &Group) -> bool);
 
-const FORBIDDEN_STATES: [ForbiddenState; 16] = [
+const FORBIDDEN_STATES: [ForbiddenState; 17] = [
     ("rule Parity: a new server asks for users although its front page fails", 0, |world, _| {
         let server = world.shape.broken_new_server.map(|host| &world.hosts[host]);
         server.is_some_and(|it| {
@@ -47,6 +47,11 @@ const FORBIDDEN_STATES: [ForbiddenState; 16] = [
         "rule No way back: an automatic rollback moves the users to a release that fails clearly more",
         0,
         returns_to_broken_release,
+    ),
+    (
+        "rule Judged rollback: the group has gone back to a release that it had seen fail since a task",
+        0,
+        has_completed_broken_rollback,
     ),
     (
         "rule Routes: a rollout is done although its release fails a frequent route",
@@ -262,6 +267,15 @@ fn returns_to_broken_release(world: &World, group: &Group) -> bool {
                     },
                 )
         })
+}
+
+fn has_completed_broken_rollback(world: &World, group: &Group) -> bool {
+    let [.., migration, rollback] = group.rollouts.as_slice() else { return false };
+    world.checker.newest_state.level() >= Level::EIGHTH
+        && migration.phase == RolloutPhase::Done
+        && migration.observations.broken_previous.is_some()
+        && migration.previous == Some(rollback.release)
+        && rollback.phase == RolloutPhase::Done
 }
 
 fn pauses_without_old_server(world: &World, group: &Group) -> bool {

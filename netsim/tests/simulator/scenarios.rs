@@ -56,6 +56,7 @@ fn scenario_mutants_break_the_expected_rule() {
         (Mutant::RealSiteIgnored, "rule Real site"),
         (Mutant::NoServerReturns, "rule Control"),
         (Mutant::PreviousTrusted, "rule No way back"),
+        (Mutant::BrokenReleaseReturns, "rule Judged rollback"),
         (Mutant::HangsIgnored, "the last old server leaves"),
         (Mutant::SuspicionIgnored, "the last old server leaves"),
         (Mutant::WatchSkipped, "rule Watch"),

@@ -239,6 +239,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::RealSiteIgnored
         | Mutant::NoServerReturns
         | Mutant::PreviousTrusted
+        | Mutant::BrokenReleaseReturns
         | Mutant::HangsIgnored
         | Mutant::SuspicionIgnored
         | Mutant::ErrorsIgnored

@@ -17,10 +17,8 @@ pub enum LeaderQuery {
     Status,
     /// See [`view::RolloutView`].
     Rollout(GroupName, Option<RolloutId>),
-    /// See [`view::Plan`].
-    Plan(GroupName, view::PlannedRelease),
-    /// Like `Plan`, for a rollout that allows downtime.
-    PlanWithDowntime(GroupName, view::PlannedRelease),
+    /// See [`view::RolloutPlan`].
+    RolloutPlan { group: GroupName, planned: view::PlannedRelease, allow_downtime: bool },
     /// See [`view::MaintenanceView`].
     Maintenance,
     /// Status, together with each [`view::ServerView`].
@@ -53,11 +51,8 @@ impl LeaderQuery {
                     has_balancers,
                 ))
             }
-            Self::Plan(group, planned) => {
-                serde_json::to_vec(&view::plan(node, now, &group, &planned, false).ok()?)
-            }
-            Self::PlanWithDowntime(group, planned) => {
-                serde_json::to_vec(&view::plan(node, now, &group, &planned, true).ok()?)
+            Self::RolloutPlan { group, planned, allow_downtime } => {
+                serde_json::to_vec(&view::plan(node, now, &group, &planned, allow_downtime).ok()?)
             }
         };
         response.ok()

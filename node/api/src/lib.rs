@@ -25,6 +25,7 @@ mod leader_query;
 mod legacy_requests;
 pub mod monitoring;
 pub mod output;
+pub mod problem;
 pub mod remote_request;
 pub mod request;
 pub mod requirements;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_base::id::NodeName;
 use serde::{Deserialize, Serialize};
 
-use crate::view::RolloutPlan;
+use crate::problem::{self, Problem, ProblemKind};
 
 /// Things that a release needs of each server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +64,10 @@ impl MissingRequirements {
     /// Lists everything that is missing, or returns `None` if nothing is. Servers that miss the
     /// same things share a line.
     pub fn rejection_message(&self) -> Option<String> {
-        (!self.missing.is_empty())
-            .then(|| RolloutPlan::group_by_text(self.missing.iter()).join("\n"))
+        let problems =
+            Problem::merge_servers(self.missing.iter().map(|(server, message)| {
+                ProblemKind::Requirements.blocker(message).on_server(server)
+            }));
+        problem::stop(&problems).err().map(|error| error.message)
     }
 }

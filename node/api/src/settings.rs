@@ -132,9 +132,12 @@ pub struct SettingsView {
     pub kind: Option<GroupKind>,
     /// Whether each server is meant to have its own files in `persist`.
     pub separate_files: bool,
-    /// Paths in containers whose databases a deployment may discard.
+    /// Paths in containers whose data a deployment may discard.
     #[serde(default)]
     pub disposable: BTreeSet<String>,
+    /// Problems that stop no deployment, each as `KIND:SUBJECT`.
+    #[serde(default)]
+    pub intended: BTreeSet<String>,
     /// Servers that an order has put into the group.
     pub servers: BTreeSet<String>,
     /// Servers that an order has named for its balancers.
@@ -312,6 +315,7 @@ impl SettingsView {
             kind: definition.layout.kind,
             separate_files: definition.layout.separate_files == Some(true),
             disposable: definition.disposable_paths.clone().unwrap_or_default(),
+            intended: definition.intended,
             persist: definition.layout.persist,
             lines: settings
                 .snippets
@@ -378,28 +382,4 @@ impl BuildHistory {
             .collect();
         Self { variables: comparison.keys(), releases }
     }
-}
-
-/// Returns a warning if a release was built with other values than those that a build for `group`
-/// would get.
-pub fn build_variables_warning(
-    node: &Node,
-    group: &GroupName,
-    release: ReleaseId,
-) -> Option<String> {
-    let header = &node.cluster().releases().get(&release)?.header;
-    let (built_for, version) = (&header.build.as_ref()?.group, &header.version);
-    let names = Vec::from_iter(node.compare_builds(group).changed_variables(header));
-    let values_description = if built_for == group {
-        "earlier values".to_owned()
-    } else {
-        format!("the values that {built_for} has")
-    };
-    (!names.is_empty()).then(|| {
-        format!(
-            "{version} was built with {values_description} for {}, and its files may contain them. For a build with the present values of {group}, \
-             deploy the sources instead of the version",
-            names.join(", ")
-        )
-    })
 }

@@ -7,8 +7,7 @@
 //! - `release` makes the release, and [`seeding`] packs its files. [`plain`] recognizes files that
 //!   need no `baton.toml`, and [`spread`] follows a release that is only seeded.
 //! - [`commands`] starts and controls the rollout, and [`wait`] waits for its end.
-//! - `checks` finds what would fail in a release. `omissions` warns of files that the service will
-//!   not see.
+//! - `checks` finds the problems that only the files of a source show.
 //! - `release_lock` waits for other builds, `queue` waits for other rollouts, and
 //!   `repeated_command` recognizes a repeated command. [`going_back`] declines a canary.
 //! - [`build`] runs the `[build]` of a source. [`job`] runs it on the right server, in a process
@@ -20,12 +19,10 @@
 pub mod build;
 mod checks;
 pub mod commands;
-mod exposure;
 pub mod follow;
 pub mod going_back;
 pub mod input;
 pub mod job;
-mod omissions;
 pub mod plain;
 pub mod plan;
 mod queue;
@@ -38,6 +35,7 @@ pub mod signed;
 pub mod spread;
 pub mod wait;
 
+use std::fs::Metadata;
 use std::time::Duration;
 
 use baton_api::wait::observe_until;
@@ -53,9 +51,10 @@ use crate::release::ReleaseMaker;
 use crate::repeated_command::DeployPreflight;
 use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::CommandError;
+use baton_api::problem::{self, ProblemKind};
 use baton_api::request::{Accepted, DeployRequest, RestartRequest, RolloutQuery};
 use baton_service::adopted::changes;
-use baton_source::{ReleaseSource, definition, monorepo};
+use baton_source::{ReleaseSource, artifact, definition, monorepo};
 use baton_upload::UploadReceiver;
 
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
@@ -188,16 +187,18 @@ async fn deploy_now(
             Some(*upload),
         ),
     };
-    let mut options = options.clone();
+    let (mut options, path) = (options.clone(), source.path.clone());
+    let file_state =
+        || path.metadata().ok().filter(Metadata::is_file).map(|it| (it.len(), it.modified().ok()));
+    let state_before = file_state();
     let source = plain::select(context, source, &preflight.plan, &mut options.service)?;
     let options = &options;
     if preflight.version_in_progress.is_none() || preflight.plan.previous.is_none() {
-        preflight
-            .plan
-            .database
-            .iter()
-            .for_each(|it| context.console.warn(&format!("warning: {it}")));
-        checks::migrations::check(context, &options.group, &preflight.plan, &source.path).await?;
+        // No release changes these problems, so they need not wait for a build.
+        let split_data =
+            preflight.plan.problems_of(ProblemKind::SplitData).filter(|_| !source.is_plain);
+        let migrations = checks::migrations::check(context, &preflight.plan, &source.path);
+        problem::stop(split_data.chain(&migrations))?;
     }
     let release = match context.client.remote() {
         Some(server) if monorepo::may_build(&source) => {
@@ -219,6 +220,10 @@ async fn deploy_now(
             )
         }
     };
+    // A writer may open the file anew for each part. A temporary file is gone by now.
+    if file_state().is_some_and(|state| Some(state) != state_before) {
+        problem::stop([&artifact::still_written(&path, "")])?;
+    }
     roll_out(context, options, &release).await
 }
 
@@ -261,10 +266,10 @@ async fn plan_and_submit(
     let repeated_rollout = repeated_command::repeated_rollout(context, &plan)
         .await
         .filter(|_| direction != RolloutDirection::Once);
-    repeated_command::check_retry(repeated_rollout.as_ref(), &plan)?;
     if repeated_rollout.is_none() {
         // An urgent rollout ignores a freeze window.
-        plan.frozen.take_if(|_| direction == RolloutDirection::Urgent);
+        plan.problems
+            .retain(|it| it.kind != ProblemKind::Freeze || direction != RolloutDirection::Urgent);
         plan::announce(context, &plan)?;
         changes::hidden_change_warnings(&context.data_dir, Some(group))
             .into_iter()
@@ -313,7 +318,7 @@ pub async fn start_rollout(
     group: GroupName,
     release: String,
     direction: RolloutDirection,
-    allow_downtime: bool,
+    (allow_downtime, no_error_guard): (bool, bool),
 ) -> Result<Accepted, CommandError> {
     let selected_release = SelectedRelease::named(&release);
     let request = DeployRequest {
@@ -322,7 +327,7 @@ pub async fn start_rollout(
         release,
         direction,
         after: None,
-        no_error_guard: false,
+        no_error_guard,
         person: user_name(),
     };
     commands::deploy(&context.client, request, &selected_release).await
@@ -334,20 +339,13 @@ pub async fn restart(
     group: &GroupName,
     node: Option<NodeName>,
 ) -> Result<Accepted, CommandError> {
-    // If planning fails, the restart request fails too, and reports the reason.
-    if let Ok(mut plan) = plan::fetch(&context.client, group, None).await
-        && plan.conflict.is_none()
-    {
-        // Only the servers that will restart must pass the checks.
-        plan.unfit.retain(|name, _| {
-            node.as_ref().is_none_or(|requested_node| requested_node.as_str() == name)
-        });
-        plan::check_preflight(&plan)?;
-        plan.variables
-            .iter()
-            .chain(&plan.lost_data)
-            .chain(&plan.without_effect)
-            .for_each(|warning| context.print_progress(|| format!("warning: {warning}")));
+    // The daemon refuses a restart that a problem stops, and reports an error of the plan, too.
+    if let Ok(plan) = plan::fetch(&context.client, group, None).await {
+        let kinds = [ProblemKind::Variables, ProblemKind::Persist, ProblemKind::Setting];
+        let notable = plan.problems.iter().filter(|it| kinds.contains(&it.kind));
+        for warning in notable.filter(|it| !(it.blocks && it.kind.concerns_restart())) {
+            context.print_progress(|| format!("warning: {}", problem::describe(warning)));
+        }
     }
     let request = RestartRequest { node, person: user_name() };
     context.client.restart(&group, &request).await.map_err(|error| error.in_group(group))

@@ -3,17 +3,18 @@
 use baton_base::id::{GateName, GroupName, Version};
 
 use super::input::Input;
-use super::{DeployOptions, job, omissions, plain, remote};
+use super::{DeployOptions, checks, job, plain, remote};
 use baton_api::client::ApiClient;
 use baton_api::context::ClientContext;
-use baton_api::exit::{CommandError, Exit};
+use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
+use baton_api::problem::{self, Problem, ProblemKind};
 use baton_api::request::PlanRequest;
 use baton_api::shell::suggest;
 use baton_api::view::{ReleaseView, RolloutPlan};
 use baton_files::runnable::SERVICE_FILE;
 use baton_service::adopted::changes;
-use baton_source::{ReleaseSource, contents, definition, monorepo};
+use baton_source::{ReleaseSource, definition, monorepo};
 use baton_spec::service::ServiceFile;
 use baton_upload::UploadReceiver;
 
@@ -32,7 +33,7 @@ pub async fn preview(
         service: service.clone(),
         allow_downtime: options.allow_downtime,
     };
-    let (mut version, mut content_check) = (version.clone(), Ok(Vec::new()));
+    let (mut version, mut problems) = (version.clone(), Vec::new());
     // Dropping the source deletes its checkout, so it must live until the daemon has read it.
     let mut source = match input {
         Input::Release(name) => {
@@ -43,30 +44,29 @@ pub async fn preview(
             Some(UploadReceiver::for_admins(&context.data_dir)?.assemble(&[*upload])?)
         }
         Input::Files(files) => {
-            let source = files.fetch(context, Some(group)).await?.with_build(
-                context,
-                files.runs_build,
-                &files.asset,
-            )?;
-            if source.path.is_dir() && !source.is_commit {
-                content_check = contents::check(&source.path);
-            }
-            Some(source)
+            let source = files.fetch(context, Some(group)).await?;
+            problems = source.problems(version.as_ref());
+            Some(source.with_build(context, files.runs_build, &files.asset)?)
         }
     };
     let (remote, mut options) = (context.client.remote(), options.clone());
-    if let Some(files) = source.take() {
-        let group_plan = fetch(&context.client, group, None).await?;
-        omissions::warn_unchecked(context, &group_plan, &files.path);
-        source = Some(plain::select(context, files, &group_plan, &mut options.service)?);
-    }
+    let group_plan = match source.take() {
+        Some(files) => {
+            let group_plan = fetch(&context.client, group, None).await?;
+            source = Some(plain::select(context, files, &group_plan, &mut options.service)?);
+            Some(group_plan)
+        }
+        None => None,
+    };
     let options = &options;
-    if let Some(source) = &mut source {
+    if let Some((source, group_plan)) = source.as_mut().zip(group_plan) {
+        problems.extend(checks::migrations::check(context, &group_plan, &source.path));
         if remote.is_none() {
             monorepo::select_member(context, source, group, service.as_ref()).await?;
         }
         version = version.or_else(|| source.version.clone());
-        omissions::warn_omitted(context, group, &source.path, source.is_commit);
+        problems.extend(checks::of_sources(context, &group_plan, &source.path).await);
+        problems.extend(checks::of_files(context, &group_plan, &source.path, source.is_commit));
         match remote {
             Some(_) if monorepo::may_build(source) => {
                 let builder = job::find_builder(context, group).await?.name;
@@ -90,16 +90,12 @@ pub async fn preview(
         .plan(&plan_request)
         .await?
         .for_release(spec.as_ref().map(baton_api::view::ReleaseTraits::from_spec));
-    plan.blocked =
-        plan.blocked.or_else(|| changes::first_deploy_blocker(&context.data_dir, group, what));
-    plan.warnings.extend(plan.database.clone());
-    match content_check {
-        Ok(warnings) => plan.warnings.extend(warnings),
-        Err(error) => plan.blocked = plan.blocked.or(Some(error.message)),
-    }
+    let adoption_blocker = changes::first_deploy_blocker(&context.data_dir, group, what);
+    problems.extend(adoption_blocker.map(|text| ProblemKind::Adoption.blocker(text)));
     if let Some(version) = version.as_ref().filter(|_| remote.is_none()) {
-        plan.warnings.extend(version_conflicts(&context.client, version).await?);
+        problems.extend(version_conflicts(&context.client, version).await?);
     }
+    plan.problems.extend(problems);
     Ok(plan)
 }
 
@@ -135,11 +131,15 @@ async fn is_released_unchanged(
 async fn version_conflicts(
     client: &ApiClient,
     version: &Version,
-) -> Result<Vec<String>, CommandError> {
+) -> Result<Vec<Problem>, CommandError> {
     let releases = client.releases().await?;
     let same_version_releases = releases.iter().filter(|it| it.version == version.as_str());
     let format_warning = |release: &ReleaseView| {
-        format!("{0} {version} exists; other files of {0} need another --version", release.service)
+        let text = format!(
+            "{0} {version} exists; other files of {0} need another --version",
+            release.service
+        );
+        ProblemKind::Release.with_message(text)
     };
     Ok(same_version_releases.map(format_warning).collect())
 }
@@ -174,7 +174,7 @@ fn new_plan_request(group: &GroupName, release: Option<&str>) -> PlanRequest {
 /// Rejects a deployment that would be blocked regardless of its release.
 pub fn check_plan(plan: &RolloutPlan, options: &DeployOptions) -> Result<(), CommandError> {
     if options.queue_timeout.is_none() {
-        check_conflict(plan)?;
+        problem::stop(plan.problems_of(ProblemKind::Conflict))?;
     }
     if [&plan.installs, &plan.restarts, &plan.current].iter().all(|servers| servers.is_empty()) {
         return Err(CommandError::refused(format!(
@@ -183,7 +183,7 @@ pub fn check_plan(plan: &RolloutPlan, options: &DeployOptions) -> Result<(), Com
             suggest(Fix::add_server_to("HOST", &plan.group))
         )));
     }
-    match (plan.limit, &plan.blocked) {
+    match (plan.limit, plan.describe_blockers()) {
         (None, Some(reason)) => Err(CommandError::refused(reason)),
         _ => Ok(()),
     }
@@ -191,34 +191,9 @@ pub fn check_plan(plan: &RolloutPlan, options: &DeployOptions) -> Result<(), Com
 
 /// Prints the plan for a release that is about to be rolled out, or refuses the release.
 pub fn announce(context: &ClientContext, plan: &RolloutPlan) -> Result<(), CommandError> {
-    check_conflict(plan)?;
-    check_freeze(plan)?;
-    check_preflight(plan)?;
-    let downtime_blocker =
-        plan.blocked.as_ref().filter(|_| plan.only_switches && plan.limit.is_none());
-    if let Some(blocker) =
-        plan.deleted.as_ref().or(plan.share_obstacle.as_ref()).or(downtime_blocker)
-    {
-        return Err(CommandError::refused(blocker));
-    }
+    problem::stop(&plan.problems)?;
     context.print_progress(|| describe(plan));
     Ok(())
-}
-
-/// Refuses a release that would not start on some server.
-pub fn check_preflight(plan: &RolloutPlan) -> Result<(), CommandError> {
-    plan.preflight_failure().map_or(Ok(()), |reason| Err(CommandError::refused(reason)))
-}
-
-pub(super) fn check_conflict(plan: &RolloutPlan) -> Result<(), CommandError> {
-    plan.conflict
-        .clone()
-        .map_or(Ok(()), |message| Err(CommandError { message, exit: Exit::Conflict }))
-}
-
-/// Refuses a release that a freeze window holds back.
-pub fn check_freeze(plan: &RolloutPlan) -> Result<(), CommandError> {
-    plan.frozen.clone().map_or(Ok(()), |message| Err(CommandError { message, exit: Exit::Frozen }))
 }
 
 pub fn describe(plan: &RolloutPlan) -> String {
@@ -252,12 +227,6 @@ pub fn describe(plan: &RolloutPlan) -> String {
     for task in &plan.tasks {
         let frequency = if task.each_server { "on each server" } else { "once" };
         lines.push(format!("runs the task {} {frequency}, {} the rollout", task.name, task.when));
-    }
-    if !plan.own_files.is_empty() {
-        lines.push(format!(
-            "each server has its own {}: what users write there on one server, the others do not see, unless you mount shared storage",
-            plan.own_files.join(", ").escape_debug()
-        ));
     }
     for (number, stage) in (1..).zip(&plan.stages) {
         let user_share = stage.share_of_users.map(|share| format!("{share} % of the users on "));
@@ -308,16 +277,9 @@ pub fn describe(plan: &RolloutPlan) -> String {
         let suffix = if plan.is_files && !plan.activates { "" } else { ", and counted as down" };
         lines.push(format!("not proven to serve at the moment{suffix}: {unavailable}"));
     }
-    lines.extend(
-        plan.warnings
-            .iter()
-            .chain(&plan.variables)
-            .chain(&plan.lost_data)
-            .chain(&plan.without_effect)
-            .chain(&plan.tasks_since)
-            .map(|warning| format!("warning: {warning}")),
-    );
-    lines
-        .extend(plan.blocked.iter().chain(&plan.frozen).map(|reason| format!("blocked: {reason}")));
+    for (blocks, label) in [(false, "warning"), (true, "blocked")] {
+        let problems = plan.problems.iter().filter(|problem| problem.blocks == blocks);
+        lines.extend(problems.map(|it| format!("{label}: {}", problem::describe(it))));
+    }
     lines.join("\n")
 }

@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
-use baton_rollout::coordinator::deploy_queue::QueueTicket;
+use baton_rollout::coordinator::deploy_queue::{QueueTicket, TICKETS_MAX};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -53,17 +53,25 @@ impl QueuePlace {
     ) -> Result<Duration, CommandError> {
         let (group, mut reported) = (&self.group, 0);
         let is_first = |ahead: &Option<usize>| {
-            if let Some(count @ 1..) = ahead.filter(|count| *count != reported) {
+            if let Some(count @ 1..) =
+                ahead.filter(|count| *count != reported && *count < TICKETS_MAX)
+            {
                 reported = count;
                 context.print_progress(|| {
                     format!("waits for its turn: number {} in the queue of {group}", count + 1)
                 });
             }
-            *ahead == Some(0)
+            ahead.is_some_and(|count| count == 0 || count >= TICKETS_MAX)
         };
         if tokio::time::timeout(timeout, self.ahead.wait_for(is_first)).await.is_err() {
             let message = format!(
                 "earlier deployments to {group} are still waiting, so this one has not begun"
+            );
+            return Err(CommandError { message, exit: Exit::Conflict });
+        }
+        if *self.ahead.borrow() >= Some(TICKETS_MAX) {
+            let message = format!(
+                "{TICKETS_MAX} deployments wait for {group} already, which is the limit. Try again later"
             );
             return Err(CommandError { message, exit: Exit::Conflict });
         }

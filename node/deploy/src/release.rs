@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::problem;
 use baton_api::request::SeedRequest;
 use baton_api::view::SeedResult;
-use baton_base::id::{ChunkHash, GroupName};
+use baton_base::id::ChunkHash;
 use baton_host::build_job::{BuildJob, POLL_INTERVAL};
 use baton_mesh::trust::credential::Credential;
 use baton_source::ReleaseSource;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::build::{self, BuildOutput, BuildTarget, BuiltFiles};
+use crate::build::{self, BuildOutput, BuildTarget};
 use crate::release_lock::ReleaseLock;
 use crate::repeated_command::DeployPreflight;
-use crate::{DeployOptions, checks, omissions, seeding};
+use crate::{DeployOptions, checks, seeding};
 
 /// How long finished files wait for the remote command that must sign them to reconnect.
 const SIGNER_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -84,7 +85,10 @@ pub(crate) async fn make(
     let build_output = match preflight.repeated_release(context, options, &source).await? {
         Some(release) => BuildOutput::Release(release),
         None => {
-            checks::check_sources(context, &options.group, &source.path).await;
+            problem::report(
+                context,
+                &checks::of_sources(context, &preflight.plan, &source.path).await,
+            )?;
             build::run(context, &source, BuildTarget { key, ..options.build_target() }).await?
         }
     };
@@ -94,16 +98,21 @@ pub(crate) async fn make(
             if let Some(lock) = lock.as_ref().filter(|_| files.record.is_some()) {
                 lock.check_overtaken(context, &options.group).await?;
             }
-            let mut verdict = checks::check_files(context, &options.group, &files.path);
-            if let Some(inspection) = files.inspection.take_if(|it| it.is_first && verdict.is_ok())
-            {
-                verdict = inspection.run(context).await;
-            }
+            // The checks precede the release, because a repeated command takes that unchecked.
+            let (task_context, plan, path) =
+                (context.clone(), preflight.plan.clone(), files.path.clone());
+            let of_files =
+                spawn_blocking(move || checks::of_files(&task_context, &plan, &path, false));
+            let mut problems = match files.inspection.take() {
+                Some(inspection) => inspection.run(context).await,
+                None => Vec::new(),
+            };
+            problems.extend(of_files.await.map_err(CommandError::error)?);
+            let verdict = problem::report(context, &problems);
             verdict.inspect_err(|_| {
                 // The next attempt usually differs only in its command.
                 lock.iter().for_each(|_| files.keep_installed(context));
             })?;
-            omissions::warn_unchecked(context, &preflight.plan, &files.path);
             let seed_request = SeedRequest {
                 source: files.path.clone(),
                 service: options.service.clone(),
@@ -113,16 +122,10 @@ pub(crate) async fn make(
                 job: job.map(|job| job.0),
                 is_plain: source.is_plain,
             };
-            let seeding = async {
-                match job {
-                    None => seeding::run(context, &seed_request).await,
-                    Some(job) => {
-                        seed_with_remote_signer(context, &seed_request, job, &mut lock).await
-                    }
-                }
-            };
-            let seed_result =
-                tokio::join!(warn_about_files(context, &options.group, &mut files), seeding).1?;
+            let seed_result = match job {
+                None => seeding::run(context, &seed_request).await,
+                Some(job) => seed_with_remote_signer(context, &seed_request, job, &mut lock).await,
+            }?;
             context.print_progress(|| seeding::describe(&seed_result));
             (registered_id(seed_result), Some(files))
         }
@@ -139,24 +142,6 @@ pub(crate) async fn make(
             let _ = cleanup.await;
             Err(error)
         }
-    }
-}
-
-/// Prints warnings about finished files. These checks reject nothing, so they run while the files
-/// are packed.
-async fn warn_about_files(context: &ClientContext, group: &GroupName, files: &mut BuiltFiles) {
-    let (task_context, group, path) = (context.clone(), group.clone(), files.path.clone());
-    let omissions_task =
-        spawn_blocking(move || omissions::warn_omitted(&task_context, &group, &path, false));
-    if let Some(inspection) = files.inspection.take()
-        && let Err(error) = inspection.run(context).await
-    {
-        context.console.warn(&format!("warning: {}", error.message));
-    }
-    if let Err(error) = omissions_task.await {
-        context
-            .console
-            .warn(&format!("warning: the files of the release are not checked: {error}"));
     }
 }
 

@@ -16,11 +16,12 @@ use crate::commands::SelectedRelease;
 use crate::release::registered_id;
 use crate::repeated_command::DeployPreflight;
 use crate::signed::{self, NewRelease, SignedRelease};
-use crate::{DeployOptions, omissions, plan};
+use crate::{DeployOptions, checks};
 use baton_api::client::ApiClient;
 use baton_api::client::remote::{RemoteServer, Stream};
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
+use baton_api::problem::{self, ProblemKind};
 use baton_api::routes;
 use baton_api::upload::{UploadError, UploadResponse, with_length};
 use baton_api::version_names::{VERSION_ATTEMPTS, timestamp_version};
@@ -88,8 +89,7 @@ pub(crate) async fn sign_and_upload(
     source: &ReleaseSource,
     preflight: &DeployPreflight,
 ) -> Result<SelectedRelease, CommandError> {
-    omissions::warn_unchecked(context, &preflight.plan, &source.path);
-    omissions::warn_omitted(context, &options.group, &source.path, false);
+    problem::report(context, &checks::of_files(context, &preflight.plan, &source.path, false))?;
     let running_rollout =
         preflight.version_in_progress.clone().map(|version| (version, &preflight.plan));
     let may_queue = running_rollout.is_some() && options.queue_timeout.is_some();
@@ -114,7 +114,7 @@ async fn upload(
 ) -> Result<SelectedRelease, CommandError> {
     let check_version = |version: Option<&Version>| match &in_progress {
         Some((running_version, plan)) if version != Some(running_version) => {
-            plan::check_conflict(plan)
+            problem::stop(plan.problems_of(ProblemKind::Conflict))
         }
         _ => Ok(()),
     };

@@ -13,6 +13,7 @@ use super::{DeployOptions, plan, seeding};
 use crate::build;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_api::problem::ProblemKind;
 use baton_api::request::{Accepted, RolloutQuery};
 use baton_api::view::{RolloutPlan, RolloutView};
 use baton_host::store::ReleaseFile;
@@ -71,7 +72,7 @@ impl DeployPreflight {
 }
 
 async fn conflicting_rollout(context: &ClientContext, plan: &RolloutPlan) -> Option<RolloutView> {
-    plan.conflict.as_ref()?;
+    plan.problems_of(ProblemKind::Conflict).next()?;
     context.client.rollout(&plan.group, &RolloutQuery::default()).await.ok()
 }
 
@@ -154,17 +155,4 @@ pub(super) async fn report_repetition(
         false => "is under way already",
     };
     context.print_progress(|| format!("the {} {state}", rollout_before.title()));
-}
-
-/// Rejects the retry of a failed rollout if it would discard a database. A container may have
-/// gained one since the first attempt.
-pub(super) fn check_retry(
-    repeated: Option<&RolloutView>,
-    plan: &RolloutPlan,
-) -> Result<(), CommandError> {
-    let is_retry = repeated.is_some_and(|rollout| rollout.awaits_correction);
-    plan.discarded
-        .as_ref()
-        .filter(|_| is_retry)
-        .map_or(Ok(()), |reason| Err(CommandError::refused(reason)))
 }

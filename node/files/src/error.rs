@@ -107,6 +107,17 @@ pub enum SourceError {
     ContainsStore,
     #[error("has more than {0} entries")]
     TooManyEntries(usize),
+    #[error("has more than {} TiB, which is the limit for a release", baton_base::limits::RELEASE_BYTES_MAX >> 40)]
+    TooLarge,
+    /// To carry such a right would give root's power to every key that deploys.
+    #[error(
+        "has a capability, which no release carries. Remove it with setcap -r, and give it to the service's unit with AmbientCapabilities="
+    )]
+    Capability,
+    #[error(
+        "has the set-user-id bit, which no release carries. Remove it with chmod u-s, and install a program that needs it as a package"
+    )]
+    SetUserId,
     /// The `baton.toml` is a symlink out of the directory, or is not a regular file.
     #[error("is not a file of this directory")]
     SpecNotInDirectory,

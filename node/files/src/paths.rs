@@ -31,3 +31,29 @@ pub fn is_database(path: &Path) -> bool {
     path.extension()
         .is_some_and(|extension| ["sqlite", "sqlite3", "db"].iter().any(|it| extension == *it))
 }
+
+/// Directories in which applications keep what they can do without.
+const TRANSIENT_DIRECTORIES: [&str; 13] = [
+    ".cache",
+    ".next",
+    ".npm",
+    "__pycache__",
+    "_logs",
+    "cache",
+    "caches",
+    "log",
+    "logs",
+    "node_modules",
+    "pids",
+    "temp",
+    "tmp",
+];
+
+const TRANSIENT_EXTENSIONS: [&str; 6] = ["lock", "log", "pid", "pyc", "sock", "tmp"];
+
+/// Returns whether a path is a cache, a log or a temporary file, judging by its name.
+pub fn is_transient(path: &Path) -> bool {
+    path.iter()
+        .any(|name| TRANSIENT_DIRECTORIES.iter().any(|known| name.eq_ignore_ascii_case(known)))
+        || path.extension().is_some_and(|it| TRANSIENT_EXTENSIONS.iter().any(|known| it == *known))
+}

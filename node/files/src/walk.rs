@@ -5,9 +5,10 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use baton_base::limits::RELEASE_BYTES_MAX;
 use baton_base::path::SafePath;
 use baton_mesh::chunker::ChunkParams;
-use baton_release::manifest::{EntryKind, MODE_BITS, Manifest, ManifestEntry};
+use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 
 use super::error::IoContext;
 use super::parallel;
@@ -32,8 +33,6 @@ pub struct SourceListing {
     pub entries: Vec<ManifestEntry>,
     /// Stamp (metadata that reveals a change) of each entry, in the order of `entries`.
     pub stamps: Vec<FileStamp>,
-    /// Entries with mode bits that a release does not carry.
-    pub dropped_bits: Vec<SafePath>,
     pub files: u64,
     /// Total size of the files.
     pub size_bytes: u64,
@@ -145,17 +144,32 @@ impl SourceListing {
             kind: entry_kind(source, path, metadata)?,
         };
         if let EntryKind::File { size, .. } = entry.kind {
+            check_file(path, metadata)?;
             self.files += 1;
             self.size_bytes = self.size_bytes.saturating_add(size);
         }
-        let bits = metadata.permissions().mode() & 0o7777;
-        if !metadata.is_symlink() && bits & !MODE_BITS != 0 {
-            self.dropped_bits.push(entry.path.clone());
+        if self.size_bytes > RELEASE_BYTES_MAX {
+            return Err(StoreError::source(source, SourceError::TooLarge));
         }
         self.entries.push(entry);
         self.stamps.push(FileStamp::from_metadata(metadata));
         Ok(())
     }
+}
+
+/// Rejects a file that a release cannot carry as it is.
+pub fn check_file(path: &Path, metadata: &Metadata) -> Result<(), StoreError> {
+    let mode = metadata.permissions().mode();
+    let has_capability = || rustix::fs::getxattr(path, "security.capability", &mut [0; 64]).is_ok();
+    let error = match mode & 0o111 {
+        _ if metadata.len() > RELEASE_BYTES_MAX => SourceError::TooLarge,
+        // Only an executable makes use of such rights.
+        0 => return Ok(()),
+        _ if mode & 0o4000 != 0 => SourceError::SetUserId,
+        _ if has_capability() => SourceError::Capability,
+        _ => return Ok(()),
+    };
+    Err(StoreError::source(path, error))
 }
 
 fn entry_kind(source: &Path, path: &Path, metadata: &Metadata) -> Result<EntryKind, StoreError> {
@@ -215,6 +229,19 @@ fn without_content(entry: &ManifestEntry) -> ManifestEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn set_user_id_and_oversized_files_are_refused_unread() {
+        let source = tempfile::tempdir().unwrap();
+        let file = fs::File::create(source.path().join("su")).unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o4755)).unwrap();
+        let error = || walk(source.path(), &[]).unwrap_err().to_string();
+        assert!(error().contains("su") && error().contains("chmod u-s"));
+        file.set_permissions(fs::Permissions::from_mode(0o2755)).unwrap();
+        walk(source.path(), &[]).unwrap();
+        file.set_len(RELEASE_BYTES_MAX + 1).unwrap();
+        assert!(error().contains("more than 8 TiB"));
+    }
 
     #[test]
     fn entry_limit_spans_all_directories_and_ignores_excluded_entries() {

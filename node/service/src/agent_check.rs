@@ -96,6 +96,8 @@ struct AgentData {
     releases: BTreeMap<InstanceName, ReleaseId>,
     history: CheckHistory,
     clients: CheckClients,
+    /// Whether the mesh has removed this server. Each check then fails.
+    is_removed: bool,
 }
 
 type SharedAgentData = Arc<Mutex<AgentData>>;
@@ -127,7 +129,16 @@ impl AgentCheck {
     }
 
     pub fn set(&self, instance: InstanceName, state: AgentState) {
-        lock(&self.data).states.insert(instance, state);
+        let mut data = lock(&self.data);
+        let state = if data.is_removed { removed_state() } else { state };
+        data.states.insert(instance, state);
+    }
+
+    /// Fails all checks from now on, because no deployment reaches this server any more.
+    pub fn set_removed(&self) {
+        let mut data = lock(&self.data);
+        data.is_removed = true;
+        data.states.values_mut().for_each(|state| *state = removed_state());
     }
 
     /// Sets the release that an instance runs.
@@ -145,6 +156,10 @@ impl Drop for AgentCheck {
     fn drop(&mut self) {
         self.server_task.abort();
     }
+}
+
+fn removed_state() -> AgentState {
+    AgentState::Down { reason: "removed from the mesh".to_owned() }
 }
 
 /// Ignores poisoning: each change is a single step, so a panic leaves the data consistent.

@@ -65,7 +65,7 @@ pub mod settings_support;
 pub mod shared_storage;
 pub mod shim;
 pub mod shutdown;
-mod site_rules;
+pub mod site_rules;
 mod stale_files;
 pub mod supervisor;
 pub mod systemd;

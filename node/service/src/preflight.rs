@@ -1,11 +1,10 @@
-//! Preflight checks: whether a release can run on this server. A plan collects the facts from every
-//! server before any service is stopped.
+//! The facts by which a plan decides whether a release can run on this server. The plan collects
+//! them from every server before any service is stopped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_base::level::Level;
 use baton_rollout::slot::Slot;
 use baton_spec::database::DatabaseAddress;
 use baton_spec::service::ServiceSpec;
@@ -18,11 +17,8 @@ use super::requirements::{detection, missing::supported_architectures};
 use super::settings_support::{LocalGroupSettings, ReleaseFeatures};
 use super::systemd::environment::{FILE_COPY_EXTENSION, OUTPUT_COPY_EXTENSION, last_output_path};
 use super::systemd::{self, drop_in, unit_file};
-use baton_api::fix::Fix;
 use baton_api::health::{VariablesProblem, VariablesSeverity};
 use baton_api::requirements::ReleaseRequirements;
-use baton_api::shell::suggest;
-use baton_api::text::list_paths;
 use baton_files::engine::ContainerEngine;
 use baton_files::image;
 use baton_files::paths::current_link;
@@ -43,23 +39,23 @@ pub struct PreflightFacts {
     pub data_outside_persist: Vec<PathBuf>,
     /// CPU architectures of the images that can run here, the native one first. Empty if unknown.
     #[serde(rename = "processors")]
-    architectures: Vec<String>,
+    pub architectures: Vec<String>,
     /// Whether baton generates the unit, so that the variables of a release pass through systemd.
     #[serde(rename = "has_written_unit")]
-    has_generated_unit: bool,
+    pub has_generated_unit: bool,
     /// Why the group's container engine cannot run any release.
     #[serde(rename = "engine_obstacle")]
-    engine_blocker: Option<String>,
+    pub engine_blocker: Option<String>,
     /// Paths of the group's `persist` that this server does not keep, because its `node.toml` does
     /// not list them.
     #[serde(rename = "unkept")]
-    ignored_persist_paths: Vec<PathBuf>,
+    pub ignored_persist_paths: Vec<PathBuf>,
     /// Paths of the group's `persist`, if the server runs images.
     #[serde(rename = "kept_in_containers")]
-    container_persist_paths: Vec<PathBuf>,
+    pub container_persist_paths: Vec<PathBuf>,
     /// Container paths at which the server mounts something.
     #[serde(rename = "mounted")]
-    mount_points: Vec<PathBuf>,
+    pub mount_points: Vec<PathBuf>,
     /// Set if the group's variables name a SQLite database.
     pub database_file: Option<DatabaseFile>,
 }
@@ -95,19 +91,17 @@ impl DatabaseFile {
 /// What a release requires of its servers.
 #[derive(Debug, Default)]
 pub struct PreflightRequirements {
-    architecture: Option<String>,
+    pub architecture: Option<String>,
     /// Variable whose name systemd would drop.
-    invalid_variable: Option<String>,
+    pub invalid_variable: Option<String>,
     /// Whether the release is an image; `None` if that is not known.
-    is_image: Option<bool>,
+    pub is_image: Option<bool>,
     /// Settings that the release can use; `None` if that is not known.
     pub features: Option<ReleaseFeatures>,
     /// Each `VOLUME` of the image.
     pub volumes: Vec<PathBuf>,
     /// Requirements that each server checks itself.
     pub host_requirements: ReleaseRequirements,
-    /// Whether the group rolls back to the release. Nothing may block a rollback.
-    pub is_rollback: bool,
 }
 
 impl PreflightRequirements {
@@ -184,81 +178,6 @@ impl PreflightFacts {
             has_generated_unit: systemd::runs_this_process()
                 && !settings.is_some_and(|it| it.unit.is_adopted()),
         }
-    }
-
-    /// Describes the data that an admin expects to survive a deployment, but that this server would
-    /// not keep.
-    pub fn data_loss_warning(
-        &self,
-        requirements: &PreflightRequirements,
-        group: &str,
-        level: Level,
-    ) -> Option<String> {
-        let volumes = requirements.volumes.iter().filter(|it| !self.mount_points.contains(it));
-        let container_paths = Vec::from_iter(volumes.chain(&self.container_persist_paths).cloned());
-        let files = Vec::from_iter(
-            self.container_persist_paths.iter().filter(|it| volumes::looks_like_file(it)).cloned(),
-        );
-        // `level` is the mesh's feature level. From level 5 on, baton keeps a container's data in
-        // volumes.
-        if !self.ignored_persist_paths.is_empty() {
-            Some(format!(
-                "persist has no effect for {}, because node.toml there has a `directory` of its own. To consent, add these paths to `persist` \
-                 under [groups.{group}] in that file, and run there: {}",
-                list_paths(&self.ignored_persist_paths),
-                suggest(Fix::reload_config())
-            ))
-        } else if requirements.is_image == Some(false) && !self.container_persist_paths.is_empty() {
-            Some(format!(
-                "persist keeps {} only for images, because node.toml there has [groups.{group}.container], and this release is no image",
-                list_paths(&self.container_persist_paths)
-            ))
-        } else if level >= Level::FIFTH && requirements.is_image.is_none() && !files.is_empty() {
-            Some(format!(
-                "a container keeps only directories, and {} counts as a file unless the image has such a directory. Each start would \
-                 lose it, so move that data into a path of persist without an ending",
-                list_paths(&files)
-            ))
-        } else {
-            (level < Level::FIFTH && !container_paths.is_empty()).then(|| {
-                format!(
-                    "each start of the container loses the data at {}. baton keeps it once the features of baton 0.5 (level 5) are turned on: {}",
-                    list_paths(&container_paths),
-                    suggest(Fix::raise_level())
-                )
-            })
-        }
-    }
-
-    /// Returns why a release would fail here.
-    pub fn blocker(&self, requirements: &PreflightRequirements) -> Option<String> {
-        if let Some((image_architecture, native_architecture)) =
-            requirements.architecture.as_ref().zip(self.architectures.first())
-            && !self.architectures.contains(image_architecture)
-        {
-            return Some(format!(
-                "the image is for {image_architecture}, and the CPU is {native_architecture}. Build it with --platform linux/{native_architecture}"
-            ));
-        }
-        if requirements.features.as_ref().is_some_and(|it| !it.is_files)
-            && self.local_settings.as_ref().is_some_and(LocalGroupSettings::is_site)
-        {
-            return Some(
-                "nginx has the group's port, to serve releases with [files], and this one has a process. Give it a group of its own".to_owned(),
-            );
-        }
-        if let Some(name) =
-            requirements.invalid_variable.as_ref().filter(|_| self.has_generated_unit)
-        {
-            return Some(format!(
-                "systemd would drop the variable {} of baton.toml. Use a name of letters, digits and _, with no digit first. Spring, for \
-                 example, reads SERVER_PORT as server.port, and .NET reads A__B as A:B",
-                name.escape_debug()
-            ));
-        }
-        let fatal_problem =
-            self.variable_problems.iter().find(|it| it.gravity == VariablesSeverity::Fatal);
-        self.engine_blocker.clone().or_else(|| fatal_problem.map(|it| it.text.clone()))
     }
 }
 

@@ -72,7 +72,7 @@ pub struct Services {
     data_dir: PathBuf,
     store: Arc<Store>,
     shim: ShimCommand,
-    agent_check: Option<Arc<AgentCheck>>,
+    pub agent_check: Option<Arc<AgentCheck>>,
     secrets: SecretRedactor,
     settings_key: SettingsKey,
     /// Notes that the instances and tasks of each group collect.

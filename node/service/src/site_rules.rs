@@ -29,7 +29,7 @@ const RELOAD_PENDING_FILE: &str = "site-load-due";
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Returns an error message if the root or the fallback of a release is inside a path of `persist`.
-pub(crate) fn persist_conflict(rules: &SiteRules, persist: &[PathBuf]) -> Option<String> {
+pub fn persist_conflict(rules: &SiteRules, persist: &[PathBuf]) -> Option<String> {
     rules.root_and_fallback().find_map(|(key, path)| {
         let persisted_path = persist.iter().find(|persisted_path| Path::new(&path).starts_with(persisted_path))?;
         Some(format!(

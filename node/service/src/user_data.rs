@@ -183,7 +183,7 @@ pub async fn group_locations(group: &GroupName, settings: &GroupConfig) -> Vec<S
 }
 
 /// Returns the data in the service's home directory, and the rescued copies of its containers'
-/// databases. Does blocking I/O.
+/// data. Does blocking I/O.
 pub(crate) fn outside_persist(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
     let rescue_dir = Some(rescue::directory(group)).filter(|directory| holds_data(directory));
     home::data_paths(group, config).into_iter().chain(rescue_dir).collect()
@@ -192,10 +192,9 @@ pub(crate) fn outside_persist(group: &GroupName, config: &GroupConfig) -> Vec<Pa
 async fn locations_in_containers(config: &GroupConfig) -> Vec<String> {
     let lookup = async {
         let Some(containers) = GroupContainers::list(config).await? else { return Ok(Vec::new()) };
-        let databases = containers.databases(&[], &[]).await?.into_iter();
-        let databases =
-            databases.map(|database| format!("{} in a container", database.path.display()));
-        Ok(databases
+        let files = containers.stray_files(&[], &[]).await?.into_iter();
+        Ok(files
+            .map(|file| format!("{} in a container", file.path.display()))
             .chain(containers.unsaved.iter().map(|name| format!("the stopped container {name}")))
             .collect())
     };

@@ -4,7 +4,7 @@
 //! point outside the directory are rejected later, when the directory is packed as a release.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek as _};
+use std::io::{self, BufRead as _, BufReader, Read, Seek as _, Write};
 use std::path::{Component, Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -93,6 +93,7 @@ impl CheckedArchive {
     }
 
     pub fn unpack(&self, into: &Path) -> Result<(), CommandError> {
+        check_room(into, self.size_bytes)?;
         read_decompressed(&self.tar, |input| {
             // The owner, special mode bits and times of the archive mean nothing here.
             let mut archive = tar::Archive::new(input);
@@ -103,16 +104,21 @@ impl CheckedArchive {
     }
 }
 
+/// Returns the program that decompresses a file, or `None` if the file is not compressed.
+fn decompressor(file: &mut File) -> io::Result<Option<&'static str>> {
+    let mut first_bytes = Vec::new();
+    (&*file).take(8).read_to_end(&mut first_bytes).and_then(|_| file.rewind())?;
+    Ok(COMPRESSIONS.iter().find(|(magic, _)| first_bytes.starts_with(magic)).map(|(_, it)| *it))
+}
+
 /// Passes the decompressed bytes of a tar archive to a callback.
 fn read_decompressed<T>(
     path: &Path,
     consume: impl FnOnce(&mut dyn Read) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
     let io_error = |error| CommandError::error(format!("{}: {error}", path.display()));
-    let (mut file, mut first_bytes) = (File::open(path).map_err(io_error)?, Vec::new());
-    (&file).take(8).read_to_end(&mut first_bytes).and_then(|_| file.rewind()).map_err(io_error)?;
-    let Some((_, program)) = COMPRESSIONS.iter().find(|(magic, _)| first_bytes.starts_with(magic))
-    else {
+    let mut file = File::open(path).map_err(io_error)?;
+    let Some(program) = decompressor(&mut file).map_err(io_error)? else {
         return consume(&mut BufReader::new(file));
     };
     let (mut child, stderr_file) =
@@ -131,6 +137,12 @@ fn read_decompressed<T>(
 /// Writes the files of a zip archive to a tar archive, and returns its path.
 fn zip_to_tar(zip: &Path) -> Result<PathBuf, CommandError> {
     let tar_path = zip.with_extension("tar");
+    // The converted archive and its files are on the disk together.
+    let stated_bytes = stated_size(zip)?;
+    if stated_bytes > UNPACKED_BYTES_MAX {
+        return Err(rejection_error(&too_large_reason()));
+    }
+    check_room(zip, 2 * stated_bytes)?;
     let source = format!("@{}", zip.display());
     let mut command = Command::new(BSDTAR);
     // Absolute names are kept, so that the check finds them.
@@ -149,6 +161,80 @@ fn zip_to_tar(zip: &Path) -> Result<PathBuf, CommandError> {
         return Err(rejection_error(&too_large_reason()));
     }
     exit_result.map(|()| tar_path)
+}
+
+/// Adds up the sizes in the directory of a zip archive, which unpacks nothing.
+fn stated_size(zip: &Path) -> Result<u64, CommandError> {
+    let mut command = Command::new(BSDTAR);
+    let (mut child, stderr_file) = spawn_tool(command.arg("-tvf").arg(zip).stdin(Stdio::null()))?;
+    let lines =
+        child.stdout.take().into_iter().flat_map(|output| BufReader::new(output).split(b'\n'));
+    let sizes = lines.map_while(Result::ok).filter_map(|line| {
+        String::from_utf8_lossy(&line).split_whitespace().nth(4)?.parse::<u64>().ok()
+    });
+    let total = sizes.fold(0, u64::saturating_add);
+    wait_for_tool(child, stderr_file).map(|()| total)
+}
+
+/// Refuses to write more to the file system of `path` than it has room for.
+fn check_room(path: &Path, bytes: u64) -> Result<(), CommandError> {
+    let free_bytes = free_bytes(path).map_err(CommandError::error)?;
+    if bytes > free_bytes {
+        let (needed, free) = (format_bytes(bytes), format_bytes(free_bytes));
+        let place = crate::CHECKOUTS_DIR;
+        return Err(rejection_error(&format!(
+            "it needs {needed} in {place}, which has {free} free"
+        )));
+    }
+    Ok(())
+}
+
+fn free_bytes(path: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Writes a layer of an image to `to` without its compression. Returns `false`, and writes nothing, if
+/// it has none.
+pub(crate) fn decompress_layer(layer: &Path, to: &Path) -> Result<bool, CommandError> {
+    if decompressor(&mut File::open(layer).map_err(CommandError::error)?)
+        .map_err(CommandError::error)?
+        .is_none()
+    {
+        return Ok(false);
+    }
+    read_decompressed(layer, |input| {
+        let mut file = FileAccess::Public.create_file(to).map_err(CommandError::error)?;
+        // The layer's parts are written beside it.
+        let limit = UNPACKED_BYTES_MAX.min(free_bytes(to).map_err(CommandError::error)? / 2);
+        let mut input = TeeReader { input, copy: io::BufWriter::new(&mut file) };
+        let (mut archive, mut size) = (tar::Archive::new(&mut input), 0_u64);
+        // Each header states its file's size before any of it is written.
+        for entry in archive.entries().map_err(unreadable_error)? {
+            size = size.saturating_add(entry.map_err(unreadable_error)?.size());
+            if size > limit {
+                return Err(rejection_error(&format!(
+                    "a layer has more than {}",
+                    format_bytes(limit)
+                )));
+            }
+        }
+        io::copy(&mut (&mut input).take(limit), &mut io::sink()).map_err(unreadable_error)?;
+        input.copy.flush().map(|()| true).map_err(CommandError::error)
+    })
+}
+
+/// Copies all that is read.
+struct TeeReader<R, W> {
+    input: R,
+    copy: W,
+}
+
+impl<R: Read, W: Write> Read for TeeReader<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.input.read(buffer)?;
+        self.copy.write_all(buffer.split_at(length).0).map(|()| length)
+    }
 }
 
 /// Checks all entries, and returns their total size.

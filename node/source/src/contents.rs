@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::git;
-use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
+use baton_api::problem::{Problem, ProblemKind};
 use baton_api::shell::suggest;
 use baton_api::text::{self, list_first_paths};
+use baton_files::error::{SourceError, StoreError};
 use baton_files::exclusions::Exclusions;
 use baton_files::exclusions::{FINDER_FILE, GIT_DIR};
 use baton_files::parallel;
@@ -40,6 +41,8 @@ pub struct DirectoryScan {
     env_files: Vec<PathBuf>,
     nested_git_dirs: Vec<PathBuf>,
     pub(super) excluded: Vec<PathBuf>,
+    /// Whether the scan has ended at the limit for the entries of a release.
+    is_too_large: bool,
     /// Files of the release.
     pub files: Vec<PathBuf>,
 }
@@ -61,8 +64,7 @@ impl DirectoryScan {
         let partial_scans = parallel::walk_breadth_first(PathBuf::new(), |parent| {
             let (mut scan, mut subdirectories) = (Self::default(), Vec::new());
             let entries = fs::read_dir(directory.join(parent)).into_iter().flatten().flatten();
-            for entry in
-                entries.take_while(|_| entry_count.fetch_add(1, Ordering::Relaxed) < ENTRIES_MAX)
+            for entry in entries.take_while(|_| entry_count.load(Ordering::Relaxed) <= ENTRIES_MAX)
             {
                 let (path, Ok(kind)) = (parent.join(entry.file_name()), entry.file_type()) else {
                     continue;
@@ -71,6 +73,8 @@ impl DirectoryScan {
                     scan.nested_git_dirs.extend((path != Path::new(GIT_DIR)).then_some(path));
                 } else if exclusions.excludes(&path, kind.is_dir()) {
                     scan.excluded.push(if kind.is_dir() { path.join("") } else { path });
+                } else if entry_count.fetch_add(1, Ordering::Relaxed) >= ENTRIES_MAX {
+                    break;
                 } else if kind.is_dir() {
                     subdirectories.push(path);
                 } else if kind.is_file() && entry.file_name() != FINDER_FILE {
@@ -81,8 +85,9 @@ impl DirectoryScan {
             }
             Ok::<_, ()>((subdirectories, scan))
         });
-        let mut merged_scan = Self::default();
-        for Self { env_files, nested_git_dirs, excluded, files } in
+        let is_too_large = entry_count.into_inner() > ENTRIES_MAX;
+        let mut merged_scan = Self { is_too_large, ..Self::default() };
+        for Self { env_files, nested_git_dirs, excluded, files, .. } in
             partial_scans.unwrap_or_default()
         {
             merged_scan.env_files.extend(env_files);
@@ -120,7 +125,7 @@ pub(super) fn excluded_secrets(project: &Path, copy: &Path) -> Vec<PathBuf> {
     env_files
 }
 
-fn is_lfs_pointer(file: &Path) -> bool {
+pub(crate) fn is_lfs_pointer(file: &Path) -> bool {
     let mut first_bytes = [0; LFS_POINTER_PREFIX.len()];
     file.symlink_metadata().is_ok_and(|file| LFS_POINTER_BYTES.contains(&file.len()))
         && fs::File::open(file).and_then(|mut file| file.read_exact(&mut first_bytes)).is_ok()
@@ -152,23 +157,24 @@ fn is_vendored(path: &Path) -> bool {
     path.iter().any(|part| VENDOR_DIRECTORIES.iter().any(|it| part == *it))
 }
 
-/// Returns the warnings about a directory that is released without a build.
-///
-/// # Errors
-/// The directory has Git LFS pointers in place of the real files.
-pub fn check(directory: &Path) -> Result<Vec<String>, CommandError> {
+/// Returns the problems of a directory that is released without a build.
+pub fn check(directory: &Path) -> Vec<Problem> {
     let contents = DirectoryScan::new(directory);
+    if contents.is_too_large {
+        let error = StoreError::source(directory, SourceError::TooManyEntries(ENTRIES_MAX));
+        return vec![ProblemKind::Source.blocker(error)];
+    }
     let pointers = contents.lfs_pointers(directory);
     let DirectoryScan { mut env_files, nested_git_dirs, .. } = contents;
     let (vendored_pointers, project_pointers): (Vec<_>, _) =
         pointers.into_iter().partition(|path| is_vendored(path));
     let (unfetched_pointers, plain_text_pointers) = git::split_by_lfs(directory, project_pointers);
     if !unfetched_pointers.is_empty() {
-        return Err(CommandError::refused(format!(
+        return vec![ProblemKind::Source.blocker(format!(
             "the directory has pointers of Git LFS in place of the real files: {}. Run git lfs pull in the checkout, and build again. In GitHub Actions, give \
              actions/checkout the input lfs: true",
             summarize_paths(&unfetched_pointers)
-        )));
+        ))];
     }
     env_files.retain(|path| !git::is_tracked(directory, path));
     let mut warnings =
@@ -187,7 +193,7 @@ pub fn check(directory: &Path) -> Result<Vec<String>, CommandError> {
             summarize_paths(&nested_git_dirs)
         ));
     }
-    Ok(warnings)
+    warnings.iter().map(|warning| ProblemKind::Source.with_message(warning)).collect()
 }
 
 /// Returns a warning about pointers that may be there on purpose.
@@ -217,7 +223,7 @@ mod tests {
         let warnings = |value: &str| {
             let line = format!("//npm.example/:_authToken={value}");
             fs::write(directory.path().join(".npmrc"), line).unwrap();
-            check(directory.path()).unwrap().concat()
+            String::from_iter(check(directory.path()).into_iter().map(|it| it.problem))
         };
         assert_eq!(warnings("${NPM_TOKEN}"), "");
         assert!(warnings("npm_secret").starts_with("the release contains .npmrc"));

@@ -141,8 +141,8 @@ pub fn current_spec(data_dir: &Path, group: &GroupName) -> Option<ServiceSpec> {
     spec_of(&current_link(data_dir, group).canonicalize().ok()?)
 }
 
-/// Copies a project's `baton.toml` into the `output` directory of its build. Warns if a different
-/// file is already there.
+/// Copies a project's `baton.toml` into the `output` directory of its build. Refuses a different
+/// file there that is older, because that is most likely an earlier copy.
 pub fn copy_from_project(context: &ClientContext, directory: &Path) -> Result<(), CommandError> {
     let Some((source, text)) = project_definition(directory) else { return Ok(()) };
     let target_path = directory.join(SERVICE_FILE);
@@ -155,11 +155,14 @@ pub fn copy_from_project(context: &ClientContext, directory: &Path) -> Result<()
             CommandError::refused(format!("{} cannot be written: {error}", target_path.display()))
         });
     }
-    if read_service_file(directory).ok().flatten() != Some(text) {
+    let modified_at = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+    if read_service_file(directory).ok().flatten() != Some(text)
+        && modified_at(&target_path) < modified_at(&source)
+    {
         let (target_path, source) = (target_path.display(), source.display());
-        context.console.warn(&format!(
-            "warning: {target_path} counts, and differs from {source}. To use that one, delete the first"
-        ));
+        return Err(CommandError::refused(format!(
+            "{target_path} counts, and {source} was changed later. To use that one, delete the first. To use the first, touch it"
+        )));
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! This crate also runs on laptops, so it uses nothing that is specific to Linux.
 
 pub mod archive;
+pub mod artifact;
 pub mod asset;
 pub mod checkouts;
 pub mod checksum;
@@ -35,9 +36,14 @@ use image::ImageOptions;
 
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_api::problem::{self, Problem, ProblemKind};
 use baton_files::access::FileAccess;
+use baton_files::exclusions::Exclusions;
 use baton_files::image::find_archive;
 use baton_files::runnable::{SERVICE_FILE, read_service_file};
+
+/// Length of a commit's id as git abbreviates it.
+const SHORT_COMMIT_CHARS: usize = 7;
 
 /// Files that are to become a release.
 pub struct ReleaseSource {
@@ -149,40 +155,54 @@ impl ReleaseSource {
         })
     }
 
-    /// Rejects a directory that contains Git LFS pointers, and warns about files that are probably
-    /// not meant to be released as `version`. Skips commits, because they are checked when they are
-    /// fetched.
+    /// Prints the [problems](Self::problems) of the files, and refuses them if one blocks.
     pub fn check(
         &self,
         context: &ClientContext,
         version: Option<&Version>,
     ) -> Result<(), CommandError> {
-        if self.is_commit || !self.path.is_dir() {
-            return Ok(());
+        problem::report(context, &context.run_step("checking the files", || self.problems(version)))
+    }
+
+    /// Finds files that are not whole, or not those that `version` names. Skips commits, because they
+    /// are checked when they are fetched. Does blocking I/O.
+    pub fn problems(&self, version: Option<&Version>) -> Vec<Problem> {
+        if self.is_commit {
+            return Vec::new();
+        } else if !self.path.is_dir() {
+            return Vec::from_iter(artifact::check_file(&self.path));
         }
-        let mut warnings =
-            context.run_step("checking the files", || contents::check(&self.path))?;
-        let missing_paths = git::missing_paths(&self.path);
-        warnings.extend((!missing_paths.is_empty()).then(|| {
-            format!(
-                "this checkout lacks parts of its commit, and so will the release: {}. To get submodules: git submodule update --init \
-                 --recursive. To end a sparse checkout: git sparse-checkout disable",
+        let mut problems = contents::check(&self.path);
+        if self.is_directory_without_definition() {
+            problems.extend(artifact::check_writers(&self.path));
+        }
+        let exclusions = Exclusions::load(&self.path).unwrap_or_default();
+        let mut missing_paths = git::missing_paths(&self.path);
+        missing_paths.retain(|path| {
+            !exclusions.excludes_file(path)
+                && !exclusions.excludes(path.components().as_path(), true)
+        });
+        problems.extend((!missing_paths.is_empty()).then(|| {
+            ProblemKind::Source.blocker(format!(
+                "this checkout lacks parts of its commit, and so would the release: {}. To get submodules: git submodule update --init \
+                 --recursive. To end a sparse checkout: git sparse-checkout disable. If the service does not need them, add them to \
+                 `exclude` in baton.toml",
                 contents::summarize_paths(&missing_paths)
-            )
+            ))
         }));
-        let named_commit =
-            version.and_then(|version| git::commit_with_prefix(&self.path, version.as_str()));
+        // A shorter version may be a build number that happens to begin a commit's id.
+        let named_commit = (version.filter(|version| version.as_str().len() >= SHORT_COMMIT_CHARS))
+            .and_then(|version| git::commit_with_prefix(&self.path, version.as_str()));
         if let (Some(named_commit), Some(origin)) = (named_commit, &self.origin)
             && named_commit != origin.commit
         {
-            warnings.push(format!(
-                "the version names the commit {named_commit}, but these files are from {}. To go back to an earlier release, deploy its \
-                 version without a directory",
+            problems.push(ProblemKind::Source.blocker(format!(
+                "the version names the commit {named_commit}, but these files are from {}. Check that commit out, or choose another \
+                 version. To go back to an earlier release, deploy its version without a directory",
                 origin.commit
-            ));
+            )));
         }
-        warnings.iter().for_each(|warning| context.console.warn(&format!("warning: {warning}")));
-        Ok(())
+        problems
     }
 
     /// Returns the files to pack or, if a build is requested, the files to run the build on.

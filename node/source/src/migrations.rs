@@ -56,8 +56,6 @@ pub enum MigrationEvidence {
         member: Option<String>,
     },
     Directory(String),
-    /// Only the name of a variable, which shows that there is a database.
-    Variable(String),
 }
 
 impl MigrationEvidence {
@@ -71,7 +69,7 @@ impl MigrationEvidence {
         tools.into_iter().next().or_else(|| find_directory(directory).map(Self::Directory))
     }
 
-    /// Returns the warning for a release that has no task.
+    /// Returns the message for a release that has no task.
     pub fn warning(&self) -> String {
         let (finding, example) = match self {
             Self::Tool { name, command, member } => {
@@ -85,9 +83,6 @@ impl MigrationEvidence {
             }
             Self::Directory(path) => {
                 (format!("no task applies the migrations in {path}"), String::new())
-            }
-            Self::Variable(name) => {
-                (format!("{name} names a database, and no task makes its tables"), String::new())
             }
         };
         format!(

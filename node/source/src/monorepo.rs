@@ -129,8 +129,11 @@ pub async fn select_member(
         (_, []) => return Ok(()),
         ([], _) if current_service.is_some() => {
             let (desired_service, names) = (desired_service.unwrap_or_default(), names());
-            context.console.warn(&format!("warning: this repository has the services {names}, and not {desired_service}, so its top is deployed"));
-            return Ok(());
+            return Err(CommandError::refused(format!(
+                "this repository has the services {names}, and not {desired_service}. If its top is {desired_service}, add a baton.toml there. \
+                 To change the service of {group}: {}",
+                suggest(Fix::set_group(group).option("--service", "SERVICE"))
+            )));
         }
         (_, [(directory, _)]) if desired_service.is_none() => directory,
         _ => {

@@ -115,7 +115,11 @@ impl<'a> WorkingCopy<'a> {
             _ if !is_included || path == definition || path == Path::new(SERVICE_FILE) => Ok(()),
             (_, to) if kind.is_dir() => FileAccess::Public.create_new_directory(to),
             (from, to) if kind.is_symlink() => symlink(fs::read_link(from)?, to),
-            (from, to) if kind.is_file() => fs::copy(from, to).map(drop),
+            (from, to) if kind.is_file() => {
+                baton_files::walk::check_file(&from, &from.metadata()?)
+                    .map_err(io::Error::other)?;
+                fs::copy(from, to).map(drop)
+            }
             _ => Ok(()), // git has no sockets or pipes either
         })?;
         fs::copy(self.directory.join(definition), to.join(SERVICE_FILE)).map(drop)

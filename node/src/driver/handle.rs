@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_base::id::{GateName, GroupName, LogIndex, NodeId, ServiceName, Version};
+use baton_base::id::{GateName, GroupName, LogIndex, NodeId, ReleaseId, ServiceName, Version};
 use baton_base::time::Instant;
 use baton_mesh::signed_header::SignedHeader;
 use baton_protocol::node::{Input, Node, Operation, OperationError, OperationResponse};
@@ -126,6 +126,8 @@ pub struct NodeHandle {
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,
     /// Configuration of the balancer beside this node.
     pub(crate) balancer: Arc<baton_host::config::BalancerConfig>,
+    /// The last plan, if no check has stopped it.
+    pub(crate) passed_plan: watch::Sender<Option<(GroupName, ReleaseId, tokio::time::Instant)>>,
 }
 
 impl NodeHandle {

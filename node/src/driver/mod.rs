@@ -171,6 +171,7 @@ pub async fn start(
         packing: PackTracker::clone(&packing),
         connectivity: Connectivity::clone(&connectivity),
         can_publish: publisher.is_some(),
+        passed_plan: Default::default(),
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
         balancer: Arc::new(config.balancer.clone()),
@@ -527,6 +528,13 @@ impl Driver {
     fn apply_outputs(&mut self) {
         while let Some(output) = self.node.poll_output() {
             self.execute(output);
+        }
+        if self.node.is_removed() {
+            self.resources
+                .services
+                .agent_check
+                .iter()
+                .for_each(|agent_check| agent_check.set_removed());
         }
     }
 

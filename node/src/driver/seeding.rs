@@ -353,10 +353,6 @@ impl SeedContext {
             }
         })?;
         self.check_level(&packed.signed).inspect_err(|_| self.store.forget_packed(packed.id))?;
-        if let Some(first) = packed.dropped_bits.first() {
-            let (count, first) = (packed.dropped_bits.len(), first.as_str());
-            tracing::warn!(count, first, "files lose their set-id or sticky bits in a release");
-        }
         if is_signed(&packed) {
             return Ok(SeededRelease { header: packed.signed, already_staged: packed.was_staged });
         }

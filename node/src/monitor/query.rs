@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::health::DialTargets;
-use super::preflight::{databases, definition, requirements, shared_storage};
+use super::preflight::{containers, definition, requirements, shared_storage};
 use super::{build_inputs, service_logs, site_check};
 use crate::driver::{LEADER_QUERY_TIMEOUT, NodeHandle};
 use baton_api::LeaderQuery;
@@ -44,7 +44,7 @@ pub(crate) enum NodeQuery {
     ServiceLog(service_logs::ServiceLogQuery),
     BuildInputs(build_inputs::BuildInputsQuery),
     Requirements(requirements::RequirementsQuery),
-    Databases(databases::DatabasesQuery),
+    Containers(containers::ContainersQuery),
     BalancerSetup(BalancerSetupRequest),
     Marker(site_check::MarkerQuery),
     Queue {

@@ -72,7 +72,7 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
             NodeQuery::DataPaths => reply_async(&query_permits, async move {
                 json(&baton_service::user_data::locations(&config).await)
             }),
-            NodeQuery::Databases(payload) => {
+            NodeQuery::Containers(payload) => {
                 reply_async(&query_permits, async move { payload.respond(&config).await })
             }
             NodeQuery::DefinitionPreflight(payload) => {

@@ -135,7 +135,7 @@ pub(super) fn all() -> ApiRouter {
         .add(routes::build_variables(), settings::build_variables)
         .add(routes::service_variables(), settings::service_variables)
         .add(routes::builds(), settings::builds)
-        .add(routes::effects(), settings::effects)
+        .add(routes::effects(), super::handlers::effects::effects)
         .add(routes::server_data(), members::server_data)
         .add(routes::reload(), settings::reload)
         .add(routes::past_rollouts(), rollouts::past_rollouts)

@@ -150,10 +150,18 @@ fn plan_warns_of_an_unwatched_balancer_or_a_missing_agent_check() {
     let warnings = |founder: &Founder| {
         let plan = view::plan(&founder.node, founder.now, &web(), &PlannedRelease::Nothing, false)
             .unwrap();
-        plan.warnings.join("\n")
+        Vec::from_iter(
+            plan.problems.iter().filter(|it| !it.blocks).map(baton_api::problem::describe),
+        )
+        .join("\n")
     };
     let unread = warnings(&Founder::new(Vec::new()));
-    insta::assert_snapshot!(unread, @"baton is not connected to a balancer of web: requests that reach a server during its restart fail, unless hooks or a balancer_delay keep them away. If HAProxy sends to web, run on its server: baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg. If nginx does: baton lb nginx -g web --apply. For any other balancer: baton group create web --behind ITS_ADDRESS, or let it check the health path, /web on port 7401");
+    insta::assert_snapshot!(unread, @r"
+    baton is not connected to a balancer of web: requests that reach a server during its restart fail, unless hooks or a balancer_delay keep them away.
+    If HAProxy sends to web, run on its server: baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
+    If nginx does: baton lb nginx -g web --apply
+    Any other balancer can check the health path, /web on port 7401, or: baton group create web --behind ITS_ADDRESS
+    ");
 
     let mut founder = Founder::new(vec![web()]);
     let (state, agent) = ("UP".to_owned(), AgentCheckState::Missing);
@@ -164,5 +172,5 @@ fn plan_warns_of_an_unwatched_balancer_or_a_missing_agent_check() {
         founder.advance(1);
     }
     let unasked = warnings(&founder);
-    insta::assert_snapshot!(unasked, @"the balancer has no agent-check for web1, and would go on sending to it: on its machine, run baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg");
+    insta::assert_snapshot!(unasked, @"the balancer has no agent-check for web1, and would go on sending to it. On its machine: baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg");
 }

@@ -169,14 +169,10 @@ impl<T: UploadTransport> UploadRun<'_, T> {
             });
         }
         let response = self.exchange(missing, UploadRequest::Finish(pieces())).await?;
-        // Only a warning, because a log file in the directory would prevent every deployment.
         let upload = Arc::clone(upload);
         if let Ok(Some(path)) = tokio::task::spawn_blocking(move || upload.find_grown_file()).await
         {
-            console.warn(&format!(
-                "warning: {} has grown during the upload, and the server has only its earlier part",
-                path.display()
-            ));
+            baton_api::problem::stop([&baton_source::artifact::still_written(&path, "")])?;
         }
         Ok(response)
     }

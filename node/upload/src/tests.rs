@@ -203,14 +203,14 @@ async fn file_that_changes_during_the_upload_is_named() {
 }
 
 #[tokio::test]
-async fn file_that_grows_during_the_upload_gets_a_warning() {
+async fn file_that_grows_during_the_upload_is_refused() {
     let (mut fixture, console) = (Fixture::new(), Warnings::default());
     let upload = fixture.read_site();
     fixture.try_send(&upload, &console).await.unwrap();
     assert_eq!(*console.0.lock().unwrap(), [""; 0]);
     shell(&fixture.site, "echo more >>large");
-    fixture.try_send(&upload, &console).await.unwrap();
-    assert!(console.0.lock().unwrap().concat().contains("large has grown"));
+    let refusal = format!("{:?}", fixture.try_send(&upload, &console).await.err());
+    assert!(refusal.contains("large is still being written"), "{refusal}");
 }
 
 #[tokio::test]

@@ -136,10 +136,14 @@ impl Upload {
         }
     }
 
-    /// Returns a file that has become longer since it was split. Its chunks would not show that.
+    /// Returns a file that has become longer since it was split, unless it is a log. Its chunks would not
+    /// show that.
     pub(crate) fn find_grown_file(&self) -> Option<Arc<Path>> {
         let has_grown = |(path, size): &&(Arc<Path>, u64)| {
-            path.metadata().is_ok_and(|metadata| metadata.len() > *size)
+            // The source itself may lie below `/tmp`.
+            let name = PathBuf::from_iter(path.iter().skip(path.iter().count().saturating_sub(2)));
+            (self.locations.files.len() == 1 || !baton_files::paths::is_transient(&name))
+                && path.metadata().is_ok_and(|metadata| metadata.len() > *size)
         };
         self.locations.files.iter().find(has_grown).map(|(path, _)| Arc::clone(path))
     }

@@ -36,6 +36,8 @@ pub enum DiskKey {
     Removals,
     /// Last takeover: one server started a new log after the majority of the voters was lost.
     Takeover,
+    /// Id of this node, if a voter has reported that the log has removed it.
+    Removed,
 }
 
 /// Value stored under a key. Shared, because it may be large.

@@ -72,7 +72,7 @@ impl Level {
 }
 
 /// User-visible features, each with the level that introduces it.
-const FEATURES: [(Level, &str); 28] = [
+const FEATURES: [(Level, &str); 30] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -128,6 +128,11 @@ const FEATURES: [(Level, &str); 28] = [
     (Level::SEVENTH, "a second server gets no users until it shares the files of persist"),
     (Level::SEVENTH, "releases travel compressed between servers, and updates as patches"),
     (Level::EIGHTH, "rollouts go on without a server that cannot write, and lost votes return"),
+    (Level::EIGHTH, "a rollback past a task is judged, and a group can have --intended"),
+    (
+        Level::EIGHTH,
+        "a removed server fails its health check, and a removed group's variables are kept",
+    ),
 ];
 
 impl Default for Level {

@@ -16,6 +16,9 @@ pub const CHUNK_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of a manifest, in bytes: about a million small files. It is assembled in memory.
 pub const MANIFEST_BYTES_MAX: usize = 128 * 1024 * 1024;
 
+/// Size of the files in a release. The chunks of much more would not fit into a manifest.
+pub const RELEASE_BYTES_MAX: u64 = 8 << 40;
+
 /// Maximum size of one piece of a manifest, in bytes: FastCDC's upper bound at the smallest average
 /// used.
 pub const MANIFEST_PIECE_BYTES_MAX: usize = 256 * 1024;

@@ -252,6 +252,8 @@ pub enum Mutant {
     NoServerReturns,
     /// A rollout turns back to a release that its task has broken.
     PreviousTrusted,
+    /// An admin's rollback is neither refused nor judged after a task.
+    BrokenReleaseReturns,
     /// Only a release that is clearly worse holds up a rollout.
     SuspicionIgnored,
     /// The leader puts operator commands into the log without checking their authors. No other node

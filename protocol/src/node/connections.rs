@@ -58,12 +58,8 @@ impl Node {
         let is_listed_in_token = self.config.token_voters.vouch_for(from, cluster.applied());
         match self.sessions.prove(self.config.mesh, cluster, is_listed_in_token, from, certificate)
         {
-            Err(error) => {
-                if error == SessionError::Removed {
-                    self.send_takeover(from); // a lost voter that is back must stop voting
-                }
-                self.hang_up(from, error.to_string());
-            }
+            Err(SessionError::Removed) => self.reject_removed(from),
+            Err(error) => self.hang_up(from, error.to_string()),
             Ok(SessionTrust::Member) => self.admit(now, from),
             // The peer may apply for membership, or be in a newer roster than this node has. Until
             // then it keeps the tight limits of an unauthenticated peer, because anybody with an

@@ -46,6 +46,7 @@ impl Node {
         person: String,
     ) -> Result<Vec<u8>, OperationError> {
         let expected_generation = self.group_generation(&group)?;
+        self.check_rollback(&group, release)?;
         // A CI system rolls back to an earlier release by running its old job again.
         let group_state = self.cluster().groups().get(&group);
         let direction =

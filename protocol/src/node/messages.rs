@@ -125,6 +125,7 @@ impl Node {
             }
             Message::Addresses(..) => {}
             Message::Removal(signed) => self.handle_removal(from, signed),
+            Message::Removed(()) => self.handle_removed(from),
             Message::Takeover(signed) => self.handle_takeover(now, from, signed),
             Message::QueryAnswer(number, response) => {
                 self.outputs.push_back(Output::QueryResponse { from, number, response });

@@ -6,6 +6,7 @@ use crate::node::event::{Operation, OperationError, OperationResponse, Output};
 use crate::node::external_commands::ExternalOperator;
 use crate::node::requests::{PendingRequest, Requester};
 use baton_base::codec;
+use baton_base::id::ReleaseId;
 use baton_base::id::{Generation, GroupName, NodeId, NodeName, RequestId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -13,6 +14,7 @@ use baton_base::time::Instant;
 use baton_mesh::trust::credential::Signer;
 use baton_rollout::cluster::AppliedEntry;
 use baton_rollout::cluster::balancers::BalancerCommand;
+use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::command::{ClusterCommand, NewRollout, RolloutDirection};
 use baton_rollout::cluster::departure::Departure;
 use baton_rollout::cluster::event::{ClusterEvent, CommandRejection};
@@ -24,7 +26,8 @@ use baton_rollout::cluster::rollback::RollbackLimitsCommand;
 use baton_rollout::cluster::rollout::Rollout;
 use baton_rollout::cluster::settings::SettingsCommand;
 use baton_rollout::cluster::settings::definition::{BuildLocation, DefineGroup, GroupDefinition};
-use baton_rollout::fix::{Fix, explain};
+use baton_rollout::fix::{Fix, ShellContext, explain};
+use baton_rollout::monitor::problem::Problem;
 
 impl Node {
     /// Returns the error for a command that needs a higher level. A node that has just started
@@ -192,6 +195,7 @@ impl Node {
                     let text = format!("{group} has had another rollout meanwhile");
                     return Err(OperationError::conflict(text));
                 }
+                self.check_rollback(&group, release)?;
                 // Below level 6, a rollback gets this permission from the `LimitRollback` command
                 // that follows.
                 let allow_downtime = allow_downtime
@@ -231,6 +235,11 @@ impl Node {
             }
             Operation::Steer { group, operation: order, person } => {
                 let active_rollout = self.active_rollout(&group)?;
+                if let (RolloutOperation::Rollback, Some(previous)) =
+                    (order, active_rollout.previous)
+                {
+                    self.check_rollback(&group, previous)?;
+                }
                 let (rollout, stage) = (active_rollout.id, active_rollout.stage);
                 ClusterCommand::Steer { group, rollout, stage, operation: order, person }
             }
@@ -318,6 +327,21 @@ impl Node {
             let problem = explain(format!("there is no group {group}"));
             OperationError::Refused(problem.suggest("; to list the groups: ", Fix::list_groups()))
         })
+    }
+
+    /// Refuses a return to a release that baton has seen fail since a task. A rollback that is under
+    /// way can be followed.
+    pub(super) fn check_rollback(
+        &self,
+        name: &GroupName,
+        release: ReleaseId,
+    ) -> Result<(), OperationError> {
+        let group = self.cluster().groups().get(name);
+        let problem = group
+            .filter(|group| group.active_rollout().and_then(Rollout::target) != Some(release))
+            .and_then(|group| self.cluster().rollback_problem((name, group), release));
+        Problem::refusal(&problem, &ShellContext::default())
+            .map_or(Ok(()), |refusal| Err(OperationError::Refused(refusal)))
     }
 
     fn active_rollout(&self, group: &GroupName) -> Result<&Rollout, OperationError> {

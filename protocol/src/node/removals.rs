@@ -1,5 +1,6 @@
 //! Cuts off a removed server at once. Each node applies the signed removal command on receipt, with
-//! or without a quorum, and the leader records it in the log later.
+//! or without a quorum, and the leader records it in the log later. A voter then reports the removal to
+//! the server, which fails its health checks from then on.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,19 +33,19 @@ const PROPOSAL_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Removals {
     commands: RemovalCommands,
     next_proposal_at: Instant,
+    /// Whether a voter has reported that the log has removed this node.
+    is_removed: bool,
 }
 
 /// The pending removal commands, as they are stored on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RemovalCommands(BTreeMap<NodeId, SignedCommand>);
 
-impl From<RemovalCommands> for Removals {
-    fn from(commands: RemovalCommands) -> Self {
-        Self { commands, next_proposal_at: Instant::default() }
-    }
-}
-
 impl Removals {
+    pub(super) fn new(commands: RemovalCommands, is_removed: bool) -> Self {
+        Self { commands, next_proposal_at: Instant::default(), is_removed }
+    }
+
     /// Returns whether `node` is to be removed.
     pub(super) fn contains(&self, node: NodeId) -> bool {
         self.commands.0.contains_key(&node)
@@ -55,6 +56,33 @@ impl Node {
     /// Returns whether this node has cut off a member whose removal the log does not have yet.
     pub fn has_cut_off(&self, node: NodeId) -> bool {
         self.removals.contains(node)
+    }
+
+    /// Returns whether the log has removed this node. No deployment reaches its services any more, so
+    /// they must get no users.
+    pub fn is_removed(&self) -> bool {
+        self.removals.is_removed || self.cluster().removed().contains_key(&self.config.node)
+    }
+
+    /// Turns away a server that the log has removed.
+    pub(super) fn reject_removed(&mut self, node: NodeId) {
+        self.send_takeover(node); // a lost voter that is back must stop voting
+        // A hang-up would discard the report. The peer hangs up, and is not heard until then.
+        match self.cluster().level() >= Level::EIGHTH {
+            true => self.send(node, &Message::Removed(())),
+            false => self.hang_up(node, SessionError::Removed.to_string()),
+        }
+    }
+
+    /// Handles the report that the log has removed this node. Only voters are believed about the log.
+    pub(super) fn handle_removed(&mut self, from: NodeId) {
+        let is_voter = self.cluster().is_voter(from)
+            || self.config.token_voters.vouch_for(from, self.cluster().applied());
+        if is_voter && !core::mem::replace(&mut self.removals.is_removed, true) {
+            let value = codec::encode(&self.config.node);
+            self.persist(BatchOwner::Nobody, vec![(DiskKey::Removed, Some(value.into()))]);
+        }
+        self.hang_up(from, "it reports that this server was removed from the mesh".to_owned());
     }
 
     /// Cuts off a server at the request of an admin on this node. The mesh must keep its majority

@@ -11,6 +11,7 @@ use crate::node::admission::JoinAttempt;
 use crate::node::levels::PeerLevels;
 use crate::node::registration::Registration;
 use crate::node::relay::Relay;
+use crate::node::removals::Removals;
 use crate::node::requests::{INTERNAL_REQUEST, PendingRequests};
 use crate::node::sessions::Sessions;
 use crate::node::settings::LocalSettings;
@@ -317,7 +318,7 @@ impl Node {
             wall_clock: UnixTime::default(),
             join_attempt: JoinAttempt::default(),
             portions: Default::default(),
-            removals: stored.removals.into(),
+            removals: Removals::new(stored.removals, stored.removed_as == Some(config.node)),
             takeover: stored.takeover,
             catch_up_source: None,
             registration: Registration::new(now),

@@ -7,7 +7,7 @@ use crate::node::removals::RemovalCommands;
 use crate::state::ReplicatedState;
 use baton_base::codec::{self, DecodeError};
 use baton_base::disk::{DiskKey, DiskValue};
-use baton_base::id::{GroupName, Incarnation, LogIndex, PermitId};
+use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, PermitId};
 use baton_mesh::consensus::RestoreError;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_rollout::agent::journal::Journal;
@@ -35,6 +35,7 @@ pub(super) struct StoredNode {
     pub(super) entry_indexes: BTreeSet<LogIndex>,
     pub(super) removals: RemovalCommands,
     pub(super) takeover: Option<SignedTakeover>,
+    pub(super) removed_as: Option<NodeId>,
 }
 
 impl StoredNode {
@@ -64,6 +65,9 @@ impl StoredNode {
                 DiskKey::Removals => stored.removals = codec::decode(bytes).map_err(value_error)?,
                 DiskKey::Takeover => {
                     stored.takeover = Some(codec::decode(bytes).map_err(value_error)?)
+                }
+                DiskKey::Removed => {
+                    stored.removed_as = Some(codec::decode(bytes).map_err(value_error)?)
                 }
                 DiskKey::HardState | DiskKey::Snapshot | DiskKey::Voter => {}
             }

@@ -97,6 +97,31 @@ fn failed_activation_rolls_back_and_a_new_server_activates_the_good_release() {
 }
 
 #[test]
+fn slow_activation_survives_a_restart_of_the_daemon() {
+    // Longer than the deadline of a plain release's probe.
+    let activate = "activate = 'echo $BATON_VERSION >>LOG; test $BATON_VERSION = v1 || sleep 13'";
+    let mut mesh = start(1, activate);
+    shell(&mesh, "baton group set models --allow-downtime", 0);
+    deploy(&mesh, "v1", 0);
+    shell(&mesh, "printf v2 >model; baton deploy model -g models --version v2 --no-wait", 0);
+    wait("the activation", || shell(&mesh, "cat log", 0).contains("v2").then_some(()));
+    mesh.kill_daemon(1);
+    mesh.start_daemon(1);
+    shell(&mesh, "baton rollout show -g models --wait", 0);
+    assert_eq!(shell(&mesh, "cat model-1/model", 0), "v2");
+}
+
+#[test]
+fn first_deployment_ends_without_a_dead_server_and_names_it() {
+    let mut mesh = start(4, "");
+    mesh.kill_daemon(4);
+    let output = deploy(&mesh, "v1", 0);
+    assert!(output.contains("left out n5"), "{output}");
+    mesh.start_daemon(4);
+    wait("its release", || mesh.dir().join("model-4/model").exists().then_some(()));
+}
+
+#[test]
 fn files_roll_back_if_after_ready_fails_only_for_the_new_release() {
     let hook = "hooks.after_ready = ['sh', '-c', '! grep -q bad $BATON_DIRECTORY/model']";
     let mesh = start(2, hook);

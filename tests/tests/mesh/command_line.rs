@@ -24,7 +24,7 @@ fn group_name_is_optional_until_there_are_two_groups() {
     assert_eq!(mesh.json(0, "follow list").unwrap(), serde_json::json!([]));
     assert_eq!(mesh.json(0, "release list").unwrap().as_array().unwrap().len(), 2);
 
-    let pattern = mesh.cli(0, &["group", "set", "--persist", "*.db"]).assert_code(0);
+    let pattern = mesh.cli(0, &["group", "set", "--persist", "*.db"]).assert_code(2);
     assert!(pattern.stderr.contains("persist has no patterns"), "{pattern:?}");
 
     mesh.add_config(1, "[groups.api]\n");
@@ -52,7 +52,10 @@ fn plan_accepts_release_files_and_repositories_and_changes_nothing() {
     for what in [file, &format!("git+file://{source}#v2")] {
         let plan = mesh.json(0, &format!("plan {what} --no-wait --timeout 1m")).unwrap();
         assert_eq!(plan["restarts"], of_directory["restarts"], "{what}");
-        assert!(plan["blocked"].is_null(), "{plan}");
+        assert!(
+            plan["problems"].as_array().unwrap().iter().all(|it| it["blocks"] == false),
+            "{plan}"
+        );
     }
     assert_eq!(mesh.json(0, "release list").unwrap().as_array().unwrap().len(), 1);
     mesh.assert_version("v1");

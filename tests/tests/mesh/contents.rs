@@ -70,7 +70,7 @@ fn seed_omits_nested_git_dirs_and_warns_about_untracked_env_files() {
     assert!(plan.contains("warning: the release contains .env,"), "{plan}");
 
     let earlier = "cd source-shop; baton release seed . --version $(git rev-parse --short HEAD~)";
-    let stderr = shell(&mesh, earlier).assert_code(0).stderr;
+    let stderr = shell(&mesh, earlier).assert_code(2).stderr;
     assert!(stderr.contains("the version names the commit"), "{stderr}");
 }
 

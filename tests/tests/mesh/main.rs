@@ -33,5 +33,6 @@ mod repositories;
 mod rollouts;
 mod settings;
 mod side_by_side;
+mod stops;
 mod under_load;
 mod voters;

@@ -52,7 +52,11 @@ fn adopt_shop(lab: &Lab) {
         0,
     );
     assert!(["web.count;", "web.cookie;"].iter().all(|include| shown.contains(include)), "{shown}");
-    run_on_laptop(lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+    run_on_laptop(
+        lab,
+        "baton group set web --min-healthy 1s --separate-files && baton deploy --version v1",
+        0,
+    );
 }
 
 #[test]

@@ -30,6 +30,7 @@ const KEYS: &[(&str, &str)] = &[
     ("leave out --directory or --kind", "leave out directory or kind"),
     ("needs --kind docker or podman", "needs kind = \"docker\" or \"podman\""),
     ("--disposable takes", "disposable takes"),
+    ("--intended takes", "intended takes"),
     (
         "either --balancer, which baton steers, or --behind",
         "either balancers, which baton steers, or behind",

@@ -55,9 +55,12 @@ pub struct DocumentOptions {
     /// Say that each server is meant to have its own files in the paths of --persist; `--separate-files=false` revokes this.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     separate_files: Option<bool>,
-    /// Further SQLite files or directories in the container whose data a deployment may discard, such as /app/cache.db; none revokes all.
+    /// Further files or directories in the container whose data a deployment may discard, such as /app/cache.db; none revokes all.
     #[arg(long, value_name = "PATH", value_delimiter = ',', value_parser = parse_or_none::<String>)]
     disposable: Vec<OrNone<String>>,
+    /// Say that what has stopped a deployment is intended, as its message shows, such as empty-file:blocklist.txt; none revokes all.
+    #[arg(long, value_name = "KIND:SUBJECT", value_parser = parse_or_none::<String>)]
+    intended: Vec<OrNone<String>>,
     /// Value of the placeholder ${NAME} in baton.toml; may be given more than once. For secrets: baton env.
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = parse_var)]
     vars: Vec<(String, String)>,
@@ -171,6 +174,7 @@ impl DocumentOptions {
             || !self.persist.is_empty()
             || self.separate_files.is_some()
             || !self.disposable.is_empty()
+            || !self.intended.is_empty()
     }
 
     pub fn vars(&self) -> BTreeMap<String, Option<String>> {
@@ -213,11 +217,15 @@ impl DocumentOptions {
             self.second_port.as_ref().map_or(document.second_port, |port| port.0);
         document.persist.extend(self.persist.iter().map(|path| normalize_persist_path(path)));
         document.separate_files = self.separate_files.unwrap_or(document.separate_files);
-        // `--disposable none`, without any path beside it, clears the list.
-        document
-            .disposable
-            .retain(|_| self.disposable.is_empty() || !without_none(&self.disposable).is_empty());
-        document.disposable.extend(without_none(&self.disposable));
+        let lists = [
+            (&self.disposable, &mut document.disposable),
+            (&self.intended, &mut document.intended),
+        ];
+        for (given, list) in lists {
+            // `none`, without any value beside it, clears the list.
+            list.retain(|_| given.is_empty() || !without_none(given).is_empty());
+            list.extend(without_none(given));
+        }
         if let Some(domains) = self.site.apply_to(&document.served_domains(), merge)? {
             (document.domains, document.own_certificate) =
                 (domains.names, domains.has_own_certificate);

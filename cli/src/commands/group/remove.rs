@@ -13,6 +13,7 @@ use baton_api::shell::suggest;
 use baton_api::wait::observe_until;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
+use baton_base::level::Level;
 use serde_json::json;
 
 use crate::laptop::relay::{self, RelayedCommand};
@@ -30,7 +31,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Remove a group, and stop its service on all its servers at once.
 ///
 /// baton logs in to the servers, and deletes what it has made for the group: units, sites, certificates, releases, images and caches. It keeps
-/// and lists data, packages, and files that you have changed.
+/// and lists data, packages, and files that you have changed. In a new group of the same name, `baton env undo` restores the variables.
 ///
 /// Example:  baton group remove staging
 #[derive(Debug, clap::Args)]
@@ -110,8 +111,16 @@ async fn remove_from_mesh(
         Some(directory) => format!("deletes the release of {group} from {directory}"),
         None => format!("stops the service of {group}"),
     };
-    let warning = format!("this {effect} on {}", servers.join(", "));
-    if !servers.is_empty() && !yes && !confirm_explicitly(&format!("{warning}. Go on?")) {
+    let status = client.status().await?;
+    let has_variables = client.variables(&group).await.is_ok_and(|list| !list.is_empty());
+    let keeps_variables = status.level.as_ref().is_some_and(|level| level.mesh >= Level::EIGHTH.0);
+    let effects = [
+        (!servers.is_empty()).then(|| format!("{effect} on {}", servers.join(", "))),
+        (has_variables && !keeps_variables).then(|| format!("deletes the variables of {group}")),
+    ];
+    let effects = Vec::from_iter(effects.into_iter().flatten());
+    let warning = format!("this {}", effects.join(", and "));
+    if !effects.is_empty() && !yes && !confirm_explicitly(&format!("{warning}. Go on?")) {
         return Err(CommandError::refused(format!(
             "{warning}. To do so: {}",
             suggest(Fix::remove_group(&group).flag("--yes"))
@@ -124,7 +133,6 @@ async fn remove_from_mesh(
     };
     let servers_with_section =
         Vec::from_iter(servers.iter().filter(has_node_toml_section).map(String::as_str));
-    let status = client.status().await?;
     let is_removal_under_way =
         status.group(&group).is_none() && status.uncleared.contains_key(group.as_str());
     if !is_removal_under_way {
@@ -137,6 +145,12 @@ async fn remove_from_mesh(
         message += &format!(
             ". Its service has not stopped yet on {server_names}, and will as soon as it can: {}",
             suggest(Fix::status())
+        );
+    }
+    if has_variables && keeps_variables {
+        message += &format!(
+            "\nIts variables stay in the mesh, encrypted. To restore them in a new group of this name: {}",
+            suggest(Fix::undo_settings(&group))
         );
     }
     if !servers_with_section.is_empty() && !is_system_node(globals) {

@@ -100,7 +100,14 @@ async fn observe(
     let (work_left, view) =
         (remaining_work(globals, group).await?, fetch_group(globals, group).await?);
     let plan = fetch(&globals.client(), group, None).await;
-    let blocker = plan.map_or_else(|failed| Some(failed.message), |plan| plan.blocked);
+    let blocker = plan.map_or_else(
+        |failed| Some(failed.message),
+        |plan| {
+            let mut plan = plan.for_restart();
+            plan.problems.retain(|problem| problem.kind != baton_api::problem::ProblemKind::Freeze);
+            plan.describe_blockers()
+        },
+    );
     Ok(ChangeObservation {
         work_left,
         unreachable: unreachable.clone(),

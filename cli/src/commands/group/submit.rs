@@ -59,10 +59,6 @@ impl GroupChange {
         })
         .await?;
         let (ChangeProposal { before, after, preview, .. }, mut messages) = (&proposal, Vec::new());
-        // `group apply` has printed them with the other warnings of the preview.
-        for warning in after.persist_warnings(before).iter().filter(|_| !self.is_file()) {
-            eprint_line(&format!("warning: {warning}"));
-        }
         if options.is_balancer_none() {
             client.forget_balancers(group, &AdminRequest { person: user_name() }).await?;
         }

@@ -24,7 +24,7 @@ use crate::options::group::GroupOption;
 use crate::provision::queue::MaintenanceQueue;
 use crate::provision::steps::MeshHandle;
 use crate::ssh::{Input, SshSession};
-use crate::terminal::output::{confirm_explicitly, eprint_line, print_done, printable};
+use crate::terminal::output::{eprint_line, print_done, printable};
 
 /// How long a server may take to boot and get its services ready.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(900);
@@ -60,14 +60,8 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
     }
     let (progress, mut runs) = (Arc::new(Mutex::new(progress)), BTreeMap::new());
     for name in &queue.plan.order {
-        if let Some(outage) = status.outage_without(name).filter(|_| arguments.reboot) {
-            eprint_line(&format!("warning: {outage}"));
-            if std::io::IsTerminal::is_terminal(&std::io::stdin())
-                && !confirm_explicitly(&format!("Reboot {name} nevertheless?"))
-            {
-                return Err(CommandError::refused("no server was rebooted"));
-            }
-        }
+        let allows_downtime = arguments.allow_downtime
+            || (arguments.reboot && super::reboot::confirm(&status, name)?);
         let server = SshSession::open(laptop.login_for(name))?;
         server.sudo_password()?;
         let has_failed = status.maintenance.iter().any(|maintenance| {
@@ -82,6 +76,7 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
         let flags = [
             ("--reboot", arguments.reboot),
             ("--if-required", arguments.if_required),
+            ("--allow-downtime", allows_downtime),
             ("--resume", has_failed),
             ("--upgrade", arguments.upgrade),
             ("--", !arguments.command.is_empty()),

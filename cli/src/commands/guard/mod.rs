@@ -69,9 +69,12 @@ pub struct Arguments {
     #[arg(long, default_value = "1h", value_parser = parse_duration)]
     timeout: Duration,
     /// Reboot this server. It returns after its next boot, when all its services are ready. On the only load balancer of a group,
-    /// this warns, and asks first if there is a terminal.
+    /// this needs a yes at a terminal, or --allow-downtime.
     #[arg(long, conflicts_with = "command")]
     reboot: bool,
+    /// Reboot the only load balancer of a group, too, although its site is down meanwhile.
+    #[arg(long, requires = "reboot")]
+    allow_downtime: bool,
     /// Do nothing if no installed update needs a reboot.
     #[arg(long, requires = "reboot")]
     if_required: bool,
@@ -109,8 +112,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
         return Ok(Exit::Done.into());
     }
     let server_name = local_server_name(globals, arguments.group.as_ref()).await?;
-    if arguments.reboot {
-        reboot::confirm(globals, &server_name).await?;
+    if arguments.reboot && !arguments.allow_downtime {
+        reboot::confirm(&globals.client().status().await?, &server_name)?;
     }
     if arguments.upgrade {
         let download_warning =

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use baton_api::exit::{CommandError, Exit};
+use baton_api::view::MeshStatus;
 use baton_base::id::MaintenanceId;
 use baton_rollout::cluster::maintenance::WorkState;
 use tokio::process::Command;
 
 use crate::maintenance::permit::report_with_retry;
 use crate::options::global::GlobalOptions;
-use crate::terminal::output::{confirm_despite_warning, eprint_line};
+use crate::terminal::output::{confirm_offer, eprint_line};
 
 /// Marker files that signal a required reboot, on Debian and Ubuntu and on SUSE. Each is paired
 /// with a file that shows whether its package manager is installed.
@@ -45,16 +46,17 @@ pub async fn is_required() -> Result<bool, CommandError> {
     )))
 }
 
-/// Warns if the reboot will take a site down, which draining cannot prevent. At a terminal, also
-/// asks for confirmation.
-pub async fn confirm(globals: &GlobalOptions, server: &str) -> Result<(), CommandError> {
-    let status = globals.client().status().await?;
-    let Some(outage) = status.outage_without(server) else { return Ok(()) };
-    eprint_line(&format!("warning: {outage}"));
-    match confirm_despite_warning(&format!("Reboot {server} nevertheless?")) {
-        true => Ok(()),
-        false => Err(CommandError::refused(format!("{server} is not rebooted"))),
-    }
+/// Refuses a reboot that takes a site down, which draining cannot prevent, unless the user agrees at a
+/// terminal. Returns whether the user has agreed to that.
+pub fn confirm(status: &MeshStatus, server: &str) -> Result<bool, CommandError> {
+    let Some(outage) = status.outage_without(server) else { return Ok(false) };
+    confirm_offer(&format!("{outage}\nReboot {server} nevertheless?")).then_some(true).ok_or_else(
+        || {
+            CommandError::refused(format!(
+                "{server} is not rebooted: {outage}\nTo accept that, add --allow-downtime"
+            ))
+        },
+    )
 }
 
 /// Starts the reboot. After the boot, the daemon returns the server to service.

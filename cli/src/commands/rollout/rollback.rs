@@ -5,6 +5,7 @@ use std::time::Duration;
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
+use baton_api::problem::{self, Problem, ProblemKind};
 use baton_api::request::{Accepted, LimitsRequest};
 use baton_api::shell::suggest;
 use baton_api::view::{PastRolloutView, RolloutState, RolloutView};
@@ -27,6 +28,8 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// A rollout that is under way turns back, and a rollback that is under way or was aborted goes on. The servers still have the release, so nothing is built or sent.
 ///
+/// If a task has run since that release, baton judges it as it does a new one, and refuses it if it has seen it fail.
+///
 /// Examples:
 ///
 ///   baton rollback
@@ -47,6 +50,9 @@ pub struct Arguments {
     /// Restart the last serving server, too, although all requests fail meanwhile.
     #[arg(long)]
     allow_downtime: bool,
+    /// Go back past a task, although the earlier release fails more requests or pages.
+    #[arg(long)]
+    no_error_guard: bool,
     /// Exit without waiting for the end of the rollback.
     #[arg(long)]
     no_wait: bool,
@@ -56,7 +62,8 @@ pub struct Arguments {
 }
 
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
-    let Arguments { group, to, max_unavailable, allow_downtime, no_wait, timeout } = arguments;
+    let Arguments { group, to, max_unavailable, allow_downtime, no_error_guard, no_wait, timeout } =
+        arguments;
     globals.reject_with_remote(&[
         ("--max-unavailable", max_unavailable.is_some()),
         ("--allow-downtime", allow_downtime),
@@ -137,7 +144,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         group.clone(),
         version.clone(),
         RolloutDirection::Back,
-        allow_downtime,
+        (allow_downtime, no_error_guard),
     )
     .await?;
     globals.print_progress(|| format!("{group} goes back to {version}"));
@@ -157,10 +164,13 @@ async fn warn_about_side_effects(
         tokio::time::timeout(PLAN_TIMEOUT, baton_deploy::plan::fetch(&client, group, version))
             .await;
     if let Ok(Ok(plan)) = plan {
-        plan.tasks_since
-            .iter()
-            .chain(&plan.lost_data)
-            .for_each(|text| eprint_line(&format!("warning: {text}")));
+        let kinds = [ProblemKind::Rollback, ProblemKind::ContainerData, ProblemKind::Persist];
+        // The daemon itself refuses a release that it has seen fail.
+        let is_refusal = |it: &Problem| it.kind == ProblemKind::Rollback && it.blocks;
+        for effect in plan.problems.iter().filter(|it| kinds.contains(&it.kind) && !is_refusal(it))
+        {
+            eprint_line(&format!("warning: {}", problem::describe(effect)));
+        }
     }
 }
 

@@ -186,16 +186,19 @@ def main():
         # An earlier task may have made the release or the group, if this were no check.
         module.warn("This fails, unless an earlier task changes it: %s" % planned.message)
         module.exit_json(changed=True, msg=planned.message)
-    waits = plan["installs"] or plan["restarts"] or plan["tasks"] or plan["conflict"]
+    conflict = any(problem["kind"] == "conflict" for problem in plan["problems"])
+    waits = plan["installs"] or plan["restarts"] or plan["tasks"] or conflict
     diff = dict(before=dict(version=plan["previous"]), after=dict(version=version))
     if plan["previous"] == version and not waits:
         module.exit_json(changed=False, diff=diff)
-    for warning in plan["warnings"]:
-        module.warn(warning)
-    if module.check_mode:
+    for problem in plan["problems"]:
+        servers = "on %s: " % ", ".join(problem["servers"]) if problem["servers"] else ""
+        if not problem["blocks"]:
+            module.warn(servers + problem["problem"])
         # The plan is that of a deployment, which does not go back.
-        if plan["blocked"] and not module.params["rollback"]:
-            module.warn("This is blocked now: %s" % plan["blocked"])
+        elif module.check_mode and not module.params["rollback"]:
+            module.warn("This is blocked now: %s%s" % (servers, problem["problem"]))
+    if module.check_mode:
         module.exit_json(changed=True, diff=diff)
     # A group without any rollout has no status.
     last = baton.run("rollout", "status", "-g", group).data

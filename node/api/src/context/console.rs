@@ -19,11 +19,6 @@ pub trait Console: Send + Sync {
     /// Asks the user at a terminal whether to continue. Always returns `true` in scripts.
     fn confirm(&self, question: &str) -> bool;
 
-    /// Like [`Self::confirm`], for a step that may do harm: the default answer is no.
-    fn confirm_despite_warning(&self, _question: &str) -> bool {
-        true
-    }
-
     /// Returns a progress bar, which vanishes when it is dropped; `None` if nobody would see it.
     fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>>;
 

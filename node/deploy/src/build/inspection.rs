@@ -2,7 +2,7 @@
 //!
 //! The settings depend on the variables of the service, which no build gets. So the query runs
 //! without a network, and can write no lasting file. Only its output leaves the sandbox, with the
-//! secrets masked. That also lets it run while root packs the files.
+//! secrets masked.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_api::problem::{Problem, ProblemKind};
 use baton_api::settings::SettingsView;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Version};
@@ -44,7 +45,7 @@ pub(crate) struct SettingsInspection {
     directory: PathBuf,
     persist: Vec<PathBuf>,
     /// Whether the group has never had a release. Only then is a failure here taken as final.
-    pub(crate) is_first: bool,
+    is_first: bool,
 }
 
 impl SettingsInspection {
@@ -81,34 +82,27 @@ impl SettingsInspection {
         Self::for_build(&BuildSandbox::for_reading(context, &job, &directory), spec).await
     }
 
-    /// Warns of settings that do not fit the group. These refuse nothing, because the service may get
-    /// further settings on its server.
-    ///
-    /// # Errors
-    /// The application cannot be imported, which no setting can mend.
-    pub(crate) async fn run(mut self, context: &ClientContext) -> Result<(), CommandError> {
+    /// Returns the settings that do not fit the group, and an application that cannot be imported.
+    pub(crate) async fn run(mut self, context: &ClientContext) -> Vec<Problem> {
         let output = match unit::output(&mut self.command).await {
             Ok(output) => output,
             Err(error) => {
                 report_unchecked(context, &error);
-                return Ok(());
+                return Vec::new();
             }
         };
         let last_lines =
             excerpt::extract(self.secrets.redact(&output).lines().map(str::to_owned), QUOTED_LINES);
         let last_line = last_lines.last().map_or("no answer", String::as_str);
         match DjangoSettings::from_output(&output) {
-            Some(settings) => self
-                .problems(&settings)
-                .iter()
-                .for_each(|it| context.console.warn(&format!("warning: {it}"))),
+            Some(settings) => return self.problems(&settings),
             // Other frameworks have a `manage.py`, too.
             None if last_line.contains("No module named 'django'") => {}
             None if self.is_first && IMPORT_ERRORS.iter().any(|it| last_line.starts_with(it)) => {
-                return Err(CommandError::refused(format!(
+                return vec![ProblemKind::Source.blocker(format!(
                     "Django cannot import the application, so nothing was packed:\n  {}\nCorrect that, or the module in the command under [run]",
                     last_lines.join("\n  ")
-                )));
+                ))];
             }
             None => {
                 let reason = baton_base::text::shorten(last_line, 300);
@@ -117,14 +111,19 @@ impl SettingsInspection {
                 report_unchecked(context, &CommandError::refused(reason));
             }
         }
-        Ok(())
+        Vec::new()
     }
 
-    fn problems(&self, django_settings: &DjangoSettings) -> Vec<String> {
+    fn problems(&self, django_settings: &DjangoSettings) -> Vec<Problem> {
         let Self { secrets, spec, group, settings, directory, persist, .. } = self;
         let problems =
             django_settings.problems(spec, &TargetGroup { group, settings, directory, persist });
-        problems.iter().map(|problem| secrets.redact(problem)).collect()
+        // A path may be part of a secret, and a fix repeats it.
+        let redact = |mut problem: Problem| {
+            problem.fixes.retain(|fix| secrets.redact(&fix.to_string()) == fix.to_string());
+            Problem { problem: secrets.redact(&problem.problem), ..problem }
+        };
+        problems.into_iter().map(redact).collect()
     }
 }
 

@@ -572,7 +572,7 @@ async fn reuse(
     if let Some(inspection) =
         SettingsInspection::for_earlier_build(context, group, file, (&tree, version)).await
     {
-        inspection.run(context).await?;
+        baton_api::problem::report(context, &inspection.run(context).await)?;
     }
     match (release.registered, release.staged_here) {
         (true, _) => Ok(BuildOutput::Release(release.id.clone())),

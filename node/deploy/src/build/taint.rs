@@ -54,11 +54,15 @@ impl CacheTaint {
                 )
             });
             let leftovers = build_caches::remove(group).map_err(cache_error)?;
-            for mount in leftovers.mounts {
-                context.console.warn(&format!(
-                    "warning: {} is a mount point, and keeps whatever that key has written there",
-                    build_caches::home(group).join(mount).display()
-                ));
+            let mut mounts =
+                leftovers.mounts.iter().map(|mount| build_caches::home(group).join(mount));
+            if let Some(mount) =
+                mounts.find(|it| it.read_dir().is_ok_and(|mut it| it.next().is_some()))
+            {
+                return Err(CommandError::refused(format!(
+                    "{} is a mount point, and keeps whatever that key has written there. Empty it, and run the same command again",
+                    mount.display()
+                )));
             }
         }
         Ok(Self { file, unrevoked_keys: keys, has_revoked_key: !revoked_credentials.is_empty() })

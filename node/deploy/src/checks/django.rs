@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use baton_api::fix::Fix;
+use baton_api::problem::{Problem, ProblemKind};
 use baton_api::settings::SettingsView;
-use baton_api::shell::suggest;
 use baton_base::id::GroupName;
 use baton_spec::service::ServiceSpec;
 use serde::Deserialize;
@@ -91,10 +91,17 @@ impl DjangoSettings {
     }
 
     /// Returns what would fail or do harm in a group.
-    pub(crate) fn problems(&self, spec: &ServiceSpec, target: &TargetGroup<'_>) -> Vec<String> {
+    pub(crate) fn problems(&self, spec: &ServiceSpec, target: &TargetGroup<'_>) -> Vec<Problem> {
         let (group, mut problems) = (target.group, Vec::new());
+        let warning = |text: &str| ProblemKind::Setting.with_message(text);
         if self.debug {
-            problems.push(format!("Django has DEBUG = True with the variables of {group}, which shows your code and settings to every visitor"));
+            let text = format!(
+                "Django has DEBUG = True with the variables of {group}, which shows your code and settings to every visitor. Turn it off in the settings, or in the variable that they read"
+            );
+            let problem = ProblemKind::DebugMode.blocker(text).with_topic("django");
+            let intentions = (group, &target.settings.intended);
+            problems
+                .extend(problem.unless_intended(intentions, "if only your team reaches the site"));
         }
         let domains =
             Vec::from_iter(target.settings.domains.names.iter().map(|domain| domain.as_str()));
@@ -112,10 +119,10 @@ impl DjangoSettings {
         rejected_hosts.retain(|name| !allows(&self.hosts, &name.to_ascii_lowercase()));
         rejected_hosts.dedup();
         if !rejected_hosts.is_empty() {
-            problems.push(format!(
+            problems.push(warning(&format!(
                 "Django answers 400 for {}, because ALLOWED_HOSTS lacks that. Add it there, or to the variable that the settings read",
                 rejected_hosts.join(", ")
-            ));
+            )));
         }
         let database_paths = self.databases.iter().map(|path| ("its SQLite database", path));
         for (description, path) in
@@ -131,29 +138,31 @@ impl DjangoSettings {
                 continue;
             }
             let relative_text = relative_path.display().to_string();
-            let consequence = match spec
-                .writable
-                .iter()
-                .any(|writable_path| Path::new(&relative_text).starts_with(writable_path))
-            {
-                true => "which the next release does not see",
-                false => "which is read-only",
+            let is_writable =
+                spec.writable.iter().any(|writable| relative_path.starts_with(writable));
+            let consequence = if is_writable {
+                "which the next release does not see"
+            } else {
+                "which is read-only"
             };
-            problems.push(format!(
-                "Django keeps {description} in {relative_text}, {consequence}. To keep that path: {}",
-                suggest(Fix::set_group(group).option("--persist", &relative_text))
-            ));
+            let text = format!("Django keeps {description} in {relative_text}, {consequence}");
+            let fix =
+                Fix::set_group(group).option("--persist", &relative_text).hint("to keep that path");
+            // Many projects set a directory for uploads that they never have.
+            let blocks = is_writable || self.databases.contains(path);
+            problems
+                .push(Problem { blocks, ..ProblemKind::Persist.with_message(text).with_fix(fix) });
         }
         // A user's own nginx or config snippets may serve these files.
         let has_only_batons_site =
             target.settings.has_balancer_site() && target.settings.lines.is_empty();
         if self.lacks_upload_route && has_only_batons_site {
-            problems.push("uploads will answer 404, because nothing sends the files of Django's MEDIA_ROOT. Add a route for MEDIA_URL, as the guide shows under \"Python\", or use an object store".to_owned());
+            problems.push(warning("uploads will answer 404, because nothing sends the files of Django's MEDIA_ROOT. Add a route for MEDIA_URL, as the guide shows under \"Python\", or use an object store"));
         }
         if self.has_static && self.sends_static && !self.finds_static && !self.debug {
-            problems.push("pages will lack their styles, because Django's STATIC_ROOT is empty or not set. Set it, and run collectstatic in the command under [build]".to_owned());
+            problems.push(warning("pages will lack their styles, because Django's STATIC_ROOT is empty or not set. Set it, and run collectstatic in the command under [build]"));
         } else if self.has_static && !self.sends_static && has_only_batons_site {
-            problems.push("pages will lack their styles, because nothing sends Django's static files. Add WhiteNoise to the project".to_owned());
+            problems.push(warning("pages will lack their styles, because nothing sends Django's static files. Add WhiteNoise to the project"));
         }
         problems
     }
@@ -176,7 +185,8 @@ mod tests {
             directory: Path::new("/srv/web"),
             persist: &persist,
         };
-        settings.problems(&spec, &target).join("\n")
+        Vec::from_iter(settings.problems(&spec, &target).iter().map(baton_api::problem::describe))
+            .join("\n")
     }
 
     #[test]

@@ -1,71 +1,117 @@
-//! Checks a release before it is distributed. A problem that is found here costs no restart.
+//! The checks that need the files of a source. They run before a release is made of them, and return
+//! problems like the daemon's checks.
 //!
-//! - `script` checks that the scripts which its commands start exist.
-//! - [`django`] compares Django's settings with the group's.
-//! - [`migrations`] asks about a database that no task migrates.
+//! - `script`: whether the scripts exist that the release's commands start.
+//! - `omissions`: files that the service would not see. `exposure`: files that a site would publish.
+//! - [`django`], `astro`: settings of a framework that do not fit the group.
+//! - [`migrations`]: a database that no task migrates.
 
+mod astro;
 pub(crate) mod django;
+mod exposure;
 pub(crate) mod migrations;
+mod omissions;
 mod script;
 
 use std::path::Path;
 
 use baton_api::context::ClientContext;
-use baton_api::exit::CommandError;
+use baton_api::problem::{Problem, ProblemKind};
 use baton_api::requirements::{Necessity, ReleaseRequirements};
+use baton_api::view::RolloutPlan;
 use baton_base::id::GroupName;
 use baton_files::paths::current_link;
+use baton_host::config::GroupConfig;
+use baton_host::site::SiteKind;
 use baton_service::adopted::changes::local_config;
 use baton_service::directory::persist;
 use baton_service::requirements::missing::RequirementsReport;
 use baton_source::composer::PhpRequirements;
+use baton_source::contents::DirectoryScan;
 use baton_source::definition;
 
-/// Warns of an unsuitable PHP version.
-pub(crate) async fn check_sources(context: &ClientContext, group: &GroupName, sources: &Path) {
-    let settings =
-        local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
-    if settings.is_some_and(|config| config.site == Some(baton_host::site::SiteKind::Php)) {
-        compare_php(context, sources).await;
+/// A group that this server runs, and the plan for it.
+struct LocalGroup<'a> {
+    name: GroupName,
+    config: GroupConfig,
+    data_dir: &'a Path,
+    plan: &'a RolloutPlan,
+}
+
+impl<'a> LocalGroup<'a> {
+    fn load(context: &'a ClientContext, plan: &'a RolloutPlan) -> Option<Self> {
+        let name: GroupName = plan.group.parse().ok()?;
+        let config = local_config(&context.data_dir)?.groups.remove(&name)?;
+        Some(Self { name, config, data_dir: &context.data_dir, plan })
     }
 }
 
-/// Warns if this server's PHP is not one that `composer.json` allows.
-async fn compare_php(context: &ClientContext, sources: &Path) {
+/// Checks a source before its build.
+pub(crate) async fn of_sources(
+    context: &ClientContext,
+    plan: &RolloutPlan,
+    sources: &Path,
+) -> Vec<Problem> {
+    let mut problems = Vec::from_iter(astro::check(plan, sources));
+    if LocalGroup::load(context, plan).is_some_and(|group| group.config.site == Some(SiteKind::Php))
+    {
+        problems.extend(wrong_php(sources).await);
+    }
+    problems
+}
+
+/// Checks finished files, or as much as it can of sources that `will_build`. Prints the paths that
+/// `exclude` leaves out. Does blocking I/O.
+pub(crate) fn of_files(
+    context: &ClientContext,
+    plan: &RolloutPlan,
+    files: &Path,
+    will_build: bool,
+) -> Vec<Problem> {
+    let (contents, group) = (DirectoryScan::new(files), LocalGroup::load(context, plan));
+    contents.exclusion_summary().into_iter().for_each(|line| context.print_progress(|| line));
+    let mut problems = omissions::of_definition(plan, files, will_build);
+    // Only a server knows which files it has beside the release.
+    if !will_build && context.client.remote().is_none() {
+        problems.extend(missing_script(group.as_ref(), files));
+    }
+    if let Some(group) = &group {
+        problems.extend(omissions::hidden_files(group, &contents.files));
+        if !will_build {
+            problems.extend(omissions::dropped_files(group, files, &contents.files));
+            problems.extend(exposure::check(group, files, &contents.files));
+        }
+    }
+    problems
+}
+
+/// Composer's loader refuses each request on a PHP that `composer.json` does not allow.
+async fn wrong_php(sources: &Path) -> Option<Problem> {
     let platform = PhpRequirements::read(sources);
-    let Some(range) = &platform.php else { return };
+    let range = platform.php.as_ref()?;
     let requirements = ReleaseRequirements {
         programs: [("php".to_owned(), Necessity::Likely)].into(),
         ..ReleaseRequirements::default()
     };
-    let installed_version =
-        RequirementsReport::check("the release", &requirements).await.versions.remove("php");
-    if let Some(version) = installed_version.filter(|version| !platform.accepts(version)) {
-        context.console.warn(&format!(
-            "warning: composer.json needs PHP {range}, and this server has {version}. Install a fitting PHP-FPM on the servers"
-        ));
-    }
+    let version =
+        RequirementsReport::check("the release", &requirements).await.versions.remove("php")?;
+    (!platform.accepts(&version)).then(|| {
+        ProblemKind::Requirements.blocker(format!(
+            "composer.json needs PHP {range}, and this server has {version}. Install a fitting PHP-FPM on the servers"
+        ))
+    })
 }
 
-/// Rejects finished files in which the script of a command is missing. Does blocking I/O.
-pub(crate) fn check_files(
-    context: &ClientContext,
-    group: &GroupName,
-    files: &Path,
-) -> Result<(), CommandError> {
-    let Some(spec) = definition::spec_of(files).filter(|spec| spec.container.is_none()) else {
-        return Ok(());
-    };
-    let group_config =
-        local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
-    let current_release = current_link(&context.data_dir, group);
+fn missing_script(group: Option<&LocalGroup<'_>>, files: &Path) -> Option<Problem> {
+    let spec = definition::spec_of(files).filter(|spec| spec.container.is_none())?;
     // A file is on the server if it is persisted, or lies in the service's directory without
     // belonging to the current release.
     let is_on_server = |path: &Path| {
-        group_config.as_ref().map(|settings| &settings.unit).is_some_and(|unit| {
-            persist::paths(unit).iter().any(|persisted_path| path.starts_with(persisted_path))
-                || (unit.directory.join(path).exists() && !current_release.join(path).exists())
+        group.is_some_and(|LocalGroup { name, config, data_dir, .. }| {
+            persist::paths(&config.unit).iter().any(|kept| path.starts_with(kept))
+                || (config.unit.directory.join(path).exists()
+                    && !current_link(data_dir, name).join(path).exists())
         })
     };
-    script::check(&spec, files, is_on_server).map_err(CommandError::refused)
+    script::check(&spec, files, is_on_server).err().map(|text| ProblemKind::Source.blocker(text))
 }

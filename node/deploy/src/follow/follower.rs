@@ -20,6 +20,7 @@ use crate::{DeployOptions, plan};
 use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::health::FollowerState;
+use baton_api::problem::{self, ProblemKind};
 use baton_api::request::Accepted;
 use baton_api::view;
 use baton_api::view::{ReleaseView, RolloutState, first_line};
@@ -212,7 +213,15 @@ impl<'a> FollowDriver<'a> {
                     }
                 }
                 FollowStep::ReadSource => match self.latest().await? {
-                    LatestTarget::Ready(target) => facts.latest_target = Some(target),
+                    LatestTarget::Ready(target) => {
+                        if let Some(reason) = self.backport_reason(&target, &facts).await? {
+                            if self.wait_reason.replace(reason.clone()).as_ref() != Some(&reason) {
+                                self.context.console.print(&reason);
+                            }
+                            return Ok(false);
+                        }
+                        facts.latest_target = Some(target);
+                    }
                     LatestTarget::Incomplete(reason) => return Err(CommandError::error(reason)),
                 },
                 FollowStep::ReadPredecessor(predecessor) => {
@@ -245,6 +254,21 @@ impl<'a> FollowDriver<'a> {
         })
     }
 
+    /// Returns why a release is left out that GitHub marks as the latest, as it does with each new one.
+    /// Deleting the release in service still leads back to an earlier one.
+    async fn backport_reason(
+        &self,
+        target: &FollowTarget,
+        facts: &FollowFacts,
+    ) -> Result<Option<String>, CommandError> {
+        let Some(running) = target.newer_in_service(&facts.past_rollouts) else { return Ok(None) };
+        let (source, version) = (self.source.clone(), running.to_owned());
+        let is_published = tokio::task::spawn_blocking(move || source.is_published(&version));
+        Ok(is_published.await.map_err(CommandError::error)??.then(|| {
+            format!("{target} is not deployed, because {} runs the newer {running}", self.group)
+        }))
+    }
+
     /// Returns the latest push or release.
     async fn latest(&self) -> Result<LatestTarget, CommandError> {
         let (source, previous_target) = (self.source.clone(), self.state_machine.latest().cloned());
@@ -271,7 +295,8 @@ impl<'a> FollowDriver<'a> {
         facts: &FollowFacts,
     ) -> Result<bool, CommandError> {
         // The first check after a freeze window deploys whatever is the latest by then.
-        plan::check_freeze(&plan::fetch(&self.context.client, self.group, None).await?)?;
+        let plan = plan::fetch(&self.context.client, self.group, None).await?;
+        problem::stop(plan.problems_of(ProblemKind::Freeze))?;
         // A build that has failed stays a problem while it is tried again.
         let rejection = self.state_machine.rejection_reason().map(CommandError::refused);
         let attempt = self.state_machine.begin_attempt(target.clone(), facts);

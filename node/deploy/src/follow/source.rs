@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use baton_release::origin::Origin;
 use baton_rollout::follow::{CHECK_INTERVAL_MIN, FollowTarget};
 
 use baton_api::exit::CommandError;
@@ -68,6 +69,23 @@ impl FollowedSource {
             Self::Branch(_) => AssetOptions::default(),
             Self::Releases { asset, .. } => asset.clone(),
         }
+    }
+
+    /// Returns whether the release that has `version` in the mesh is still published.
+    pub fn is_published(&self, version: &str) -> Result<bool, CommandError> {
+        let Self::Releases { github, .. } = self else { return Ok(false) };
+        Ok(github.published_tags()?.into_iter().any(|tag| {
+            let origin = Origin {
+                repository: None,
+                commit: String::new(),
+                author: String::new(),
+                is_modified: false,
+            };
+            version_of(Some(&tag), &origin).is_ok_and(|tag_version| {
+                FollowTarget::Release { tag, version: tag_version, commit: origin.commit }
+                    .matches(version, None)
+            })
+        }))
     }
 
     /// Fetches the latest push or release. `previous_target` is the previous result, which saves

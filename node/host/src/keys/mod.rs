@@ -79,8 +79,8 @@ pub enum KeyError {
     Mesh { path: PathBuf, reason: MeshFileError },
 }
 
-/// Reads a key, or returns `None` if there is no file. If other users can read the file, this only
-/// logs a warning: refusing to start would not make the key secret again.
+/// Reads a key, or returns `None` if there is no file. A file that other users can read becomes
+/// private: refusing to start would not make the key secret again.
 ///
 /// # Errors
 /// The file cannot be read, or holds no key. A damaged key is never replaced, because an admin has
@@ -88,24 +88,18 @@ pub enum KeyError {
 pub fn load(data_dir: &Path, key: KeyFile) -> Result<Option<SecretKey>, KeyError> {
     let path = key.path(data_dir);
     let Some((text, mode)) = read(&path)? else { return Ok(None) };
-    warn_if_exposed(&path, mode);
+    close_if_exposed(&path, mode);
     let bytes = HEXLOWER_PERMISSIVE.decode(text.trim().as_bytes()).ok();
     let seed: Option<[u8; 32]> = bytes.and_then(|bytes| bytes.try_into().ok());
     seed.map(|seed| Some(SecretKey::from_seed(seed))).ok_or(KeyError::NoKey(path))
 }
 
-fn warn_if_exposed(path: &Path, mode: u32) {
-    if let Some(warning) = exposure_warning(path, mode) {
-        tracing::warn!("{warning}");
+fn close_if_exposed(path: &Path, mode: u32) {
+    if mode & 0o077 != 0 {
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+        let result = std::fs::set_permissions(path, private);
+        tracing::warn!(path = %path.display(), ?result, "other users could read this key, which gets mode 600");
     }
-}
-
-/// Returns a warning if anyone but the owner has access to a key file.
-fn exposure_warning(path: &Path, mode: u32) -> Option<String> {
-    let path = path.display();
-    let message =
-        || format!("{path}: other users can read this key (mode {mode:o}): chmod 600 {path}");
-    (mode & 0o077 != 0).then(message)
 }
 
 /// Generates a key and stores it.
@@ -172,17 +166,14 @@ mod tests {
     }
 
     #[test]
-    fn key_file_is_private_and_exposure_only_warns() {
+    fn key_file_is_private_and_becomes_so_again() {
         let dir = tempdir().unwrap();
         create(dir.path(), KeyFile::Root).unwrap();
         let path = KeyFile::Root.path(dir.path());
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
-        assert!(load(dir.path(), KeyFile::Root).unwrap().is_some(), "a warning, and no outage");
-        let expected =
-            "/d/root.key: other users can read this key (mode 640): chmod 600 /d/root.key";
-        assert_eq!(exposure_warning(Path::new("/d/root.key"), 0o640).unwrap(), expected);
-        assert_eq!(exposure_warning(Path::new("/d/root.key"), 0o600), None);
+        assert!(load(dir.path(), KeyFile::Root).unwrap().is_some(), "no outage");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
 
 use super::file::{WriteMode, read, write_private};
-use super::{KeyError, random_seed, warn_if_exposed};
+use super::{KeyError, close_if_exposed, random_seed};
 
 /// Name of the file with the secret text of a [`Signer`].
 const SIGNER_FILE: &str = "signing.key";
@@ -21,7 +21,7 @@ const SIGNER_FILE: &str = "signing.key";
 pub fn load_signer(data_dir: &Path, mesh: MeshId) -> Result<Option<Signer>, KeyError> {
     let path = data_dir.join(SIGNER_FILE);
     let Some((text, mode)) = read(&path)? else { return Ok(None) };
-    warn_if_exposed(&path, mode);
+    close_if_exposed(&path, mode);
     let signer = text.parse::<Signer>().ok().filter(|signer| signer.credential().mesh == mesh);
     signer.map(Some).ok_or(KeyError::NoSigner(path))
 }

@@ -10,7 +10,6 @@ use std::time::SystemTime;
 use baton_base::codec;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{ReleaseId, Sequence, ServiceName, Version};
-use baton_base::path::SafePath;
 use baton_base::time::UnixTime;
 use baton_mesh::chunker::ChunkParams;
 use baton_mesh::signed_header::{ReleaseSignature, SignedHeader};
@@ -75,8 +74,6 @@ pub struct PackedRelease {
     pub signed: SignedHeader,
     pub header: Header,
     pub manifest: Arc<Manifest>,
-    /// Files and directories with mode bits that a release does not carry, such as set-user-id.
-    pub dropped_bits: Vec<SafePath>,
     /// Whether the same version with the same content was already staged, so that no new release
     /// was created.
     pub was_staged: bool,
@@ -254,7 +251,7 @@ impl Store {
             Some(known) => known.clone(),
             None => unsigned_header(&header, &frame),
         };
-        let packed = self.packed_release(signed, manifest, listing.dropped_bits.clone())?;
+        let packed = self.packed_release(signed, manifest)?;
         let packed = match self.find_staged_version(source, &packed.header)? {
             Some(staged) => {
                 PackedRelease { was_staged: true, ..self.with_staged_header(staged, packed)? }
@@ -290,11 +287,10 @@ impl Store {
         &self,
         signed: SignedHeader,
         manifest: Manifest,
-        dropped_bits: Vec<SafePath>,
     ) -> Result<PackedRelease, StoreError> {
         let (id, manifest) = (signed.id(), Arc::new(manifest));
         let header = super::decode_header(id, &signed)?;
-        Ok(PackedRelease { id, signed, header, manifest, dropped_bits, was_staged: false })
+        Ok(PackedRelease { id, signed, header, manifest, was_staged: false })
     }
 
     fn with_staged_header(

@@ -351,7 +351,7 @@ fn invalid_source_is_rejected_and_leaves_nothing() {
 fn version_cannot_be_reused_for_other_content() {
     let (source, a) = (temp(), temp());
     write(source.path(), "baton.toml", b"service = 'api'", 0o644);
-    write(source.path(), "su", b"x", 0o4755);
+    write(source.path(), "su", b"x", 0o755);
     let store = Store::open(a.path()).unwrap();
     let request = |version, sequence| PackRequest {
         service: None,
@@ -359,7 +359,6 @@ fn version_cannot_be_reused_for_other_content() {
     };
     let first = store.pack(&request("1", 1), &|_| {}).unwrap();
     assert_eq!(first.header.service.as_str(), "api");
-    assert_eq!(first.dropped_bits.iter().map(|p| p.as_str()).collect::<Vec<_>>(), ["su"]);
     let again = store.pack(&request("1", 2), &|_| {}).unwrap();
     assert_eq!((again.was_staged, again.id), (true, first.id));
     write(source.path(), "su", b"y", 0o755);

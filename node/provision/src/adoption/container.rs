@@ -103,7 +103,7 @@ impl RunningContainer {
         }
         if let Some(example_files) = self.unpersisted_files.chunks(LISTED_FILES_MAX).next() {
             lines.push(format!(
-                "warning: the first deployment deletes files that are in no volume, such as {}. See: {} diff {name}",
+                "these files are in no volume, so a deployment stops if they are data: {}. See: {} diff {name}",
                 example_files.join(", "),
                 config.engine
             ));

@@ -287,7 +287,7 @@ impl Adoption<'_> {
             self.group.clone(),
             seeded.release,
             RolloutDirection::Forward,
-            false,
+            (false, false),
         )
         .await?;
         wait(self.context, self.group, started.rollout, MEMBERSHIP_TIMEOUT).await

@@ -10,8 +10,10 @@ use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::FileType;
+use serde::{Deserialize, Serialize};
 
 use super::inspection::ContainerInfo;
+use super::written_data::DataFilter;
 use baton_base::collect::CollectTree as _;
 use baton_files::engine::ContainerEngine;
 use baton_host::dir_handle::DirHandle;
@@ -21,6 +23,20 @@ pub(super) const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 
 /// Limit on the entries scanned in one directory tree. Scanning this many takes a few seconds.
 const ENTRIES_MAX: usize = 500_000;
+
+/// Kind of a file that holds data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DataKind {
+    /// A SQLite database, which counts wherever it is and whenever it was written.
+    #[default]
+    Database,
+    File,
+}
+
+/// Returns whether a file belongs to a SQLite database beside it.
+pub(super) fn is_journal(path: &Path) -> bool {
+    ["-wal", "-shm", "-journal"].iter().any(|suffix| path.to_string_lossy().ends_with(suffix))
+}
 
 /// Open handle to a writable layer. It stays readable after the container stops.
 pub(super) struct WritableLayer {
@@ -45,14 +61,22 @@ impl WritableLayer {
         Ok(Some(Self { root, written_paths: Some(written_paths(engine, container).await?) }))
     }
 
-    /// Returns the paths of the SQLite databases, as the container sees them. Does blocking I/O.
-    pub(super) fn databases(&self) -> io::Result<Vec<PathBuf>> {
-        let mut paths = match &self.written_paths {
+    /// Returns the SQLite databases and the other data, as the container sees them. Does blocking I/O.
+    pub(super) fn data(&self, filter: DataFilter) -> io::Result<Vec<(PathBuf, DataKind)>> {
+        let paths = match &self.written_paths {
             Some(written_paths) => written_paths.iter().cloned().collect(),
             None => files_below(&self.root, Path::new("/"))?,
         };
-        paths.retain(|path| self.open(path).is_ok_and(|mut file| has_sqlite_header(&mut file)));
-        Ok(paths)
+        let kind_of = |path: &Path| {
+            let mut file = self.open(path).ok()?;
+            let modified_at = file.metadata().ok()?.modified().ok()?.try_into().ok()?;
+            match has_sqlite_header(&mut file) {
+                true => Some(DataKind::Database),
+                false => (filter.is_data(path, modified_at) && !is_journal(path))
+                    .then_some(DataKind::File),
+            }
+        };
+        Ok(paths.into_iter().filter_map(|path| kind_of(&path).map(|kind| (path, kind))).collect())
     }
 
     /// Opens a regular file. Any other file type gives `NotFound`.
@@ -83,7 +107,7 @@ pub(super) async fn written_paths(
     Ok(changed_paths.filter(|path| container.mount_containing(path).is_none()).collect_set())
 }
 
-pub(super) fn has_sqlite_header(file: &mut impl Read) -> bool {
+fn has_sqlite_header(file: &mut impl Read) -> bool {
     let mut header = [0; SQLITE_HEADER.len()];
     file.read_exact(&mut header).is_ok() && header == *SQLITE_HEADER
 }
@@ -140,7 +164,8 @@ mod tests {
                 root: DirHandle::open(upper.path()).unwrap(),
                 written_paths: written,
             };
-            assert_eq!(layer.databases().unwrap(), [Path::new("/app/orders")]);
+            let filter = DataFilter { started_until: jiff::Timestamp::MAX };
+            assert_eq!(layer.data(filter).unwrap(), [("/app/orders".into(), DataKind::Database)]);
         }
     }
 }

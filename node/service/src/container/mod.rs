@@ -6,8 +6,9 @@
 //! - `volume_migration`: fills a new volume from the running container
 //! - `inspection`: what the engine reports about a container
 //! - `layer`: files that a container wrote outside its volumes
-//! - [`stray`]: finds the databases among those files, for a plan
-//! - [`rescue`]: copies those databases before the container is removed
+//! - `written_data`: which of those files are data
+//! - [`stray`]: finds that data, for a plan
+//! - [`rescue`]: copies that data before the container is removed
 //! - `limits`: the limits on Docker's log and on open files
 //! - `engines`: keeps the engines' images in sync with the [store](baton_files::image)
 
@@ -21,6 +22,7 @@ pub mod rescue;
 pub mod stray;
 mod volume_migration;
 pub mod volumes;
+pub(crate) mod written_data;
 
 pub use engines::ContainerEngines;
 pub use options::{Container, release_of_client};

@@ -1,5 +1,5 @@
-//! Finds stray databases: SQLite files that a group's containers keep outside their volumes, and
-//! that the next release would lose.
+//! Finds stray data: files that a group's containers keep outside their volumes, and that the next
+//! release would lose.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,34 +9,41 @@ use baton_rollout::slot::Slot;
 use serde::{Deserialize, Serialize};
 
 use super::inspection::{Change, ContainerInfo, container_names, inspect};
+pub use super::layer::DataKind;
 use super::layer::{WritableLayer, files_below, open_root};
 use super::rescue::UNSAVED_SUFFIX;
 use super::volumes;
+use super::written_data::DataFilter;
 use crate::supervisor::blocking;
 use baton_files::engine::ContainerEngine;
 use baton_host::config::GroupConfig;
 
-/// Limit on the databases reported per container.
-const DATABASES_MAX: usize = 200;
+/// Limit on the files reported per container.
+const FILES_MAX: usize = 200;
 
-/// Database in the writable layer of a container.
+/// Database, or one file of a directory with data, in the writable layer of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StrayDatabase {
+pub struct StrayFile {
     /// Full path in the container.
     pub path: PathBuf,
+    #[serde(default)]
+    pub kind: DataKind,
+    /// Full path that has the data of this file's kind, and no file of the image.
+    #[serde(default)]
+    pub data_path: Option<PathBuf>,
     /// Whether `persist` covers its directory, so that the next start moves it into a volume.
     pub is_in_persist: bool,
     /// Whether it is in the service's container, not a worker's. A new volume is never filled from
     /// a worker.
     #[serde(rename = "is_of_service")]
     pub is_in_service_container: bool,
-    /// Directory of the database as `persist` would name it; `None` if a volume there would hide
+    /// Directory of the file as `persist` would name it; `None` if a volume there would hide
     /// files of the image.
     directory: Option<String>,
 }
 
-impl StrayDatabase {
-    /// Returns the value of `--persist` that keeps the database, if a group of this kind accepts
+impl StrayFile {
+    /// Returns the value of `--persist` that keeps the file, if a group of this kind accepts
     /// one.
     pub fn persist_argument(&self, kind: Option<GroupKind>) -> Option<&str> {
         self.directory.as_deref().filter(|directory| {
@@ -58,7 +65,7 @@ pub struct InspectionError {
     /// Error of the engine or the system.
     #[serde(rename = "why")]
     pub reason: String,
-    /// Stopped container that was kept because its databases could not be copied. Only one can be
+    /// Stopped container that was kept because its data could not be copied. Only one can be
     /// kept.
     #[serde(rename = "unsaved")]
     pub unsaved_container: Option<String>,
@@ -75,7 +82,7 @@ pub(crate) struct GroupContainers {
     engine: ContainerEngine,
     /// Name of each container, and whether it runs the service (as opposed to a worker).
     in_use: Vec<(String, bool)>,
-    /// Stopped containers whose databases could not be copied.
+    /// Stopped containers whose data could not be copied.
     pub(crate) unsaved: Vec<String>,
 }
 
@@ -100,13 +107,13 @@ impl GroupContainers {
         Ok(Some(containers))
     }
 
-    /// Searches every readable container for stray databases.
-    pub(crate) async fn databases(
+    /// Searches every readable container for stray data.
+    pub(crate) async fn stray_files(
         &self,
         persist: &[PathBuf],
         disposable_paths: &[PathBuf],
-    ) -> Result<Vec<StrayDatabase>, String> {
-        let mut databases = Vec::new();
+    ) -> Result<Vec<StrayFile>, String> {
+        let mut stray_files = Vec::new();
         for (name, is_service_container) in &self.in_use {
             let Some(container) = inspect(self.engine, std::slice::from_ref(name)).await?.pop()
             else {
@@ -115,67 +122,93 @@ impl GroupContainers {
             let Some(layer) = WritableLayer::for_container(self.engine, &container).await? else {
                 continue;
             };
-            let mut paths =
-                blocking(move || layer.databases().map_err(|error| error.to_string())).await?;
+            let filter = DataFilter::for_container(name, &container);
+            let mut files =
+                blocking(move || layer.data(filter).map_err(|error| error.to_string())).await?;
             // Applications rebuild their caches, and a browser keeps dozens of databases there.
-            paths.retain(|path| path.iter().all(|part| part != ".cache"));
-            paths.retain(|path| {
-                !disposable_paths.iter().any(|disposable_path| path.starts_with(disposable_path))
+            files.retain(|(path, _)| {
+                path.iter().all(|part| part != ".cache")
+                    && !disposable_paths.iter().any(|disposable| path.starts_with(disposable))
             });
-            // Sort databases that `persist` covers last, so that they push no endangered one past
-            // the limit.
-            let working_dir = container.working_directory();
-            paths.sort_by_key(|path| {
-                persist.iter().any(|persisted| path.starts_with(working_dir.join(persisted)))
-            });
-            if paths.is_empty() {
+            if files.is_empty() {
                 continue;
             }
-            let (changes, persist, is_service_container) =
-                (container.changes(self.engine).await?, persist.to_vec(), *is_service_container);
-            let describe = move |path: PathBuf| {
-                let (working_dir, parent) =
-                    (container.working_directory(), path.with_file_name(""));
-                let covers_parent = |persisted: &PathBuf| {
-                    parent.starts_with(working_dir.join(persisted))
-                        && !volumes::looks_like_file(persisted)
-                };
-                let persist_path = parent
-                    .strip_prefix(&working_dir)
-                    .ok()
-                    .filter(|relative_path| *relative_path != Path::new(""))
-                    .unwrap_or(&parent);
-                StrayDatabase {
-                    is_in_persist: is_service_container && persist.iter().any(covers_parent),
-                    is_in_service_container: is_service_container,
-                    directory: (is_service_container
-                        && has_only_data(&container, &changes, &parent))
-                    .then(|| PathBuf::from_iter(persist_path).display().to_string()),
-                    path,
-                }
+            let (changes, persist) = (container.changes(self.engine).await?, persist.to_vec());
+            let is_service_container = *is_service_container;
+            let describe = move || {
+                let persist = if is_service_container { persist.as_slice() } else { &[] };
+                Ok(describe_files(&container, &changes, (persist, is_service_container), files))
             };
-            databases.extend(
-                blocking(move || {
-                    Ok(Vec::from_iter(paths.into_iter().take(DATABASES_MAX).map(describe)))
-                })
-                .await?,
-            );
+            stray_files.extend(blocking(describe).await?);
         }
-        Ok(databases)
+        Ok(stray_files)
     }
 }
 
-/// Returns the databases that the containers of a group have outside their volumes and outside
+/// Describes each database, and one file of each directory with other data. Does blocking I/O.
+fn describe_files(
+    container: &ContainerInfo,
+    changes: &BTreeMap<PathBuf, Change>,
+    (persist, is_in_service_container): (&[PathBuf], bool),
+    mut files: Vec<(PathBuf, DataKind)>,
+) -> Vec<StrayFile> {
+    let working_dir = container.working_directory();
+    let is_in_persist = |path: &Path| {
+        persist.iter().any(|kept| {
+            path.with_file_name("").starts_with(working_dir.join(kept))
+                && !volumes::looks_like_file(kept)
+        })
+    };
+    // Files that `persist` covers come last, so that they push no endangered one past the limit.
+    files.sort_by_cached_key(|(path, kind)| (is_in_persist(path), *kind, path.clone()));
+    let (mut described, mut verdicts) = (Vec::<StrayFile>::new(), BTreeMap::new());
+    for (path, kind) in files {
+        let is_covered = |other: &StrayFile| {
+            other.kind == DataKind::File
+                && other.is_in_persist == is_in_persist(&path)
+                && other.data_path.as_ref().is_some_and(|data_path| path.starts_with(data_path))
+        };
+        if described.len() == FILES_MAX {
+            break;
+        } else if described.iter().any(is_covered) {
+            continue;
+        }
+        // Uploads often lie in a directory for each day, so the outermost one is the one to keep.
+        let data_directories = path.ancestors().skip(1).take_while(|directory| {
+            *verdicts
+                .entry(directory.to_path_buf())
+                .or_insert_with(|| has_only_data(container, changes, directory))
+        });
+        let data_path = data_directories.last().map(Path::to_owned);
+        let directory = data_path.as_ref().filter(|_| is_in_service_container).map(|full_path| {
+            let relative = full_path.strip_prefix(&working_dir).ok();
+            let relative = relative.filter(|relative| *relative != Path::new(""));
+            relative.unwrap_or(full_path).display().to_string()
+        });
+        let is_in_persist = is_in_persist(&path);
+        described.push(StrayFile {
+            path,
+            kind,
+            data_path,
+            is_in_persist,
+            is_in_service_container,
+            directory,
+        });
+    }
+    described
+}
+
+/// Returns the data that the containers of a group have outside their volumes and outside
 /// `disposable_paths`.
 ///
 /// # Errors
 /// The engine does not answer, or a container cannot be read.
-pub async fn databases(
+pub async fn find(
     config: &GroupConfig,
     disposable_paths: &[PathBuf],
-) -> Result<Vec<StrayDatabase>, InspectionError> {
+) -> Result<Vec<StrayFile>, InspectionError> {
     let Some(containers) = GroupContainers::list(config).await? else { return Ok(Vec::new()) };
-    let result = containers.databases(&config.mesh_persist_paths, disposable_paths).await;
+    let result = containers.stray_files(&config.mesh_persist_paths, disposable_paths).await;
     result.map_err(|reason| InspectionError {
         reason,
         unsaved_container: containers.unsaved.first().cloned(),

@@ -57,7 +57,7 @@ pub(crate) fn configured_mount_points(config: &ContainerConfig) -> Vec<PathBuf> 
 
 /// Guesses whether a `persist` path that is absent from the image is a file: `shop.db` is, and
 /// `conf.d` is not.
-pub(crate) fn looks_like_file(path: &Path) -> bool {
+pub fn looks_like_file(path: &Path) -> bool {
     path.extension().is_some_and(|it| it != "d")
 }
 

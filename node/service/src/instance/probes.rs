@@ -10,6 +10,7 @@ use baton_rollout::agent::service::{
 use baton_spec::service::ReadinessProbe;
 
 use super::{CONNECTION_COUNT_INTERVAL, InstanceTask};
+use crate::container::written_data;
 use crate::supervisor::Supervisor;
 use crate::worker_limits::is_halted;
 
@@ -91,6 +92,12 @@ impl<S: Supervisor> InstanceTask<S> {
     }
 
     fn on_probe_success(&mut self) {
+        let is_new = !self.was_ready || !self.was_ready_since_start || self.crash_reason.is_some();
+        let container = self.running_launch.as_ref().and_then(|running| running.container.as_ref());
+        if let Some(container) = container.filter(|_| is_new) {
+            let (engine, name) = (container.config.engine, container.name.clone());
+            tokio::spawn(written_data::record_ready(engine, name, jiff::Timestamp::now()));
+        }
         (self.was_ready_since_start, self.crash_reason, self.awaiting_ready_since) =
             (true, None, None);
         self.warm_up.on_probe_passed(self.awake_time());

@@ -83,14 +83,15 @@ pub fn files(directory: &Path) -> Option<Vec<PathBuf>> {
     Some(paths.flat_map(with_nested_files).collect())
 }
 
-/// Returns the tracked paths below `directory` that are missing on disk: deleted files, files
-/// outside a sparse checkout, and submodules that were never fetched. `git status` shows only the
-/// deleted files.
+/// Returns the tracked paths below `directory` that are missing on disk, although `git status` does
+/// not show that: files outside a sparse checkout, and submodules that were never fetched.
 pub fn missing_paths(directory: &Path) -> Vec<PathBuf> {
     const SUBMODULE_MODE: &str = "160000 ";
-    let index_entries = query(directory, &["ls-files", "-z", "--stage"], None).unwrap_or_default();
+    let index_entries =
+        query(directory, &["ls-files", "-z", "-t", "--stage"], None).unwrap_or_default();
     let missing_for_entry = |line: &str| {
         let Some((mode_and_id, path)) = line.split_once('\t') else { return Vec::new() };
+        let (status, mode_and_id) = mode_and_id.split_once(' ').unwrap_or_default();
         let (path, full_path) = (PathBuf::from(path), directory.join(path));
         match (mode_and_id.starts_with(SUBMODULE_MODE), full_path.symlink_metadata()) {
             (true, Ok(metadata)) if metadata.is_dir() && full_path.join(".git").exists() => {
@@ -99,8 +100,8 @@ pub fn missing_paths(directory: &Path) -> Vec<PathBuf> {
             (true, Ok(_)) if full_path.read_dir().is_ok_and(|mut it| it.next().is_none()) => {
                 vec![path.join("")]
             }
-            (_, Ok(_)) => Vec::new(),
-            (_, Err(_)) => vec![path],
+            (_, Err(_)) if status == "S" => vec![path],
+            _ => Vec::new(),
         }
     };
     index_entries.split('\0').flat_map(missing_for_entry).collect()

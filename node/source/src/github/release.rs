@@ -21,6 +21,10 @@ pub struct GithubRelease {
     #[serde(rename = "tag_name")]
     pub tag: String,
     assets: Vec<Asset>,
+    #[serde(default)]
+    draft: bool,
+    #[serde(default)]
+    prerelease: bool,
 }
 
 /// File that is attached to a release.
@@ -63,6 +67,12 @@ impl GithubClient {
             GithubError::NotFound => self.missing_release_error(tag),
             error => error.into(),
         })
+    }
+
+    /// Returns the tags of the last 100 releases, without drafts and pre-releases.
+    pub fn published_tags(&self) -> Result<Vec<String>, CommandError> {
+        let releases: Vec<GithubRelease> = self.get("releases?per_page=100")?;
+        Ok(releases.into_iter().filter(|it| !it.draft && !it.prerelease).map(|it| it.tag).collect())
     }
 
     /// Builds the error for a missing release, which lists the releases that do exist.
@@ -175,7 +185,12 @@ mod tests {
             state: (*state).to_owned(),
             digest: None,
         };
-        GithubRelease { tag: "v42".to_owned(), assets: names.iter().map(asset).collect() }
+        GithubRelease {
+            tag: "v42".to_owned(),
+            assets: names.iter().map(asset).collect(),
+            draft: false,
+            prerelease: false,
+        }
     }
 
     #[test]

@@ -6,9 +6,8 @@
 mod layout;
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read as _};
+use std::io::{self, BufReader, BufWriter};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use baton_base::id::Version;
 use baton_spec::service;
@@ -38,9 +37,6 @@ pub struct ImageOptions {
 
 const MINIMAL_SERVICE_FILE: &str =
     "service = \"shop\"\n[container]\nport = 80\n[ready]\nhttp = \"http://127.0.0.1:${port}/\"";
-
-/// Magic bytes of each layer compression, with its decompressor.
-const COMPRESSIONS: [(&[u8], &str); 2] = [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd")];
 
 /// Fails unless the directory's `baton.toml` has a `[container]` section. Messages call the
 /// directory `display_name`.
@@ -165,23 +161,8 @@ fn write(layout: &ImageLayout, tree: &Path, scratch: &Path) -> io::Result<Checks
 /// Decompresses a layer if necessary, and returns its path. In a compressed layer, one changed file
 /// would change all the chunks after it.
 fn uncompressed(layer: &Path, scratch: &Path) -> io::Result<PathBuf> {
-    let mut first_bytes = Vec::new();
-    File::open(layer)?.take(4).read_to_end(&mut first_bytes)?;
-    let Some((_, program)) = COMPRESSIONS.iter().find(|(magic, _)| first_bytes.starts_with(magic))
-    else {
-        return Ok(layer.to_owned());
-    };
-    let uncompressed_path = scratch.join("layer.tar");
-    let output = Command::new(program)
-        .arg("-dc")
-        .stdin(File::open(layer)?)
-        .stdout(FileAccess::Public.create_file(&uncompressed_path)?)
-        .output();
-    let output = output
-        .map_err(|error| io::Error::other(format!("{program}: {error}: apt install {program}")))?;
-    output
-        .status
-        .success()
-        .then_some(uncompressed_path)
-        .ok_or_else(|| io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
+    let path = scratch.join("layer.tar");
+    let is_compressed = crate::archive::decompress_layer(layer, &path)
+        .map_err(|error| io::Error::other(error.message))?;
+    Ok(if is_compressed { path } else { layer.to_owned() })
 }

@@ -60,6 +60,8 @@ fn is_url_path(text: &&String) -> bool {
             .all(|character| character.is_ascii_alphanumeric() || "/._-?=&".contains(character))
 }
 
+const DJANGO_SETTINGS: &str = "DJANGO_SETTINGS_MODULE";
+
 impl ServiceProposal {
     /// Returns the proposal for a Dockerfile. `framework` is what baton would propose without one.
     pub(super) fn for_image(
@@ -117,6 +119,17 @@ impl ServiceProposal {
                 .chain(web_command.map(|it| it.join(" ")).or(stage.command.clone())),
         )
         .join(" ");
+        // Without this, `manage.py` and `wsgi.py` often default to the settings for development.
+        if let Some(module) = framework_rule.env.get(DJANGO_SETTINGS)
+            && !stage.env.contains_key(DJANGO_SETTINGS)
+            && !start_command.contains(DJANGO_SETTINGS)
+            && !start_command.contains("--settings")
+        {
+            let declared =
+                production_declarations().find_map(|it| it.env.get(DJANGO_SETTINGS)?.as_ref());
+            let declared = declared.filter(|value| is_shell_safe(value));
+            merged.env.insert(DJANGO_SETTINGS.to_owned(), declared.unwrap_or(module).clone());
+        }
         let health_check_target = stage.health.as_deref().and_then(parse_health_check);
         let port_in_command = Regex::new(r"(?:--port[= ]|\s-p ?|0\.0\.0\.0:|\s:)(\d{2,5})\b")
             .ok()

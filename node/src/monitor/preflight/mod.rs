@@ -2,15 +2,14 @@
 //!
 //! | change | module | asks |
 //! | --- | --- | --- |
-//! | a release | [`release`] | whether it can run, with `requirements`, `databases` and `shared_storage` |
+//! | a release | [`requirements`], [`containers`], [`shared_storage`] | for [facts](crate::facts) |
 //! | a group's definition | [`definition`] | ports, provisioning, and data that would be left behind |
 //! | a new server in a group | `consistency` | whether it has the others' snippets and storage |
 //! | the removal of a server | [`server_data`] | which data of users it holds |
 
 pub(super) mod consistency;
-pub(super) mod databases;
+pub(crate) mod containers;
 pub(crate) mod definition;
-pub(crate) mod release;
 pub(crate) mod requirements;
 pub(crate) mod server_data;
-pub(super) mod shared_storage;
+pub(crate) mod shared_storage;

@@ -16,9 +16,6 @@ use tokio::sync::Semaphore;
 
 use crate::driver::{NodeHandle, QueryReply};
 use crate::monitor::query::NodeQuery;
-use baton_api::fix::Fix;
-use baton_api::shell::suggest;
-use baton_api::text::list_paths;
 use baton_api::wall_clock::unix_time;
 use baton_host::config::Config;
 use baton_service::shared_storage::{CheckedPaths, StorageMarker};
@@ -140,12 +137,11 @@ struct ServerView {
 
 /// Result for each directory that several servers have. A directory in which no marker can be
 /// written has no entry. The second value is where an admin would mount shared storage.
-#[derive(Default)]
-pub(super) struct SharingResults(BTreeMap<PathBuf, (PathSharing, Option<PathBuf>)>);
+pub(crate) type SharingResults = BTreeMap<PathBuf, (PathSharing, Option<PathBuf>)>;
 
 /// Finds out which directories the servers share. No marker is written where no server has mounted
 /// anything.
-pub(super) async fn check(
+pub(crate) async fn check(
     node: &NodeHandle,
     group: &GroupName,
     servers: &[(NodeId, String)],
@@ -160,7 +156,7 @@ pub(super) async fn check(
             _ => continue,
         };
         let Some(writer) = views.iter().find(|it| it.dir.is_mounted).map(|it| it.id) else {
-            results.0.insert(path, (PathSharing::Separate(Vec::new()), mount_point));
+            results.insert(path, (PathSharing::Separate(Vec::new()), mount_point));
             continue;
         };
         let responding = Vec::from_iter(views.iter().map(|it| (it.id, it.name.clone())));
@@ -168,7 +164,7 @@ pub(super) async fn check(
         let views = query.collect_views(node, &responding).await.remove(&path).unwrap_or_default();
         query.send(node, writer, MarkerStep::Remove(path.clone())).await;
         let markers = views.into_iter().map(|it| (it.name, it.dir.has_marker));
-        results.0.extend(
+        results.extend(
             PathSharing::from_marker(markers.collect()).map(|it| (path, (it, mount_point))),
         );
     }
@@ -226,7 +222,7 @@ pub(super) async fn compare(
 }
 
 /// Returns the paths in `persist` at which a server has data, or `None` if it does not respond.
-pub(super) async fn paths_with_data(
+pub(crate) async fn paths_with_data(
     node: &NodeHandle,
     group: &GroupName,
     server: NodeId,
@@ -267,41 +263,4 @@ pub(super) async fn compare_with_only_server(
         });
     }
     Some(shared_storage::compare_with_only_server(&trials))
-}
-
-impl SharingResults {
-    pub(super) fn is_shared(&self, path: &str) -> bool {
-        matches!(self.0.get(Path::new(path)), Some((PathSharing::Shared, _)))
-    }
-
-    /// Describes which files users will miss, and how to fix that.
-    pub(super) fn describe(&self, group: &GroupName) -> Option<String> {
-        let separate =
-            Vec::from_iter(self.0.iter().filter_map(|(path, (sharing, place))| match sharing {
-                PathSharing::Shared => None,
-                PathSharing::Separate(servers) => Some((path, servers, place)),
-            }));
-        let paths = list_paths(&Vec::from_iter(separate.iter().map(|(path, ..)| (*path).clone())));
-        let (_, servers, place) = separate.first()?;
-        let problem = match servers.as_slice() {
-            some @ [_, ..] if separate.iter().all(|(_, it, _)| it == servers) => {
-                format!("{paths} is not shared with {}", some.join(", "))
-            }
-            _ => format!("each server has its own {paths}"),
-        };
-        let mount = match place {
-            Some(place) => format!(
-                "Mount shared storage at {} on each server",
-                list_paths(std::slice::from_ref(place))
-            ),
-            None => format!(
-                "Name shared storage in `volumes` of [groups.{group}.container] on each server"
-            ),
-        };
-        Some(format!(
-            "{problem}, so users will miss files that were written on another server. {mount}, keep the files in an object store, or use \
-             one server (a process then needs --second-port). If separate files are intended: {}",
-            suggest(Fix::separate_files(group))
-        ))
-    }
 }

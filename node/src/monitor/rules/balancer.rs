@@ -101,11 +101,11 @@ pub fn http_checks(observations: &Observations) -> impl Iterator<Item = String> 
     groups.map(|GroupView { name, .. }| format!("{name}: HAProxy has an HTTP check of its own. If that fails without the database, HAProxy takes all servers out, although baton would keep them in. baton's agent makes `option httpchk` unnecessary"))
 }
 
-/// Reports each server that is a group's only balancer and is rebooted by a timer.
+/// Reports each server that is a group's only balancer, so that its timer for reboots is refused.
 pub fn reboots(observations: &Observations) -> Vec<Problem> {
     let reboot_problem = |node: &String| {
         let outage = observations.status.outage_without(node)?;
-        let problem = format!("baton-reboot.timer reboots this server at night. {outage}");
+        let problem = format!("baton-reboot.timer does not reboot this server. {outage}");
         let fix = Fix::disable_unit("baton-reboot.timer")
             .on(node)
             .hint("add a second balancer, or reboot it at a time of your choice");

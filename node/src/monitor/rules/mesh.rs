@@ -61,7 +61,11 @@ fn quorum_problem(observations: &Observations) -> Option<Problem> {
             }
             _ => return None,
         };
-        return Some(ProblemKind::Quorum.with_message(problem).with_fix(Fix::doctor()));
+        // Such servers answer, and must not vote until a majority has given them the state.
+        let recover = Fix::recover()
+            .hint("if most voters have set a damaged state aside, stop their daemons, and run on another server");
+        let fixes = [Fix::doctor()].into_iter().chain(status.leader.is_none().then_some(recover));
+        return Some(ProblemKind::Quorum.with_message(problem).with_fixes(fixes));
     }
     let problem = format!(
         "no quorum: {} of {} voters do not answer, so nothing can be deployed or rolled back from here. If only this server is cut off, the others still work",

@@ -9,7 +9,7 @@ use super::Observations;
 use baton_api::fix::Fix;
 use baton_api::health::{NodeHealth, ServiceProblem, VariablesProblem, VariablesSeverity};
 use baton_api::problems::{Problem, ProblemKind, Severity};
-use baton_api::view::{RolloutPlan, ServiceState};
+use baton_api::view::ServiceState;
 
 pub fn clocks(observations: &Observations) -> Vec<Problem> {
     let offsets = observations.health.nodes.iter().map(|node| (&node.node, node.clock_ahead_ms));
@@ -124,7 +124,9 @@ pub fn variables(observations: &Observations) -> Vec<Problem> {
 pub fn unclear_variables(observations: &Observations) -> Vec<String> {
     let unclear = variables_problems(observations)
         .filter(|(.., it)| it.gravity == VariablesSeverity::Unclear);
-    RolloutPlan::group_by_text(unclear.map(|(node, _, problem)| (node, &problem.text)))
+    let problems = unclear
+        .map(|(node, _, line)| ProblemKind::Variables.with_message(&line.text).on_server(node));
+    Problem::merge_servers(problems).iter().map(baton_api::problem::describe).collect()
 }
 
 /// Recommends a sign-in for servers whose web page has none.

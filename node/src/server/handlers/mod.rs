@@ -2,6 +2,7 @@
 
 pub(crate) mod builds;
 pub(crate) mod documents;
+pub(crate) mod effects;
 pub(crate) mod events;
 pub(crate) mod groups;
 pub(crate) mod members;

@@ -1,4 +1,5 @@
-//! Handlers that build a plan: the preview of a rollout, with its warnings and blockers.
+//! Handlers that build a plan, which is the preview of a rollout with its problems, and the refusal
+//! of a rollout that one of these problems stops.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,20 +7,26 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use baton_base::collect::CollectTree as _;
-use baton_base::id::{GroupName, ServiceName};
+use baton_base::id::{GroupName, NodeName, ServiceName};
 use baton_release::header::ReadHeader as _;
+use baton_rollout::cluster::command::RolloutOperation;
 use baton_spec::task::TaskSummary;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param};
+use crate::checks;
 use crate::driver::{NodeHandle, SeedError};
-use crate::monitor::preflight::{self, requirements};
+use crate::facts::{Facts, ReleaseFacts};
+use crate::monitor::preflight::requirements;
 use baton_api::error::ApiError;
+use baton_api::fix::ShellContext;
+use baton_api::problem::{self, Problem, ProblemKind};
 use baton_api::request::PlanRequest;
 use baton_api::requirements::{MissingRequirements, RequirementsRequest};
-use baton_api::{LeaderQuery, settings, view};
+use baton_api::view::{PlannedRelease, RolloutPlan};
+use baton_api::{LeaderQuery, view};
 use baton_host::store::ReleaseFile;
-use baton_service::preflight::PreflightRequirements;
-use baton_source::definition;
 
 /// Allows for an election and the first reports of the servers.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,42 +34,39 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a provisional plan is computed again.
 const REPLAN_DELAY: Duration = Duration::from_millis(250);
 
+/// A command submits its rollout right after its plan, and need not wait for the same checks twice.
+const PASSED_PLAN_TTL: Duration = Duration::from_secs(2);
+
 pub(crate) async fn plan(
     State(node): NodeExtractor,
     Body(body): Body<PlanRequest>,
-) -> Reply<view::RolloutPlan> {
+) -> Reply<RolloutPlan> {
     let PlanRequest { group, release, directory, service, allow_downtime } = body;
-    let (mut blockers, source_directory) = (Vec::new(), directory.clone());
+    let (mut rejections, source_directory) = (Vec::new(), directory.clone());
     let planned_release = match (release, directory) {
-        (Some(release), _) => view::PlannedRelease::Release(release),
-        (None, None) => view::PlannedRelease::Nothing,
+        (Some(release), _) => PlannedRelease::Release(release),
+        (None, None) => PlannedRelease::Nothing,
         (None, Some(directory)) => {
             // A release file is signed already.
             if !node.can_publish() && !directory.is_file() {
-                blockers.push(SeedError::NotAPublisher.to_string());
+                rejections.push(SeedError::NotAPublisher.to_string());
             }
-            let inspection =
-                tokio::task::spawn_blocking(move || inspect_source(&directory, service)).await;
+            let inspection = spawn_blocking(move || inspect_source(&directory, service)).await;
             match inspection.map_err(ApiError::busy)? {
-                Ok((service, tasks)) => view::PlannedRelease::New(service, tasks),
+                Ok((service, tasks)) => PlannedRelease::New(service, tasks),
                 Err(error) => {
-                    blockers.push(error);
-                    view::PlannedRelease::Nothing
+                    rejections.push(error);
+                    PlannedRelease::Nothing
                 }
             }
         }
     };
-    let permission_error = {
-        let group = group.clone();
-        inspect(&node, move |node_state, _| {
-            node_state.check_operator_rights(&group).err().map(|it| it.to_string())
-        })
-    };
-    blockers.extend(permission_error.await?.0);
+    let name = group.clone();
+    let rights = inspect(&node, move |state, _| state.check_operator_rights(&name));
+    rejections.extend(rights.await?.0.err().map(|rejection| rejection.to_string()));
     let mut plan =
         build_plan(&node, group, planned_release, source_directory, allow_downtime).await?;
-    blockers.extend(plan.blocked.take());
-    plan.blocked = (!blockers.is_empty()).then(|| blockers.join("; "));
+    plan.problems.splice(..0, rejections.iter().map(|text| ProblemKind::Rejected.blocker(text)));
     Ok(Json(plan))
 }
 
@@ -76,15 +80,14 @@ pub(crate) async fn unmet_requirements(
         Some(demands) => demands,
         None => requirements::for_group(&node, group.clone()).await.unwrap_or_default(),
     };
-    Ok(Json(
-        requirements::check_servers(
-            &node,
-            group,
-            servers.iter().map(ToString::to_string).collect_set(),
-            demands,
-        )
-        .await,
-    ))
+    let names = servers.iter().map(ToString::to_string).collect_set();
+    let reports = requirements::ask(&node, group, names.clone(), demands).await;
+    let (missing, doubts): (Vec<_>, Vec<_>) =
+        checks::start::requirements(&reports, &names).into_iter().partition(|it| it.blocks);
+    Ok(Json(MissingRequirements {
+        missing: missing.into_iter().map(|it| (it.servers.concat(), it.problem)).collect_map(),
+        doubts: Problem::merge_servers(doubts).iter().map(problem::describe).collect(),
+    }))
 }
 
 /// Returns the plan for a release. `source_directory` is the directory of a new release.
@@ -94,109 +97,122 @@ pub(crate) async fn unmet_requirements(
 pub(crate) async fn build_plan(
     node: &NodeHandle,
     group: GroupName,
-    planned_release: view::PlannedRelease,
+    planned: PlannedRelease,
     source_directory: Option<PathBuf>,
     allow_downtime: bool,
-) -> Result<view::RolloutPlan, ApiError> {
-    let deadline = tokio::time::Instant::now() + SETTLE_TIMEOUT;
-    loop {
+) -> Result<RolloutPlan, ApiError> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let plan = loop {
         let name = group.clone();
-        let is_joining =
-            inspect(node, move |node_state, _| view::is_joining(node_state, &name)).await?.0;
-        let plan = current_plan(node, group.clone(), planned_release.clone(), allow_downtime).await;
+        let is_joining = inspect(node, move |state, _| view::is_joining(state, &name)).await?.0;
+        let plan = current_plan(node, group.clone(), planned.clone(), allow_downtime).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
-        if !is_provisional || tokio::time::Instant::now() >= deadline {
-            let variables_warning =
-                variable_mismatch_warning(node, group.clone(), planned_release.clone()).await?;
-            let (traits, requirements) =
-                read_release_properties(node, group, planned_release, source_directory).await?;
-            let mut plan = plan?.for_release(traits);
-            plan.warnings.extend(variables_warning);
-            preflight::release::add_to_plan(&mut plan, node, &requirements).await;
-            plan.blocked = plan.blocked.take().or_else(|| plan.preflight_failure());
-            return Ok(plan);
+        if !is_provisional || Instant::now() >= deadline {
+            break plan?;
         }
         tokio::time::sleep(REPLAN_DELAY).await;
+    };
+    let name = group.clone();
+    let registered = inspect(node, move |state, _| match planned {
+        PlannedRelease::Release(text) | PlannedRelease::NewOrEarlier(text) => {
+            view::find_release(state, &name, &text)
+        }
+        PlannedRelease::Nothing | PlannedRelease::New(..) => None,
+    });
+    let registered = registered.await?.0;
+    let release = match (registered, source_directory) {
+        (Some(id), _) => ReleaseFacts::load(node, group.clone(), id).await,
+        (None, Some(path)) => spawn_blocking(move || ReleaseFacts::for_directory(&path)).await.ok(),
+        (None, None) => None,
+    };
+    let release = release.unwrap_or_default();
+    let mut plan = plan.for_release(release.traits);
+    let Some(facts) = Facts::for_plan(node, &plan, release).await else { return Ok(plan) };
+    let has_directory = facts.settings.activation.directory.is_some()
+        || facts.local_settings().any(|(_, server)| server.has_plain_directory);
+    plan.plain_service = facts.plain_service.clone().filter(|_| has_directory);
+    plan.activates = facts.local_settings().any(|(_, server)| server.checks_files);
+    let problems = checks::run(&facts);
+    let passed = registered.filter(|_| !problems.iter().any(Problem::stops_command));
+    node.passed_plan.send_replace(passed.map(|release| (group, release, Instant::now())));
+    plan.problems.extend(problems);
+    Ok(plan)
+}
+
+/// A change that starts services.
+pub(crate) enum Change {
+    /// A rollout of the release with this version or id.
+    Rollout(String),
+    /// A restart of all servers, or of one.
+    Restart(Option<NodeName>),
+    /// A command about the rollout that is under way.
+    Operation(RolloutOperation),
+}
+
+/// Refuses a change that a check stops, whichever client asks for it. The log refuses the rest,
+/// including an unknown group or release.
+pub(crate) async fn enforce_checks(
+    node: &NodeHandle,
+    group: &GroupName,
+    change: Change,
+) -> Result<(), ApiError> {
+    let name = group.clone();
+    let planned = inspect(node, move |state, now| {
+        let group = state.cluster().groups().get(&name)?;
+        let active = group.active_rollout();
+        let (release, planned) = match &change {
+            // New settings correct a failed rollout, and the log refuses them beside any other.
+            Change::Restart(_) if active.is_some_and(|rollout| !rollout.is_catch_up) => {
+                return None;
+            }
+            Change::Restart(_) => (group.stable?, PlannedRelease::Nothing),
+            Change::Rollout(text) => {
+                let release = view::find_release(state, &name, text)?;
+                // A repeated command only follows its rollout.
+                let is_repeated = active.is_some_and(|rollout| rollout.release == release)
+                    && !state.cluster().awaits_fix(group);
+                (!is_repeated).then(|| (release, PlannedRelease::Release(release.to_string())))?
+            }
+            // Containers go on writing while a rollout waits.
+            Change::Operation(RolloutOperation::Promote | RolloutOperation::Resume) => {
+                let release = active.filter(|_| !group.is_rolling_back())?.release;
+                (release, PlannedRelease::Release(release.to_string()))
+            }
+            Change::Operation(_) => return None,
+        };
+        let mut plan = view::plan(state, now, &name, &planned, false).ok()?;
+        if let Change::Restart(Some(only)) = &change {
+            plan.restarts.retain(|server| server == only.as_str());
+            plan.installs.clear();
+        }
+        let is_rollback = group.completed.contains(&release) && group.stable != Some(release);
+        (!is_rollback).then_some((release, plan, matches!(change, Change::Rollout(_))))
+    });
+    let Some((release, plan, is_new)) = planned.await?.0 else { return Ok(()) };
+    let has_just_passed = node.passed_plan.borrow().as_ref().is_some_and(|(name, id, at)| {
+        (name, *id) == (group, release) && at.elapsed() < PASSED_PLAN_TTL
+    });
+    if is_new && has_just_passed {
+        return Ok(());
     }
-}
-
-/// Returns a warning if the release was built with different variables. This node compares them
-/// instead of the leader, because the leader's responses would let any server guess the values of
-/// other groups.
-async fn variable_mismatch_warning(
-    node: &NodeHandle,
-    group: GroupName,
-    planned_release: view::PlannedRelease,
-) -> Result<Option<String>, ApiError> {
-    let view::PlannedRelease::Release(text) = planned_release else { return Ok(None) };
-    let warning = inspect(node, move |node_state, _| {
-        settings::build_variables_warning(
-            node_state,
-            &group,
-            view::find_release(node_state, &group, &text)?,
-        )
-    });
-    Ok(warning.await?.0)
-}
-
-/// Returns a release's traits, such as whether it has a process, and its requirements. The log does
-/// not have these, so only a node with the release's files knows them.
-async fn read_release_properties(
-    node: &NodeHandle,
-    group: GroupName,
-    planned_release: view::PlannedRelease,
-    source_directory: Option<PathBuf>,
-) -> Result<(Option<view::ReleaseTraits>, PreflightRequirements), ApiError> {
-    let lookup = inspect(node, move |node_state, _| {
-        let (view::PlannedRelease::Release(text) | view::PlannedRelease::NewOrEarlier(text)) =
-            planned_release
-        else {
-            return None;
-        };
-        let release = view::find_release(node_state, &group, &text)?;
-        let group = node_state.cluster().groups().get(&group)?;
-        Some((release, group.completed.contains(&release), group.stable == Some(release)))
-    });
-    let (release_facts, store) = (lookup.await?.0, node.store());
-    let is_rollback =
-        release_facts.is_some_and(|(_, has_served, is_stable)| has_served && !is_stable);
-    let read_properties = tokio::task::spawn_blocking(move || {
-        let Some((release, has_served, _)) = release_facts else {
-            return Some((
-                None,
-                source_directory.and_then(|directory| {
-                    Some(PreflightRequirements::for_release(
-                        &definition::spec_of(&directory)?,
-                        &directory,
-                    ))
-                })?,
-            ));
-        };
-        let manifest = store.manifest(release).ok()?;
-        let spec = manifest.service()?;
-        // Requirements must never block a rollback to a release that has already served.
-        let tree = store.tree(release).ok().filter(|_| !has_served);
-        Some((
-            Some(view::ReleaseTraits::from_spec(spec)),
-            tree.map(|tree| PreflightRequirements::for_release(spec, &tree)).unwrap_or_default(),
-        ))
-    });
-    let (traits, mut requirements) =
-        read_properties.await.map_err(ApiError::busy)?.unwrap_or_default();
-    requirements.is_rollback = is_rollback;
-    Ok((traits, requirements))
+    let release = ReleaseFacts::load(node, group.clone(), release).await.unwrap_or_default();
+    let problems = Facts::for_plan(node, &plan, release).await.as_ref().map(checks::run);
+    let stops = problems.iter().flatten().filter(|it| is_new || it.kind.concerns_restart());
+    Problem::refusal(stops, &ShellContext::default()).map_or(Ok(()), |refusal| {
+        Err(ApiError { fixes: refusal.fixes, ..ApiError::refused(refusal.text) })
+    })
 }
 
 /// Returns the leader's plan, or this node's if no other node is the leader.
 async fn current_plan(
     node: &NodeHandle,
     group: GroupName,
-    planned_release: view::PlannedRelease,
+    planned_release: PlannedRelease,
     allow_downtime: bool,
-) -> Result<view::RolloutPlan, ApiError> {
-    let query = if allow_downtime { LeaderQuery::PlanWithDowntime } else { LeaderQuery::Plan };
-    let query = query(group.clone(), planned_release.clone());
-    if let Some(plan) = node.query_leader::<view::RolloutPlan>(&query).await {
+) -> Result<RolloutPlan, ApiError> {
+    let (name, planned) = (group.clone(), planned_release.clone());
+    let query = LeaderQuery::RolloutPlan { group: name, planned, allow_downtime };
+    if let Some(plan) = node.query_leader::<RolloutPlan>(&query).await {
         return Ok(plan);
     }
     let plan = inspect(node, move |node_state, now| {

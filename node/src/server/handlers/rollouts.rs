@@ -12,6 +12,7 @@ use baton_rollout::cluster::repeated_command::RepeatAction;
 use baton_rollout::cluster::rollback::RollbackLimits;
 use baton_rollout::coordinator::deploy_queue::QueueTicket;
 
+use super::plans::{Change, enforce_checks};
 use super::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
 use crate::monitor::site_check;
@@ -66,7 +67,9 @@ pub(crate) async fn steer(
     Body(body): Body<RolloutCommandRequest>,
 ) -> Reply<Accepted> {
     let RolloutCommandRequest { order, person } = body;
-    submit(&node, Operation::Steer { group: parse_param(&group)?, operation: order, person }).await
+    let group = parse_param(&group)?;
+    enforce_checks(&node, &group, Change::Operation(order)).await?;
+    submit(&node, Operation::Steer { group, operation: order, person }).await
 }
 
 pub(crate) async fn limit_rollback(
@@ -131,6 +134,7 @@ pub(crate) async fn deploy(
         ApiError::refused(format!("{group} has no release {text}"))
             .suggest("; to list those that it has: ", Fix::list_releases())
     })?;
+    enforce_checks(&node, &group, Change::Rollout(release.to_string())).await?;
     let deploy = Operation::Deploy {
         group: group.clone(),
         release,
@@ -213,6 +217,7 @@ pub(crate) async fn restart(
 ) -> Reply<Accepted> {
     let RestartRequest { node: only_server, person } = body;
     let group: GroupName = parse_param(&group)?;
+    enforce_checks(&node, &group, Change::Restart(only_server.clone())).await?;
     start_rollout(
         &node,
         &group,
@@ -238,6 +243,7 @@ pub(crate) async fn submit_confirmed_action(
     group: GroupName,
     ActionRequest { order, state, person }: ActionRequest,
 ) -> Result<Accepted, ApiError> {
+    enforce_checks(node, &group, Change::Operation(order)).await?;
     let name = group.clone();
     let operation = inspect(node, move |node_state, now| {
         let (group, groups) = (name, node_state.cluster().groups());

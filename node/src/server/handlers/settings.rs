@@ -14,18 +14,18 @@ use baton_rollout::cluster::settings::edit::{self, SettingsEdit, VariableScope};
 use baton_rollout::cluster::settings::revision::SealedChange;
 use baton_rollout::cluster::settings::revision::SettingsActivation;
 
+use super::plans::{Change, enforce_checks};
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
 use crate::monitor::build_inputs;
-use crate::monitor::preflight::{self};
 use crate::monitor::query::NodeQuery;
 use crate::reload::Reloader;
 use baton_api::error::{ApiError, ApiErrorKind};
 use baton_api::fix::Fix;
 use baton_api::request::Accepted;
 use baton_api::settings::{
-    self, BalancerSetup, BuildHistory, DefinitionRequest, SettingsChangeResponse, SettingsEffects,
-    SettingsRequest, VariableView,
+    self, BalancerSetup, BuildHistory, DefinitionRequest, SettingsChangeResponse, SettingsRequest,
+    VariableView,
 };
 use baton_balancer::remote_setup::BalancerSetupRequest;
 use baton_files::file::replace_private;
@@ -35,7 +35,7 @@ use baton_service::systemd::{environment, unit_file};
 /// The node beside the balancer has to call systemd before it responds.
 const BALANCER_SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn unknown_group_error(group: &GroupName) -> ApiError {
+pub(super) fn unknown_group_error(group: &GroupName) -> ApiError {
     ApiError::refused(format!("there is no group {group}"))
         .suggest("; to list the groups: ", Fix::list_groups())
 }
@@ -82,17 +82,6 @@ pub(crate) async fn define(
         },
     )
     .await
-}
-
-pub(crate) async fn effects(
-    State(node): NodeExtractor,
-    Path(group): Path<String>,
-) -> Reply<SettingsEffects> {
-    let group = parse_param(&group)?;
-    preflight::release::fetch_effects(&node, &group)
-        .await
-        .map(Json)
-        .ok_or_else(|| unknown_group_error(&group))
 }
 
 pub(crate) async fn set_up_balancer(
@@ -194,6 +183,11 @@ async fn submit_change(
         let edit = SettingsEdit { activation, ..edit };
         if undo && !group.is_undoing() {
             let (settings, name) = (&group.settings, &edit.group);
+            if let Some(kept) = node_state.cluster().restorable_variables(name) {
+                let change = node_state.cluster().seal(&edit, &key).map_err(to_api_error)?;
+                let names = kept.newest_with_build_only().variables.into_keys().collect();
+                return Ok(Some((SealedChange { restores: Some(kept.newest), ..change }, names)));
+            }
             let id = settings.undo_target().ok_or_else(|| {
                 ApiError::refused(format!(
                     "{name} has no change to undo: baton keeps the values from before the last one, with the features of baton 0.5 (level 5), and for one undo"
@@ -237,6 +231,13 @@ async fn submit_change(
     };
     if dry_run {
         return Ok(Json(SettingsChangeResponse { changed, rollout: None }));
+    }
+    // An undo is a way back, and waits for no admin.
+    if change.activation != SettingsActivation::Deferred && !undo {
+        enforce_checks(node, group, Change::Restart(None)).await.map_err(|refusal| {
+            let advice = "Nothing was changed. To set values without a restart, add --no-restart";
+            ApiError { error: format!("{}\n{advice}", refusal.error), ..refusal }
+        })?;
     }
     let Json(Accepted { rollout, .. }) = submit(node, Operation::ChangeSettings(change)).await?;
     Ok(Json(SettingsChangeResponse { changed, rollout }))

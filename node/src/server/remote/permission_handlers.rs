@@ -10,6 +10,7 @@ use baton_rollout::cluster::ownership::check_permission;
 use super::routes::{ClientExtractor, RemoteClient, authorize, check_group, random_nonce};
 use crate::driver::NodeHandle;
 use crate::monitor;
+use crate::server::handlers::plans::{Change, enforce_checks};
 use crate::server::handlers::{Body, NodeExtractor, Reply, builds, inspect, parse_param, rollouts};
 use baton_api::build_job::{BuildMessage, BuilderView};
 use baton_api::error::ApiError;
@@ -52,6 +53,7 @@ pub(super) async fn draft_rollout_command(
 ) -> Reply<Vec<u8>> {
     let (group, nonce) = (parse_param(&group)?, random_nonce()?);
     check_group(&node, client, &group).await?;
+    enforce_checks(&node, &group, Change::Operation(order)).await?;
     let draft_result =
         inspect(&node, move |node_state, _| node_state.draft_steering(nonce, group, order, person));
     Ok(Json(draft_result.await?.0?))

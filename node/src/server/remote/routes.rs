@@ -16,7 +16,7 @@ use super::key_locks::KeyLocks;
 use super::{legacy_upload, permission_handlers, upload};
 use crate::driver::NodeHandle;
 use crate::server::endpoints::RecordingRouter;
-use crate::server::handlers::plans::build_plan;
+use crate::server::handlers::plans::{Change, build_plan, enforce_checks};
 use crate::server::handlers::rollouts;
 use crate::server::handlers::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};
 use baton_api::error::ApiError;
@@ -167,6 +167,7 @@ async fn draft(
 ) -> Reply<CommandDraft> {
     let DraftRequest { group, release: release_name, no_error_guard, person } = body;
     check_group(&node, client, &group).await?;
+    enforce_checks(&node, &group, Change::Rollout(release_name.clone())).await?;
     let nonce = random_nonce()?;
     let drafted = inspect(&node, move |node_state, _| {
         let release_id = view::find_release(node_state, &group, &release_name);

@@ -243,7 +243,7 @@ fn visit_rule(cluster: &ClusterState, group: &Group, permit_held: Option<&Permit
         .next_back()
         .filter(|rollout| permit_held.is_some() || !rollout.phase.is_over());
     match rollout {
-        _ if cluster.level() < Level::FIFTH || group.is_rolling_back() => VisitRule::Off,
+        _ if cluster.level() < Level::FIFTH || cluster.is_trusted_rollback(group) => VisitRule::Off,
         // A page request would reach the database that an admin is working on.
         _ if group.maintenance().is_some() => VisitRule::Off,
         Some(it)

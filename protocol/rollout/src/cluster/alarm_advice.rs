@@ -132,7 +132,10 @@ impl ClusterState {
         alarm: &Alarm,
     ) -> Option<(Option<String>, Vec<Fix>)> {
         let change = group.active_rollout().filter(|it| !it.is_catch_up).or(group.last_change())?;
-        let roll_back = change.previous.map(|previous| {
+        let is_refused = |release: &ReleaseId| {
+            self.rollback_problem((name, group), *release).is_some_and(|problem| problem.blocks)
+        };
+        let roll_back = change.previous.filter(|previous| !is_refused(previous)).map(|previous| {
             let version = self.version_of(previous);
             let tasks = self.describe_tasks_since(group, previous).map(|it| format!(" (but {it})"));
             let fix = match group.rollback_target() == Some(previous) {

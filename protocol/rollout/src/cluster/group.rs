@@ -275,6 +275,12 @@ impl Group {
         self.stable.or_else(|| first_rollout.map(|rollout| rollout.release))
     }
 
+    /// Returns the facts by which admins have lifted problems.
+    pub fn intended(&self) -> &BTreeSet<String> {
+        static NONE: BTreeSet<String> = BTreeSet::new();
+        self.settings.definition.as_ref().map_or(&NONE, |definition| &definition.intended)
+    }
+
     /// Returns the release that the group is rolling back to, after a failure or at an admin's
     /// request.
     pub fn active_rollback_target(&self) -> Option<ReleaseId> {

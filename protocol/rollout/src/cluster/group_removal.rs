@@ -55,6 +55,7 @@ impl ClusterState {
         let group = self.groups.remove(name);
         let group = group.ok_or_else(|| CommandRejection::Unknown(format!("group {name}")))?;
         self.permits.retain(|_, permit| !permit.is_for_group(name));
+        self.keep_variables(name, &group.settings);
         if self.level >= Level::SIXTH {
             self.abandon_releases(&group);
         }

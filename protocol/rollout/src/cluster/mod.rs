@@ -57,6 +57,7 @@ pub mod prefetch;
 pub mod release;
 pub mod repeated_command;
 pub mod rollback;
+mod rollback_check;
 pub mod rollout;
 pub mod rollout_lifecycle;
 pub mod roster;
@@ -134,6 +135,9 @@ pub struct ClusterState {
     /// copies.
     #[serde(rename = "abandoned", with = "Field::<6>")]
     abandoned_releases: Vec<ReleaseId>,
+    /// Variables of the groups that were removed last, the oldest first.
+    #[serde(with = "Field::<8>")]
+    removed_variables: Vec<(GroupName, settings::ReplicatedSettings)>,
 }
 
 /// Result of one log entry.

@@ -142,7 +142,12 @@ impl ClusterState {
     /// Returns how long a service of the group must be ready now before it counts as available.
     pub fn min_healthy(&self, group: &Group) -> Duration {
         let configured_time = group.policy.min_healthy;
-        if self.uses_rollback_rule(group) {
+        // The first server of a judged rollback needs the time in which the error guard sees it.
+        let is_on_trial = self.is_judged_rollback(group)
+            && group.active_rollout().is_some_and(|rollout| {
+                group.members.values().all(|member| member.running != Some(rollout.release))
+            });
+        if self.uses_rollback_rule(group) && !is_on_trial {
             configured_time.min(ROLLBACK_MIN_HEALTHY)
         } else {
             configured_time

@@ -15,8 +15,8 @@ use baton_base::time::Instant;
 /// Time after which a ticket that was not renewed lapses.
 const TICKET_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Further tickets of a group wait behind all of these, in no order.
-const TICKETS_MAX: usize = 64;
+/// A further ticket of a group gets this position, and no place.
+pub const TICKETS_MAX: usize = 64;
 
 /// A deployment's place in the queue of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

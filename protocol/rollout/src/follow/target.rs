@@ -78,6 +78,15 @@ pub enum DeploymentStatus {
     Error,
 }
 
+/// Splits `shop-v1.20.3-hotfix` into `shop-` and its numbers. Zeros at the end do not count.
+fn split_version(version: &str) -> Option<(&str, Vec<u64>)> {
+    let (prefix, rest) = version.split_at(version.find(|it: char| it.is_ascii_digit())?);
+    let digits = rest.split(|it: char| !it.is_ascii_digit() && it != '.').next()?;
+    let mut numbers = Vec::from_iter(digits.split('.').map_while(|number| number.parse().ok()));
+    while numbers.pop_if(|number| *number == 0).is_some() {}
+    Some((prefix.trim_end_matches(['v', 'V']), numbers))
+}
+
 impl FollowTarget {
     /// Returns the commit, to which results are reported.
     pub fn commit(&self) -> &str {
@@ -108,6 +117,16 @@ impl FollowTarget {
                 .is_some()
             }
         }
+    }
+
+    /// Returns the version that the group runs, if the target is a release with a lower number, such
+    /// as a fix for an old line. `past` has the group's last rollouts, the latest first.
+    pub fn newer_in_service<'a>(&self, past: &'a [RolloutSummary]) -> Option<&'a str> {
+        let Self::Release { version, .. } = self else { return None };
+        let running = &past.iter().find(|rollout| rollout.phase == PastPhase::Done)?.version;
+        let ((prefix, numbers), (running_prefix, running_numbers)) =
+            (split_version(version.as_str())?, split_version(running)?);
+        (prefix == running_prefix && numbers < running_numbers).then_some(running)
     }
 
     /// Returns whether all servers of a group run the target. `past` has the group's last rollouts,

@@ -355,3 +355,22 @@ fn build_with_other_variables_is_skipped_and_a_rebuild_matches_its_target() {
         ["v1-build2", "v1-build2-again", "v1-builder", "v10"].map(|it| release.matches(it, None));
     assert_eq!(is_of_it, [true, true, false, false]);
 }
+
+#[test]
+fn release_with_a_lower_number_finds_the_newer_one_in_service() {
+    let is_older = |version: &str, running: &str| {
+        let (tag, commit) = (version.to_owned(), String::new());
+        let target = FollowTarget::Release { version: version.parse().unwrap(), tag, commit };
+        target.newer_in_service(&done(running)).is_some()
+    };
+    for (older, newer) in
+        [("v1.9.1", "v2.0.0"), ("1.9", "v1.10-2"), ("shop-2026.9.1", "shop-2026.10.1")]
+    {
+        assert!(is_older(older, newer) && !is_older(newer, older), "{older}");
+    }
+    for (one, other) in
+        [("v2.0", "v2.0.0"), ("v2.0.0", "v2.0.0-rc1"), ("api-1", "web-2"), ("a", "b")]
+    {
+        assert!(!is_older(one, other) && !is_older(other, one), "{one}");
+    }
+}

@@ -48,9 +48,6 @@ pub const FAILS_CHECK: &str = ", by its check: ";
 /// makes it a balancer of the group.
 pub const NOT_ASSIGNED: &str = "has named it as a balancer of";
 
-/// Prefix of a plan's warning about a group without a balancer.
-pub const NO_BALANCER: &str = "baton is not connected to a balancer";
-
 /// Prefix of the maintenance description for an upgrade.
 pub const UPGRADE: &str = "upgrade of baton to ";
 
@@ -112,11 +109,6 @@ pub fn is_missing_command(rejection: &str) -> bool {
 /// Whether a release was rejected because its version exists with other content.
 pub fn is_version_taken(rejection: &str) -> bool {
     rejection.contains(VERSION_TAKEN)
-}
-
-/// Whether a plan's warning is about a missing balancer.
-pub fn is_missing_balancer(warning: &str) -> bool {
-    warning.starts_with(NO_BALANCER)
 }
 
 /// Whether a maintenance description from below level 3 stands for an upgrade.

@@ -1,16 +1,21 @@
 //! Problems that need an admin's attention. `baton status`, `baton doctor`, the web page, the
-//! metrics and notifications all show the same list.
+//! metrics and notifications all show the same list. The checks before a change return problems,
+//! too, and those may block the change.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::{first_line, list_names, shorten};
 use serde::{Deserialize, Serialize};
 
-use crate::fix::{Fix, ShellContext};
+use crate::fix::{Explanation, Fix, ShellContext};
 
 /// The same problem on at least this many servers is reported in one line.
 const MERGED_SERVERS_MIN: usize = 3;
+
+/// Longer topics are cut in a [fact](Problem::fact).
+const FACT_TOPIC_BYTES_MAX: usize = 200;
 
 /// Problem that needs a person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +26,9 @@ pub struct Problem {
     pub kind: ProblemKind,
     /// Urgency.
     pub severity: Severity,
+    /// Whether it keeps the planned change from beginning or ending.
+    #[serde(default)]
+    pub blocks: bool,
     /// Server or group that the description is about, unless the description names it.
     pub subject: Option<String>,
     /// Group that is affected.
@@ -156,6 +164,62 @@ kinds! {
     Maintenance => "maintenance", Warning, Neither;
     /// Pushes are not deployed.
     Follower => "follow", Warning, Both;
+    /// Another rollout is under way.
+    Conflict => "plan", Warning, Neither;
+    /// The group is in a freeze window.
+    Freeze => "plan", Warning, Neither;
+    /// The mesh would refuse the command, for example because of the cap or the rights of a key.
+    Rejected => "plan", Warning, Neither;
+    /// The restart of the group's only server would be downtime.
+    Downtime => "plan", Warning, Neither;
+    /// No server can measure a gate.
+    Gate => "plan", Warning, Neither;
+    /// A canary cannot get its share of the users.
+    Canary => "plan", Warning, Neither;
+    /// Every server has deleted the release.
+    DeletedRelease => "plan", Warning, Neither;
+    /// No balancer keeps requests from a server during its restart.
+    NoBalancer => "plan", Warning, Neither;
+    /// A server may lack memory for a second instance.
+    Memory => "plan", Warning, Neither;
+    /// A server gives no facts, so the checks say nothing about it.
+    Unchecked => "plan", Warning, Neither;
+    /// The release cannot start on a server, or may not.
+    Requirements => "plan", Warning, Neither;
+    /// A setting has no effect.
+    Setting => "plan", Warning, Neither;
+    /// Data would not outlast the release.
+    Persist => "plan", Warning, Neither;
+    /// A container has data outside its volumes.
+    ContainerData => "plan", Warning, Neither;
+    /// A container cannot be searched for such data.
+    UninspectedContainer => "plan", Warning, Neither;
+    /// Each server would have its own uploads or database.
+    SplitData => "plan", Warning, Neither;
+    /// No task applies the migrations of a database.
+    Migration => "plan", Warning, Neither;
+    /// A task runs on one server, although each has its own database.
+    SingleTask => "plan", Warning, Neither;
+    /// The release was built with other values than the group has.
+    BuildValues => "plan", Warning, Neither;
+    /// A task has run since the release to which the group goes back.
+    Rollback => "plan", Warning, Neither;
+    /// A file of an artifact has lost its content.
+    EmptyFile => "plan", Warning, Neither;
+    /// The files are not those that the command means.
+    Source => "plan", Warning, Neither;
+    /// The checkout lacks the commit that is in service.
+    LostCommit => "plan", Warning, Neither;
+    /// `persist` hides files of the release.
+    HiddenFiles => "plan", Warning, Neither;
+    /// The first release lacks files that the site serves today.
+    DroppedFiles => "plan", Warning, Neither;
+    /// A site would publish files that the project closes.
+    PublicFiles => "plan", Warning, Neither;
+    /// A framework would show its debug pages to users.
+    DebugMode => "plan", Warning, Neither;
+    /// A framework would refuse requests that come through the balancer.
+    Proxy => "plan", Warning, Neither;
     /// A kind that only a later version of baton knows.
     #[serde(other)]
     Other => "other", Warning, Neither;
@@ -174,6 +238,35 @@ impl Display for Severity {
 }
 
 impl ProblemKind {
+    /// Kinds that an admin can declare as intended.
+    pub const INTENDABLE: [Self; 11] = [
+        Self::BuildValues,
+        Self::DebugMode,
+        Self::DroppedFiles,
+        Self::EmptyFile,
+        Self::HiddenFiles,
+        Self::LostCommit,
+        Self::Proxy,
+        Self::PublicFiles,
+        Self::Rollback,
+        Self::SingleTask,
+        Self::UninspectedContainer,
+    ];
+
+    /// Returns whether a blocking problem of this kind also holds for a restart on the same release.
+    /// The others exist with or without the restart, which may be what repairs a service.
+    pub fn concerns_restart(self) -> bool {
+        matches!(
+            self,
+            Self::Requirements | Self::Variables | Self::ContainerData | Self::UninspectedContainer
+        )
+    }
+
+    /// Creates a problem that blocks a change.
+    pub fn blocker(self, problem: impl Display) -> Problem {
+        Problem { blocks: true, ..self.with_message(problem) }
+    }
+
     /// Creates a problem without a subject, for a description that is complete by itself.
     pub fn with_message(self, problem: impl Display) -> Problem {
         let (subject, group, servers, topic, since, fixes) = Default::default();
@@ -181,6 +274,7 @@ impl ProblemKind {
         Problem {
             kind: self,
             severity: self.severity(),
+            blocks: false,
             subject,
             group,
             servers,
@@ -227,6 +321,80 @@ impl Problem {
     pub fn with_fixes(mut self, fixes: impl IntoIterator<Item = Fix>) -> Self {
         self.fixes.extend(fixes);
         self
+    }
+
+    /// Returns whether a command must end before it changes anything. The other blocking problems
+    /// may clear while the rollout waits, or the log has the last word on them.
+    pub fn stops_command(&self) -> bool {
+        use ProblemKind::{Balancer, Gate, Quorum, Rejected, Silent};
+        self.blocks && !matches!(self.kind, Quorum | Silent | Balancer | Gate | Rejected)
+    }
+
+    /// Returns the entry of a group's `intended` that lifts this problem.
+    pub fn fact(&self) -> String {
+        let topic = self.topic.replace(char::is_control, "?");
+        format!("{}:{}", self.kind, shorten(&topic, FACT_TOPIC_BYTES_MAX))
+    }
+
+    /// Returns `None` if the group's admins have declared this problem as `intended`. Otherwise adds
+    /// the command that does so, under the `condition` that makes it right.
+    pub fn unless_intended(
+        self,
+        (group, intended): (impl Display, &BTreeSet<String>),
+        condition: impl Display,
+    ) -> Option<Self> {
+        let fact = self.fact();
+        let fix = Fix::set_group(group).option("--intended", &fact).hint(condition);
+        (!intended.contains(&fact)).then(|| self.with_fix(fix))
+    }
+
+    /// Merges the problems that differ only in their server.
+    pub fn merge_servers(problems: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let mut merged = Vec::<Self>::new();
+        for problem in problems {
+            let is_same = |other: &&mut Self| {
+                (other.kind, other.blocks, &other.topic, &other.fixes, &other.problem)
+                    == (
+                        problem.kind,
+                        problem.blocks,
+                        &problem.topic,
+                        &problem.fixes,
+                        &problem.problem,
+                    )
+            };
+            match merged.iter_mut().find(is_same) {
+                Some(other) => {
+                    other.servers.extend(problem.servers);
+                    other.servers.dedup();
+                }
+                None => merged.push(problem),
+            }
+        }
+        merged
+    }
+
+    /// Returns the servers, the whole description and all fixes, as a plan shows them.
+    pub fn describe(&self, shell: &ShellContext) -> String {
+        let servers = match self.servers.as_slice() {
+            [] => String::new(),
+            servers => format!("on {}: ", servers.join(", ")),
+        };
+        let separator = if self.fixes.len() > 1 { "\n" } else { " " };
+        let fixes = self.fixes.iter().map(|fix| format!("{separator}{}", fix.to_sentence(shell)));
+        let period = if self.fixes.is_empty() { "" } else { "." };
+        format!("{servers}{}{period}{}", self.problem, String::from_iter(fixes))
+    }
+
+    /// Returns the refusal of a command that these problems stop, or `None` if none does.
+    pub fn refusal<'a>(
+        problems: impl IntoIterator<Item = &'a Self>,
+        shell: &ShellContext,
+    ) -> Option<Explanation> {
+        let stops = Vec::from_iter(problems.into_iter().filter(|problem| problem.stops_command()));
+        (!stops.is_empty()).then(|| Explanation {
+            text: Vec::from_iter(stops.iter().map(|stop| stop.describe(shell))).join("\n"),
+            fixes: stops.iter().flat_map(|stop| stop.fixes.clone()).collect(),
+        })
     }
 
     /// Returns an id that is stable for as long as the problem lasts.
@@ -314,6 +482,23 @@ mod tests {
         assert_eq!(
             all.lines(&ShellContext::default()),
             ["n1: full. Also affected are n2, n3, n4, n5 and 15 more: baton doctor"]
+        );
+    }
+
+    #[test]
+    fn intended_problem_is_lifted_only_for_its_topic() {
+        let intended = BTreeSet::from(["empty-file:a.bin".to_owned()]);
+        let check = |path| {
+            let problem = ProblemKind::EmptyFile.blocker("it is empty").with_topic(path);
+            problem.unless_intended(("ml", &intended), "if that is right")
+        };
+        assert_eq!(check("a.bin"), None);
+        let problems = Problem::merge_servers(
+            ["n1", "n2"].map(|server| check("b c.bin").unwrap().on_server(server)),
+        );
+        assert_eq!(
+            Problem::refusal(&problems, &ShellContext::default()).unwrap().text,
+            "on n1, n2: it is empty. If that is right: baton group set ml --intended 'empty-file:b c.bin'"
         );
     }
 

@@ -330,3 +330,25 @@ fn mesh_keeps_its_majority_when_an_admin_removes_a_voter() {
     };
     assert!(reason.contains("the mesh has no majority"), "{reason}");
 }
+
+#[test]
+fn removed_server_learns_of_its_removal_and_remembers_it() {
+    let mut mesh = Mesh::with_four_nodes();
+    let name = mesh.host(FOURTH).peer.config().name.clone();
+    mesh.restart(FOUNDER);
+    mesh.submit(FOUNDER, Operation::Remove { node: name, person: "ann".to_owned() });
+    mesh.advance(10);
+    mesh.restart(FOURTH);
+    assert!(mesh.host(FOURTH).peer.is_removed());
+    let Host { peer, disk, .. } = mesh.host(FOURTH);
+    assert!(Node::start(peer.config().clone(), mesh.now, TODAY, disk).unwrap().is_removed());
+}
+
+#[test]
+fn only_a_voter_is_believed_about_a_removal() {
+    let mut mesh = Mesh::with_four_nodes();
+    let frame = baton_base::codec::encode(&Message::Removed(()));
+    let at = mesh.index_of(node(MEMBER)).unwrap();
+    mesh.feed(at, Input::Control { from: node(FOURTH), frame });
+    assert!(!mesh.host(MEMBER).peer.is_removed());
+}

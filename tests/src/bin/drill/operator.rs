@@ -286,7 +286,10 @@ impl<'a> Operator<'a> {
                 ActionOutcome {
                     change: None,
                     unexpected: unexpected_exit(
-                        &self.run(&format!("baton --ssh dev@{name} guard --reboot"), mode),
+                        &self.run(
+                            &format!("baton --ssh dev@{name} guard --reboot --allow-downtime"),
+                            mode,
+                        ),
                         &[],
                     ),
                 }
@@ -433,7 +436,7 @@ impl<'a> Operator<'a> {
                     second @ TerminalOutput { code: Some(2), .. } => {
                         TerminalOutput { code: Some(ABANDONED), ..second }
                     }
-                    second if line.ends_with("--reboot") && second.text.contains("connection") => {
+                    second if line.contains("--reboot") && second.text.contains("connection") => {
                         TerminalOutput { code: Some(ABANDONED), ..second }
                     }
                     second => second,

@@ -19,6 +19,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
     ("Releases", &[
         ("protocol/base/src/limits.rs", "SERVICE_FILE_BYTES_MAX", Bytes, "size of `baton.toml`"),
         ("node/files/src/walk.rs", "ENTRIES_MAX", Count, "files and directories in a release"),
+        ("protocol/base/src/limits.rs", "RELEASE_BYTES_MAX", Bytes, "size of the files in a release"),
+        ("protocol/rollout/src/coordinator/deploy_queue.rs", "TICKETS_MAX", Count, "deployments that wait in the queue of a group"),
         ("protocol/base/src/limits.rs", "PATH_BYTES_MAX", Bytes, "length of a path in a release"),
         ("protocol/base/src/limits.rs", "PATH_COMPONENT_BYTES_MAX", Bytes, "length of a file's name"),
         ("protocol/base/src/limits.rs", "MANIFEST_BYTES_MAX", Bytes, "size of the list of a release's files and chunks"),
@@ -66,7 +68,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/base/src/limits.rs", "ROLLOUT_HISTORY", Count, "past rollouts of a group"),
         ("protocol/base/src/limits.rs", "AUDIT_ENTRIES", Count, "entries of the audit log"),
         ("node/src/monitor/events/mod.rs", "EVENTS_MAX", Count, "events on each server"),
-        ("node/service/src/container/rescue/copies.rs", "COPY_BYTES_MAX", Bytes, "copy of the SQLite databases that a container has outside its volumes"),
+        ("node/service/src/container/rescue/copies.rs", "COPY_BYTES_MAX", Bytes, "copy of the data that a container has outside its volumes"),
+        ("protocol/rollout/src/cluster/settings/removed_variables.rs", "REMOVED_VARIABLES_MAX", Count, "removed groups whose variables are kept"),
         ("node/service/src/container/rescue/copies.rs", "COPIES_KEPT", Count, "newest such copies of a group, and as many of the containers that ran longest"),
     ]),
     ("Mesh", &[
@@ -151,14 +154,24 @@ fn value(file: &str, name: &str) -> u64 {
         .trim_end_matches(')');
     product
         .split('*')
-        .map(|factor| factor.trim().replace('_', "").parse::<u64>().unwrap())
+        .map(|factor| {
+            let number = |text: &str| text.trim().replace('_', "").parse::<u64>().unwrap();
+            let (base, shift) = factor.split_once("<<").unwrap_or((factor, "0"));
+            number(base) << number(shift)
+        })
         .product()
 }
 
 fn format_value(value: u64, unit: Unit) -> String {
     let steps: &[(u64, &str)] = match unit {
         Count => &[(1, "")],
-        Bytes => &[(1 << 30, " GiB"), (1 << 20, " MiB"), (1 << 10, " KiB"), (1, " bytes")],
+        Bytes => &[
+            (1 << 40, " TiB"),
+            (1 << 30, " GiB"),
+            (1 << 20, " MiB"),
+            (1 << 10, " KiB"),
+            (1, " bytes"),
+        ],
         Seconds => &[(86_400, " days"), (60, " minutes"), (1, " s")],
     };
     let (step, name) = steps.iter().find(|(step, _)| value.is_multiple_of(*step)).unwrap();

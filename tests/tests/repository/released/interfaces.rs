@@ -111,6 +111,16 @@ fn current_interfaces() -> CurrentInterfaces {
     CurrentInterfaces { api: serde_json::from_str(API).unwrap(), keys, helps: BTreeMap::new() }
 }
 
+/// Returns whether the changelog has the step from this field of a plan to `problems`.
+fn is_replaced(line: &str) -> bool {
+    let step = include_str!("../../../../CHANGELOG.md")
+        .lines()
+        .find(|it| it.contains("`problems`") && it.contains("`share_obstacle`"));
+    line.strip_prefix("field Plan.")
+        .zip(step)
+        .is_some_and(|(field, step)| step.contains(&format!("`{field}`")))
+}
+
 #[test]
 fn no_released_interface_is_removed() {
     let (mut current, mut gone) = (current_interfaces(), Vec::new());
@@ -118,7 +128,9 @@ fn no_released_interface_is_removed() {
         let list = std::fs::read_to_string(format!("{DIRECTORY}/{commit}/interfaces.txt")).unwrap();
         assert!(list.lines().count() > 100);
         gone.extend(
-            list.lines().filter(|line| !current.has(line)).map(|line| format!("{commit}: {line}")),
+            list.lines()
+                .filter(|line| !is_replaced(line) && !current.has(line))
+                .map(|line| format!("{commit}: {line}")),
         );
     }
     assert!(gone.is_empty(), "programs may rely on these, so they must stay:\n{}", gone.join("\n"));

@@ -136,7 +136,7 @@ fn apply_adapts_to_a_custom_haproxy_setup() {
     check_stopped_haproxy_is_not_started(balancer);
     assert_up(balancer, "VERSION");
     check_unreachable_agent_warning(&lab);
-    check_only_balancer_reboot_warning(&lab);
+    check_only_balancer_reboot(&lab);
     assert_up(balancer, "VERSION");
 }
 
@@ -226,9 +226,9 @@ fn check_unreachable_agent_warning(lab: &Lab) {
     lab["web2"].output("nft delete table inet test");
 }
 
-/// The only balancer reboots after a warning. HAProxy must start with `zero-warning`, even if the
+/// The only balancer reboots only with consent. HAProxy must start with `zero-warning`, even if the
 /// daemon is not running yet.
-fn check_only_balancer_reboot_warning(lab: &Lab) {
+fn check_only_balancer_reboot(lab: &Lab) {
     let (balancer, outage) = (&lab["lb1"], "lb1 is the only load balancer of web");
     let timer = include_str!("../../../../packaging/baton-reboot.timer");
     balancer.put_file("/etc/systemd/system/baton-reboot.timer", timer);
@@ -249,10 +249,12 @@ fn check_only_balancer_reboot_warning(lab: &Lab) {
         output
     };
     // Ansible gives its commands a terminal at which nobody answers.
-    reboot_by(&format!("systemd-run sh -c \"sleep 50 | {at_terminal}\""));
+    balancer.shell(&format!("sleep 35 | {at_terminal}")).assert_code(2);
+    assert!(balancer.shell("baton guard --reboot").assert_code(2).stderr.contains(outage));
+    reboot_by("systemd-run baton guard --reboot --allow-downtime");
     // This is refused until the server has returned from its reboot.
     balancer.wait_for("baton guard --timeout 20s -- true");
     balancer.output("systemctl disable baton");
-    assert!(reboot_by("baton guard --reboot").contains(outage));
+    reboot_by("baton guard --reboot --allow-downtime");
     balancer.output("systemctl is-active haproxy && systemctl start baton");
 }

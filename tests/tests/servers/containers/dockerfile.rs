@@ -86,7 +86,7 @@ fn deploy_with_five_commands(engine: &str) {
     );
     laptop.put_file("/tmp/steps", TASK_AND_WORKER);
     run_on_laptop(&lab, "cat /tmp/steps >>baton.toml", 0);
-    let create = "baton group create web --servers web1,web2 --port 8000 --balancer lb1 --persist /var/kept --yes";
+    let create = "baton group create web --servers web1,web2 --port 8000 --balancer lb1 --persist /var/kept --separate-files --yes";
     assert_contains_all(
         &run_on_laptop(&lab, &format!("{create} --kind {engine}"), 0),
         &["[builds]"],

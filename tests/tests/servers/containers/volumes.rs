@@ -185,8 +185,17 @@ fn check_database_outside_volumes_is_rescued(engine: &str, has_overlay: bool) {
     web.output("curl -sf -O localhost:8000/store/shop.db -O localhost:8000/store/shop.db-wal");
     assert_eq!(shop.row_in("shop.db"), "in its own directory");
 
+    let upload = "/busybox mkdir -p /www/uploads/2030 /www/cache && echo photo | /busybox tee /www/uploads/2030/cat.jpg /www/cache/page";
+    web.output(&format!("{engine} exec baton-web /busybox sh -c '{upload}'"));
+    let output = web.shell("baton restart").assert_code(2).stderr;
+    assert!(output.contains("--persist uploads\n") && !output.contains("cache"), "{output}");
+
     shop.insert_row("/www/other.db", "before the rollback");
     web.output("baton rollback");
+    assert_eq!(
+        web.output("cat /var/lib/baton-rescued/web/*/www/uploads/2030/cat.jpg").trim(),
+        "photo"
+    );
     assert_eq!(shop.rescued_row("/www/other.db"), "before the rollback");
 
     shop.insert_row("/www/last.db", "before the crash");

@@ -31,7 +31,7 @@ fn build_gets_placeholders_and_the_group_is_compared_with_its_database() {
     lab[LAPTOP].put_in_project("build.sh", &format!("{build}echo $AUTH_SECRET >bundle.js"));
     run_on_laptop(
         &lab,
-        "baton group create web --servers web1,web2 --port 8000 --persist uploads --yes",
+        "baton group create web --servers web1,web2 --port 8000 --persist uploads --separate-files --yes",
         0,
     );
     run_on_laptop(

@@ -56,7 +56,7 @@ fn django_is_checked_with_its_computed_settings_and_probed_under_its_domain() {
         ],
     );
     let output = lab[LAPTOP].run_as_user("echo '# again' >>baton.toml && baton deploy 2>&1").stdout;
-    assert_contains_all(&output, &["nothing is built", "DEBUG = True"]);
+    assert_contains_all(&output, &["DEBUG = True", "--intended debug-mode:django"]);
     lab["web1"].output("! find /var/cache/baton /var/lib/baton/releases -name kept | grep .");
 
     run_on_laptop(&lab, "baton group set web --persist files/media", 0);
@@ -99,15 +99,17 @@ fn build_fails_on_a_missing_script_and_commands_find_npm_binaries() {
         run_on_laptop(&lab, "baton deploy", code)
     };
     let hungry = "node --max-old-space-size=16 -e 'for (const all = []; ; ) all.push({})'";
-    assert_contains_all(&deploy(hungry, "a.js", "", 2), &["run out of memory", "--builder"]);
+    assert_contains_all(
+        &deploy(hungry, "a.js", "migrations = false", 2),
+        &["run out of memory", "--builder"],
+    );
 
     let build = "mkdir -p build/bin node_modules/.bin && cp server.txt build/bin/server.js && \
                  printf '#!/bin/sh\\necho migrated' >node_modules/.bin/migrator && chmod +x node_modules/.bin/migrator";
     let output = deploy(build, "bin/server.js", "", 2);
-    assert_contains_all(
-        &output,
-        &["It has build/bin/server.js", "no task applies the migrations in database/migrations"],
-    );
+    assert_contains_all(&output, &["no task applies the migrations in database/migrations"]);
+    let output = deploy(build, "bin/server.js", "migrations = false", 2);
+    assert_contains_all(&output, &["It has build/bin/server.js"]);
     assert!(
         !run_on_laptop(&lab, "baton release list", 0).contains("shop"),
         "the release has spread"

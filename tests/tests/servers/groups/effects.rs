@@ -35,7 +35,7 @@ const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-po
 
 /// Options that have no effect on a service. The modules `provisioning`, `containers`, `domains`,
 /// `cloud` and `guide::files` test them.
-const OTHER_OPTIONS: [&str; 24] = [
+const OTHER_OPTIONS: [&str; 25] = [
     "--affinity",
     "--show-files",
     "--directory",
@@ -45,6 +45,7 @@ const OTHER_OPTIONS: [&str; 24] = [
     "--cdn",
     "--allow-removal",
     "--disposable",
+    "--intended",
     "--domain",
     "--default-server",
     "--lines",

@@ -8,6 +8,7 @@ mod like;
 mod prepared;
 mod proxies;
 mod retries;
+mod stops;
 
 use baton_tests::lab::{Lab, LabImage, LabServer};
 

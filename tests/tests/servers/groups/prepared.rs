@@ -104,7 +104,7 @@ const WP_UPLOAD: &str = "curl -s http://lb1/xmlrpc.php -d '<methodCall><methodNa
     <member><name>name</name><value>cat.txt</value></member><member><name>type</name><value>text/plain</value></member>\
     <member><name>bits</name><value><base64>Y2F0</base64></value></member></struct></value></param></params></methodCall>'";
 
-const MOUNT: &str = "chown www-data /mnt/shared && mount --bind /mnt/shared /var/lib/baton-groups/web/wp-content/uploads";
+const MOUNT: &str = "chown www-data /mnt/shared && mkdir -p /var/lib/baton-groups/web/wp-content/uploads && mount --bind /mnt/shared /var/lib/baton-groups/web/wp-content/uploads";
 
 #[test]
 fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
@@ -143,8 +143,7 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
         !run_on_laptop(&lab, "printf %s 'a $b;c' | baton env set DB_PASSWORD", 0)
             .contains("warning")
     );
-    deploy("v1");
-    assert!(lb1.output(WP_INSTALL).contains("Success"));
+    assert!(run_on_laptop(&lab, "baton deploy", 2).contains("Mount shared storage"));
     assert!(
         run_on_laptop(&lab, "baton status", 0)
             .contains("each server has its own wp-content/uploads")
@@ -154,6 +153,8 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
     }
     assert!(!run_on_laptop(&lab, "baton status", 0).contains("miss files"));
     assert_eq!(lb1.output("ls -A /mnt/shared"), "");
+    deploy("v1");
+    assert!(lb1.output(WP_INSTALL).contains("Success"));
 
     let users = LoadClient::browse_at((lb1.address, 80).into(), "/wp-login.php", 4);
     deploy("v2");

@@ -25,8 +25,8 @@ fn django_gets_a_writable_directory_for_uploads() {
     run_on_laptop(&lab, &format!("echo \"{uploads}\" >>shop/settings.py"), 0);
     let [route] = exact_steps(read_guide_page("applications").leak(), "Python");
     reader.follow(&route);
-    run_on_laptop(&lab, "baton deploy", 0);
     // The servers share no storage.
+    run_on_laptop(&lab, "baton group set shop --persist media --separate-files && baton deploy", 0);
     for server in ["web1", "web2"] {
         run_on_laptop(
             &lab,

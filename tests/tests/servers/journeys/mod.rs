@@ -118,12 +118,21 @@ impl Journey {
             "{created}"
         );
         import.follow(lab, 0);
-        deploy.follow(lab, 0);
-        // The user of the service can have another id on each server. NFS would map them to one.
-        for (server, uploads) in ["web1", "web2"].into_iter().zip(self.uploads.into_iter().cycle())
-        {
-            lab[server].output(&format!("chmod 777 /mnt/shared && mount --bind /mnt/shared /var/lib/baton-groups/web/{uploads}"));
+        if let Some(uploads) = self.uploads {
+            let (refusal, path) =
+                (deploy.run(lab).assert_code(2), format!("/var/lib/baton-groups/web/{uploads}"));
+            assert!(
+                refusal.stderr.contains(&format!("Mount shared storage at {path} ")),
+                "{refusal:?}"
+            );
+            // The user of the service can have another id on each server. NFS would map them to one.
+            for server in ["web1", "web2"] {
+                lab[server].output(&format!(
+                    "chmod 777 /mnt/shared && mkdir -p {path} && mount --bind /mnt/shared {path}"
+                ));
+            }
         }
+        deploy.follow(lab, 0);
         run_on_laptop(lab, self.after_deploy, 0);
     }
 }

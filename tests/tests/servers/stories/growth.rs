@@ -13,6 +13,7 @@ web1$ baton adopt shop.service -g web --persist uploads,.env --with web2
 lb1$ baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
 web1$ baton guard -- systemctl restart shop
 web2$ baton guard -- systemctl restart shop
+web1$ baton group set web --separate-files
 web1$ baton deploy /srv/shop -g web --version v1
 web1$ baton deploy ./build -g web --version v2
 web1$ baton rollback -g web

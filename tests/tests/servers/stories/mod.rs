@@ -79,6 +79,7 @@ fn team_moves_from_its_own_scripts_to_baton_grows_and_uninstalls_it() {
     );
     balancer.output("systemctl start haproxy");
     web.output("baton adopt shop.service -g web --persist uploads,.env --with web2 --balancer lb1");
+    web.output("baton group set web --separate-files");
     balancer.output("sed -i 's/^listen shop/listen store/' /etc/haproxy/haproxy.cfg && systemctl reload haproxy");
     balancer.output("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg");
     let client = LoadClient::browse((balancer.address, 80).into(), 20);

@@ -147,12 +147,11 @@ fn container_data_from_0_5_0_outlives_an_update() {
         server.wait_for("baton status | grep '^All is well'");
         server.output("baton level raise");
         assert_eq!(server.output("baton run -- /busybox cat /www/data/file"), "kept");
-        // A group that already worked before the upgrade gets a warning, not a rejection.
-        let output = shop.deploy("v2");
-        assert!(
-            output.contains("warning: on web") && output.contains("/www/shop.db outside"),
-            "{output}"
-        );
+        // The stop also holds for a group that is older than the check.
+        let refusal = server.shell("baton restart").assert_code(2).stderr;
+        assert!(refusal.contains("/www/shop.db outside"), "{refusal}");
+        server.output("baton group set web --disposable /www/shop.db");
+        shop.deploy("v2");
         shop.assert_version_and_markers("v2", &["data"]);
         assert_eq!(shop.rescued_row("/www/shop.db"), "before the upgrade");
     }

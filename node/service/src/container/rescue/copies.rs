@@ -1,4 +1,4 @@
-//! Stores the rescued databases of removed containers, within limits on size and count.
+//! Stores the rescued data of removed containers, within limits on size and count.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};
@@ -31,9 +31,9 @@ pub fn directory(group: &GroupName) -> PathBuf {
 /// Reason why a file is left out of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SkipReason {
-    #[error("the databases have over {} MiB", COPY_BYTES_MAX >> 20)]
+    #[error("the files have over {} MiB", COPY_BYTES_MAX >> 20)]
     Size,
-    #[error("a database would take over half of the free space")]
+    #[error("a file would take over half of the free space")]
     DiskSpace,
 }
 
@@ -93,13 +93,7 @@ impl PendingCopy {
         }
         self.bytes += size;
         let mut file = FileAccess::Private.create_new_file(&destination)?;
-        io::copy(&mut contents.take(size), &mut file)?;
-        file.sync_all()?;
-        destination
-            .ancestors()
-            .skip(1)
-            .take(missing_parents.len() + 1)
-            .try_for_each(|parent| File::open(parent)?.sync_all())
+        io::copy(&mut contents.take(size), &mut file).map(drop)
     }
 
     /// Publishes the copy under its final name.
@@ -133,6 +127,8 @@ impl PendingCopy {
             return baton_files::remove::tree(&self.staging)
                 .map(|()| Some(directory.join(earlier_copy)));
         }
+        // One call for all files, because the service is down meanwhile, and uploads can be many.
+        baton_host::kernel::sync_file_system(&File::open(&self.staging)?)?;
         fs::rename(&self.staging, &copy)?;
         File::open(&directory)?.sync_all()?;
         if let Some(earlier_copy) = earlier_copy {

@@ -1,4 +1,4 @@
-//! Saves the SQLite databases that a container has outside its volumes, after it stops and before
+//! Saves the data that a container has outside its volumes, after it stops and before
 //! it is removed.
 //!
 //! The container's systemd unit runs this before every removal, so it also works after a crash, at
@@ -15,10 +15,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use baton_base::id::GroupName;
+use jiff::Timestamp;
 use tokio::time::{sleep, timeout};
 
 use super::inspection::{ContainerInfo, container_names, inspect};
-use super::layer::{self, SQLITE_HEADER, WritableLayer};
+use super::layer::{self, DataKind, SQLITE_HEADER, WritableLayer};
+use super::written_data::DataFilter;
 use crate::supervisor::blocking;
 use baton_files::engine::ContainerEngine;
 use baton_files::image::files::absolute;
@@ -28,7 +30,7 @@ use copies::{CopyOutcome, PendingCopy};
 /// Subcommand of `baton shim` that runs the rescue. An older baton rejects it and does nothing.
 pub const COMMAND: &str = "rescue";
 
-/// A stopped container whose databases cannot be copied is kept, with this suffix added to its
+/// A stopped container whose data cannot be copied is kept, with this suffix added to its
 /// name.
 pub(super) const UNSAVED_SUFFIX: &str = "-unsaved";
 
@@ -67,12 +69,12 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     match run() {
         Ok(None) => {}
         Ok(Some(copy)) => println!(
-            "baton: the container had a database outside its volumes. Its copy is in {}",
+            "baton: the container had data outside its volumes. Its copy is in {}",
             copy.display()
         ),
         Err(reason) => {
             eprintln!(
-                "baton: no full copy was made of databases outside the container's volumes: {reason}"
+                "baton: no full copy was made of the data outside the container's volumes: {reason}"
             );
             return ExitCode::FAILURE;
         }
@@ -80,11 +82,11 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Rescues the databases of a stopped container whose removal is not done by a unit. Returns the
-/// directory of the copy, or `None` if there were no databases.
+/// Rescues the data of a stopped container whose removal is not done by a unit. Returns the
+/// directory of the copy, or `None` if there was no data.
 ///
 /// # Errors
-/// Some databases were not copied, or may not have been.
+/// Some files were not copied, or may not have been.
 pub(crate) async fn before_removal(
     group: &GroupName,
     engine: ContainerEngine,
@@ -126,14 +128,17 @@ async fn rescue(
         () = engine_dies => return Err(unresponsive_error()),
     };
     let copy = PendingCopy::new(&directory(group), name, &container);
+    let filter = DataFilter::for_container(name, &container);
     let staging = copy.staging().to_owned();
     let copy_attempt = timeout(COPY_TIMEOUT, async {
         match layer {
             Some(layer) => {
-                blocking(move || copy_from_layer(&layer, copy).map_err(|error| error.to_string()))
-                    .await
+                blocking(move || {
+                    copy_from_layer(&layer, filter, copy).map_err(|error| error.to_string())
+                })
+                .await
             }
-            None => copy_from_export(engine, &container, copy).await,
+            None => copy_from_export(engine, &container, filter, copy).await,
         }
     });
     let reason = match copy_attempt.await {
@@ -178,13 +183,18 @@ fn journals(database: &Path) -> [PathBuf; 2] {
         .map(|suffix| OsString::from_iter([database.as_os_str(), suffix.as_ref()]).into())
 }
 
-fn copy_from_layer(layer: &WritableLayer, mut copy: PendingCopy) -> io::Result<CopyOutcome> {
-    let mut databases = layer.databases()?;
-    databases.sort_by_cached_key(|path| {
-        layer.open(path).and_then(|file| file.metadata()).map_or(0, |it| it.len())
+fn copy_from_layer(
+    layer: &WritableLayer,
+    filter: DataFilter,
+    mut copy: PendingCopy,
+) -> io::Result<CopyOutcome> {
+    let mut files = layer.data(filter)?;
+    files.sort_by_cached_key(|(path, kind)| {
+        (*kind, layer.open(path).and_then(|file| file.metadata()).map_or(0, |it| it.len()))
     });
-    for database in databases {
-        for path in journals(&database).into_iter().chain([database]) {
+    for (path, kind) in files {
+        let journals = journals(&path).into_iter().filter(|_| kind == DataKind::Database);
+        for path in journals.chain([path]) {
             match layer.open(&path) {
                 Ok(file) => copy.add(&path, file.metadata()?.len(), file)?,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -195,11 +205,12 @@ fn copy_from_layer(layer: &WritableLayer, mut copy: PendingCopy) -> io::Result<C
     copy.finish()
 }
 
-/// Copies the databases out of an export of the whole container. This is slow, but it is the only
+/// Copies the data out of an export of the whole container. This is slow, but it is the only
 /// way to read a stopped container without overlayfs.
 async fn copy_from_export(
     engine: ContainerEngine,
     container: &ContainerInfo,
+    filter: DataFilter,
     copy: PendingCopy,
 ) -> Result<CopyOutcome, String> {
     let written_paths = layer::written_paths(engine, container).await?;
@@ -208,7 +219,7 @@ async fn copy_from_export(
     }
     let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
     let reading = blocking(move || {
-        copy_from_archive(archive, &written_paths, copy).map_err(|error| error.to_string())
+        copy_from_archive(archive, &written_paths, filter, copy).map_err(|error| error.to_string())
     });
     let args = ["export", &container.id];
     let (send_result, copy) = tokio::join!(engine.stream_archive(&args, pipe.into()), reading);
@@ -220,6 +231,7 @@ async fn copy_from_export(
 fn copy_from_archive(
     archive: impl Read,
     written_paths: &BTreeSet<PathBuf>,
+    filter: DataFilter,
     mut copy: PendingCopy,
 ) -> io::Result<PendingCopy> {
     let (mut archive, mut expected_journals) = (tar::Archive::new(archive), BTreeSet::new());
@@ -229,9 +241,19 @@ fn copy_from_archive(
         let (path, size) = (absolute(&entry.path()?), entry.size());
         if expected_journals.contains(&path) {
             copy.add(&path, size, entry)?;
-        } else if written_paths.contains(&path) && layer::has_sqlite_header(&mut entry) {
-            copy.add(&path, size, SQLITE_HEADER.chain(entry))?;
-            expected_journals.extend(journals(&path));
+        } else if written_paths.contains(&path) && entry.header().entry_type().is_file() {
+            let (mut head, seconds) = (Vec::new(), entry.header().mtime()?);
+            entry.by_ref().take(SQLITE_HEADER.len() as u64).read_to_end(&mut head)?;
+            // An archive has whole seconds, so round in favor of the file.
+            let modified_at = Timestamp::from_second(seconds.cast_signed().saturating_add(1));
+            if head == SQLITE_HEADER {
+                expected_journals.extend(journals(&path));
+            } else if layer::is_journal(&path)
+                || !modified_at.is_ok_and(|at| filter.is_data(&path, at))
+            {
+                continue;
+            }
+            copy.add(&path, size, head.as_slice().chain(entry))?;
         }
     }
     io::copy(&mut archive.into_inner(), &mut io::sink())?;

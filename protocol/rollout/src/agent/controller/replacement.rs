@@ -23,7 +23,11 @@ impl ServiceController {
             && !self.needs_restart()
             && !self.retry_needs_restart()
         {
-            self.enter(ServiceState::Probing { since: context.now, is_proven: false });
+            // A new daemon repeats a start that was cut short. The probe's deadline begins after it.
+            self.enter(match self.active.process {
+                InstanceProcess::Starting { .. } => ServiceState::Starting,
+                _ => ServiceState::Probing { since: context.now, is_proven: false },
+            });
         } else if self.goes_side_by_side() {
             self.prepare(context);
         } else {

@@ -93,6 +93,7 @@ impl ServiceState {
                 | Self::Draining { .. }
                 | Self::Probing { .. }
                 | Self::Recording(Start)
+                | Self::Starting
                 | Self::Vacant
         );
         match self {

@@ -89,9 +89,12 @@ pub struct GroupDocument {
     /// Whether each server is meant to have its own files in these paths.
     #[serde(default, deserialize_with = "one")]
     pub separate_files: bool,
-    /// Paths in a container whose databases a deployment may discard.
+    /// Paths in a container whose data a deployment may discard.
     #[serde(default, deserialize_with = "list")]
     pub disposable: BTreeSet<String>,
+    /// Problems that stop no deployment, each as `KIND:SUBJECT`.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "BTreeSet::is_empty")]
+    pub intended: BTreeSet<String>,
     /// Domains that nginx on the balancers serves with HTTPS, the main one first.
     #[serde(default, deserialize_with = "list")]
     pub domains: Vec<Domain>,
@@ -140,18 +143,21 @@ impl GroupDocument {
         Activation { directory: self.directory.clone(), command: self.activate.clone() }
     }
 
-    /// Warns of each path of `persist` that `before` does not have, and that a shell would expand.
-    pub fn persist_warnings(&self, before: &Self) -> Vec<String> {
-        let warning = |path: &String| match path {
-            _ if path.contains(['*', '?']) => Some(format!(
-                "persist has no patterns, so {path} is one path with exactly this name. Name the directory instead"
+    /// Refuses a path of `persist` that `before` does not have, and that a shell would expand. It
+    /// would keep nothing.
+    ///
+    /// # Errors
+    /// There is such a path.
+    pub fn check_new_persist_paths(&self, before: &Self) -> Result<(), String> {
+        self.persist.difference(&before.persist).try_for_each(|path| match path {
+            _ if path.contains(['*', '?']) => Err(format!(
+                "persist has no patterns, so {path} would keep nothing. Name the directory instead"
             )),
-            _ if path.starts_with('~') => Some(format!(
-                "persist has paths inside the release, so {path} begins with a directory whose name has a ~. It is not in any home"
+            _ if path.starts_with('~') => Err(format!(
+                "persist has paths inside the release, so {path} would keep nothing of a home. The service's HOME outlasts each release"
             )),
-            _ => None,
-        };
-        self.persist.difference(&before.persist).filter_map(warning).collect()
+            _ => Ok(()),
+        })
     }
 
     /// Returns whether baton writes the whole site on the balancers.
@@ -215,6 +221,7 @@ impl ClusterState {
             disposable_paths: disposable,
             site,
             activation,
+            intended,
         } = definition.clone();
         let domains = domains.unwrap_or_default();
         GroupDocument {
@@ -233,6 +240,7 @@ impl ClusterState {
             persist: layout.persist,
             separate_files: layout.separate_files == Some(true),
             disposable: disposable.unwrap_or_default(),
+            intended,
             own_certificate: domains.has_own_certificate && !domains.names.is_empty(),
             domains: domains.names,
             front_port: behind.as_ref().map(|behind| behind.port),

@@ -219,7 +219,6 @@ impl ClusterState {
                 kind.name()
             ));
         }
-        preview.warnings.extend(new_document.persist_warnings(&old_document));
         let has_changed_paths =
             !old_document.persist.is_empty() && old_document.persist != new_document.persist;
         if has_changed_paths && responses.values().any(|it| is_custom(&it)) {

@@ -84,6 +84,7 @@ impl ClusterState {
         if document.front_port.is_some() && document.behind.is_empty() {
             return Err(CommandRejection::InvalidState("front_port needs behind".to_owned()));
         }
+        document.check_new_persist_paths(&old_document).map_err(CommandRejection::InvalidState)?;
         let GroupDocument { port, second_port, persist, kind, disposable, site, .. } =
             document.clone();
         let old_definition = group.desired_definition();
@@ -97,6 +98,7 @@ impl ClusterState {
             disposable_paths: Some(disposable).filter(|paths| !paths.is_empty()),
             site,
             activation: document.activation(),
+            intended: document.intended.clone(),
             ..old_definition
         };
         definition.layout.keeps_directory |=

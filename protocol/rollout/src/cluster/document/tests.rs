@@ -32,13 +32,13 @@ fn read(text: &str) -> GroupDocument {
 }
 
 #[test]
-fn new_persist_path_with_a_sign_of_the_shell_gets_a_warning() {
-    let after = read(&format!("{SHOP}persist = ['uploads/*', '~/uploads', 'a~']"));
-    let warnings = after.persist_warnings(&read(SHOP));
-    assert!(
-        matches!(&warnings[..], [star, tilde] if star.contains("no patterns") && tilde.contains("not in any home"))
-    );
-    assert!(after.persist_warnings(&after).is_empty());
+fn new_persist_path_with_a_sign_of_the_shell_is_refused() {
+    let with = |path| read(&format!("{SHOP}persist = ['{path}']"));
+    let check = |path| with(path).check_new_persist_paths(&read(SHOP));
+    assert!(check("uploads/*").unwrap_err().contains("no patterns"));
+    assert!(check("~/uploads").unwrap_err().contains("nothing of a home"));
+    assert_eq!(check("a~"), Ok(()));
+    assert_eq!(with("uploads/*").check_new_persist_paths(&with("uploads/*")), Ok(()));
 }
 
 impl TestCluster {

@@ -13,6 +13,7 @@ use crate::cluster::document::site::SiteSettings;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::domain::Domain;
 use crate::external_balancer::ExternalBalancer;
+use crate::monitor::problem::ProblemKind;
 use baton_base::codec::Field;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
@@ -38,7 +39,7 @@ pub struct GroupDefinition {
     /// earlier one.
     #[serde(rename = "behind", default, with = "Field::<5>")]
     pub external_balancer: Option<ExternalBalancer>,
-    /// Paths in containers whose databases a deployment may discard. A command adds to them, or
+    /// Paths in containers whose data a deployment may discard. A command adds to them, or
     /// clears them with an empty set.
     #[serde(rename = "disposable", default, with = "Field::<6>")]
     pub disposable_paths: Option<BTreeSet<String>>,
@@ -48,6 +49,10 @@ pub struct GroupDefinition {
     /// Directory and activation command. They too change only with the whole document.
     #[serde(default, with = "Field::<7>")]
     pub activation: Activation,
+    /// [Facts](crate::monitor::problem::Problem::fact) that lift problems. They too change only with
+    /// the whole document.
+    #[serde(default, with = "Field::<8>")]
+    pub intended: BTreeSet<String>,
 }
 
 /// Domains for which a person's command sets up each balancer. No daemon takes one from here, because that takes the rights of root.
@@ -182,6 +187,7 @@ impl GroupDefinition {
             disposable_paths: self.disposable_paths.clone(),
             site: self.site.clone(),
             activation: self.activation.clone(),
+            intended: self.intended.clone(),
             ..Self::default()
         }
     }
@@ -231,6 +237,29 @@ impl GroupDefinition {
             true => Ok(()),
             false => Err(format!(
                 "--disposable takes up to {PERSIST_MAX} full paths in the container, such as /app/cache.db, of up to {PATH_COMPONENT_BYTES_MAX} bytes each"
+            )),
+        }
+    }
+
+    fn check_intended(&self) -> Result<(), String> {
+        let kinds = ProblemKind::INTENDABLE.map(|kind| kind.to_string());
+        let is_valid = |fact: &String| {
+            fact.len() <= PATH_COMPONENT_BYTES_MAX
+                && !fact.contains(char::is_control)
+                && fact.split_once(':').is_some_and(|(kind, subject)| {
+                    kinds.iter().any(|known| known == kind) && !subject.is_empty()
+                })
+        };
+        if self.intended.len() > PERSIST_MAX {
+            return Err(format!(
+                "--intended takes up to {PERSIST_MAX} entries. To remove all: --intended none"
+            ));
+        }
+        match self.intended.iter().all(is_valid) {
+            true => Ok(()),
+            false => Err(format!(
+                "--intended takes KIND:SUBJECT of up to {PATH_COMPONENT_BYTES_MAX} bytes, as a refusal prints it. The kinds are {}",
+                kinds.join(", ")
             )),
         }
     }
@@ -356,6 +385,7 @@ impl ClusterState {
         definition.layout.check().map_err(CommandRejection::InvalidState)?;
         definition.check_external_balancer(self.level).map_err(CommandRejection::InvalidState)?;
         definition.check_disposable().map_err(CommandRejection::InvalidState)?;
+        definition.check_intended().map_err(CommandRejection::InvalidState)?;
         if definition.activation.directory.is_some() && definition.layout.kind.is_some() {
             let text = "a group with a kind has a directory that baton chooses: leave out --directory or --kind";
             return Err(CommandRejection::InvalidState(text.to_owned()));

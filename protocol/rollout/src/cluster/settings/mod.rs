@@ -16,6 +16,7 @@ pub mod consistency;
 pub mod definition;
 pub mod edit;
 pub mod keys;
+pub mod removed_variables;
 pub mod revision;
 pub mod snippets;
 #[cfg(test)]

@@ -201,7 +201,11 @@ impl ClusterState {
         {
             return Err(active.conflict());
         }
-        if let Some(id) = change.restores {
+        let kept = self.restorable_variables(name).filter(|it| change.restores == Some(it.newest));
+        let restores_removed = kept.is_some();
+        if let Some(kept) = kept.cloned() {
+            self.restore_variables(name, kept, RevisionId(index.0))?;
+        } else if let Some(id) = change.restores {
             self.check_undo(name, id)?;
             self.group_mut(name)?.settings.newest = id;
         } else {
@@ -226,6 +230,7 @@ impl ClusterState {
                 }
             }
         }
+        self.removed_variables.retain(|(group, _)| !restores_removed || group != name);
         self.group_mut(name)?.prune_settings();
         Ok(events)
     }

@@ -418,3 +418,27 @@ fn settings_encodings_match_golden_file() {
         &values,
     );
 }
+
+#[test]
+fn undo_restores_the_variables_of_a_removed_group_for_its_servers_only() {
+    let mut mesh = TestCluster::with_definition();
+    mesh.raise_level_to(baton_base::level::Level::HIGHEST);
+    mesh.set("secret", SettingsActivation::Deferred).unwrap();
+    let group = mesh.group.clone();
+    let removal = GroupRemoval::Order { group: group.clone(), person: String::new() };
+    mesh.submit_ok(1, ClusterCommand::RemoveGroup(removal));
+    for number in 1..=3 {
+        mesh.submit_ok(number, ClusterCommand::RemoveGroup(GroupRemoval::Cleared(group.clone())));
+    }
+    mesh.submit_ok(1, definition(&group, &[1], 8000));
+    assert_eq!(mesh.newest(&key(1)), None);
+    let ClusterCommand::Settings(SettingsCommand::Change(mut undo)) =
+        mesh.change("unused", SettingsActivation::Now)
+    else {
+        unreachable!()
+    };
+    undo.restores = Some(mesh.cluster.restorable_variables(&group).unwrap().newest);
+    mesh.submit_ok(1, ClusterCommand::Settings(SettingsCommand::Change(undo)));
+    assert_eq!([mesh.newest(&key(1)), mesh.newest(&key(2))], [Some("secret".to_owned()), None]);
+    assert!(mesh.cluster.removed_variables(&group).is_none());
+}

@@ -121,7 +121,7 @@ impl RolloutEvaluation<'_> {
         );
         Some(HoldReason::Other.pause(explain(reason).with_fixes([
             Fix::resume(self.name).hint(format!("to keep {new_version}")),
-            Fix::roll_back(self.name).hint("to go back, after you have undone the task's work"),
+            Fix::manual("to go back, undo the task's work, and then do as baton rollback says"),
         ])))
     }
 }

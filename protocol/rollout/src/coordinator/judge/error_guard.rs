@@ -77,7 +77,7 @@ impl RolloutEvaluation<'_> {
         let is_on = self.cluster.level() >= Level::FOURTH
             && !self.group.policy.error_guard_off
             && !self.rollout.skips_error_guard;
-        self.rollout.previous.filter(|_| is_on && !self.group.is_rolling_back())
+        self.rollout.previous.filter(|_| is_on && !self.cluster.is_trusted_rollback(self.group))
     }
 
     /// Compares the requests of both releases, once a second, and more often while the new one is

@@ -170,6 +170,7 @@ impl<'a> RolloutEvaluation<'a> {
             self.cluster
                 .pending_members(self.group, target)
                 .chain(self.absent_without(target))
+                .chain(self.silent_new_members())
                 .collect_set()
         });
         RolloutObservations {
@@ -396,9 +397,25 @@ impl<'a> RolloutEvaluation<'a> {
                 (self.name, self.group),
             ));
         }
+        // A server that has never served has no users, and installs the release when it is back.
+        if self.group.counted_members().next().is_some() && self.new_members().next().is_some() {
+            gone_members.extend(self.silent_new_members());
+        }
         self.new_members()
             .filter(|node| !gone_members.contains(node))
             .any(|node| awaits_reports || self.reports.last_report(node).is_some())
+    }
+
+    /// Returns the new members that have been silent for longer than a restart of their daemon takes.
+    fn silent_new_members(self) -> BTreeSet<NodeId> {
+        let may_leave_out = self.cluster.level() >= Level::EIGHTH
+            && self.group.policy.absent_after.duration().is_some();
+        let outages = self.reports.unreachable_members(self.now, self.cluster).into_iter();
+        outages
+            .filter(|outage| may_leave_out && outage.duration >= rollback::LEAVE_BEHIND_TIMEOUT)
+            .map(|outage| outage.node)
+            .filter(|node| self.new_members().any(|new| new == *node))
+            .collect_set()
     }
 
     /// Advances the stage once all updated servers have served for the soak time without a break,

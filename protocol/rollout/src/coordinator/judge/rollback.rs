@@ -21,7 +21,7 @@ use baton_base::text;
 
 /// How long a server must be unreachable before a rollback ends without it. A restart of its daemon
 /// takes less.
-const LEAVE_BEHIND_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LEAVE_BEHIND_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RolloutEvaluation<'_> {
     /// Resumes a rollback that was paused by a failed server, once that server has proved ready

@@ -1,14 +1,14 @@
-//! Warnings about files that look private, such as keys, and that a release would publish on its
+//! Finds files that look private, such as keys, and that a release would publish on its
 //! site.
 //!
 //! A path is "closed" if the site refuses to serve it.
 
 use std::path::{Path, PathBuf};
 
-use baton_api::context::ClientContext;
+use super::LocalGroup;
 use baton_api::fix::Fix;
+use baton_api::problem::{Problem, ProblemKind};
 use baton_api::shell::suggest;
-use baton_base::id::GroupName;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
 use baton_host::nginx::binary;
@@ -93,21 +93,20 @@ fn looks_private(path: &Path, kind: SiteKind) -> bool {
         .any(|pattern| matches_glob(pattern, &name))
 }
 
-/// Warns of private-looking files that become public with this release, and of paths that only
-/// `.htaccess` protects, which nginx ignores.
-pub(super) fn warn_exposed(
-    context: &ClientContext,
-    group: &GroupName,
-    kind: SiteKind,
-    directory: &Path,
-    files: &[PathBuf],
-) {
+/// Finds private-looking files that become public with this release, and paths that the project means
+/// to close in a way that has no effect.
+pub(super) fn check(local: &LocalGroup<'_>, directory: &Path, files: &[PathBuf]) -> Vec<Problem> {
+    let (group, mut problems) = (&local.name, Vec::new());
+    let Some(kind) = local.config.site else { return problems };
+    let blocker = |topic: &str, text: String| {
+        let problem = ProblemKind::PublicFiles.blocker(text).with_topic(topic);
+        problem.unless_intended(local.plan.intentions(), "if that is meant to be public")
+    };
     let rules = definition::spec_of(directory).map(|spec| spec.site).unwrap_or_default();
     let new_site = ServedFiles { directory, rules: &rules, kind };
-    let current_directory = current_link(&context.data_dir, group);
-    let old_rules = definition::current_spec(&context.data_dir, group)
-        .map(|spec| spec.site)
-        .unwrap_or_default();
+    let current_directory = current_link(local.data_dir, group);
+    let old_rules =
+        definition::current_spec(local.data_dir, group).map(|spec| spec.site).unwrap_or_default();
     let current_site = ServedFiles { directory: &current_directory, rules: &old_rules, kind };
     let public_files = || files.iter().filter(|path| new_site.is_public(path));
     let is_newly_public =
@@ -126,16 +125,16 @@ pub(super) fn warn_exposed(
         }
     };
     if !exposed_files.is_empty() {
-        context.console.warn(&format!(
-            "warning: these files become public, and look private: {}. Add them to `exclude`, or to `closed` under [files] in baton.toml{update_hint}",
+        problems.push(ProblemKind::PublicFiles.with_message(format!(
+            "these files become public, and look private: {}. Add them to `exclude`, or to `closed` under [files] in baton.toml{update_hint}",
             summarize_paths(&exposed_files)
-        ));
+        )));
     }
     if let Some(entry) = new_site.misplaced_entry(files) {
-        context.console.warn(&format!(
-            "warning: /{entry} stays public, because the paths of `closed` begin at the top of the release. Write \"{}/{entry}\"",
+        problems.extend(blocker(entry, format!(
+            "/{entry} stays public, because the paths of `closed` begin at the top of the release. Write \"{}/{entry}\"",
             new_site.root()
-        ));
+        )));
     }
     let snippet_files = site::snippets_directory(group).read_dir().into_iter().flatten().flatten();
     let snippets = String::from_iter(
@@ -158,11 +157,13 @@ pub(super) fn warn_exposed(
             .map(PathBuf::from),
     );
     if !unprotected_paths.is_empty() {
-        context.console.warn(&format!(
-            "warning: nginx ignores .htaccess, so anybody can read {}. Add them to `closed` under [files] in baton.toml{update_hint}",
+        let topic = Vec::from_iter(unprotected_paths.iter().map(|it| it.display().to_string()));
+        problems.extend(blocker(&topic.join(","), format!(
+            "nginx ignores .htaccess, so anybody can read {}. Add them to `closed` under [files] in baton.toml{update_hint}",
             baton_api::text::list_paths(&unprotected_paths)
-        ));
+        )));
     }
+    problems
 }
 
 #[cfg(test)]
