@@ -11,6 +11,7 @@ use baton_mesh::trust::credential::Signer;
 use baton_protocol::node::{Operation, OperationError, OperationResponse};
 use baton_rollout::cluster::balancers::BalancerCommand;
 use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::event::{ClusterEvent, CommandRejection};
 use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::settings::SettingsCommand;
@@ -79,6 +80,7 @@ impl ResponseLedger {
         );
         let is_rejected_locally = is_unknown(replica, operation)
             || removes_voter(replica, operation)
+            || returns_to_broken_release(replica, operation)
             || needs_level(replica, response);
         if is_outcome_unknown || (response.is_err() && is_rejected_locally) {
             return;
@@ -239,6 +241,20 @@ fn matches_operation(
         (C::RaiseLevel(_), O::RaiseLevel { .. }) | (C::Depart(_), O::Leave { .. }) => true,
         _ => false,
     }
+}
+
+/// Whether the operation is a rollback to a release that a rollout has seen fail after a task.
+fn returns_to_broken_release(cluster: &ClusterState, operation: &Operation) -> bool {
+    let (name, target) = match operation {
+        Operation::Deploy { group, release, .. } => (group, Some(*release)),
+        Operation::Steer { group, operation: RolloutOperation::Rollback, .. } => (group, None),
+        _ => return false,
+    };
+    cluster.groups().get(name).is_some_and(|group| {
+        let target = target.or_else(|| group.active_rollout()?.previous);
+        let problem = target.and_then(|release| cluster.rollback_problem((name, group), release));
+        problem.is_some_and(|problem| problem.blocks)
+    })
 }
 
 /// Returns whether an operation removes a voter. A node refuses that by itself if the mesh would

@@ -118,8 +118,7 @@ impl RunDriver {
             cluster.waiting_maintenance().iter().map(|(node, request)| (*node, request));
         let names = in_maintenance.chain(waiting_for_permit).filter_map(|(node, maintenance)| {
             let is_returned = maintenance.state == WorkState::Returned;
-            Some((cluster.members().get(&node)?.name.clone(), maintenance.id))
-                .filter(|_| !is_returned)
+            (!is_returned).then_some((cluster.members().get(&node)?.name.clone(), maintenance.id))
         });
         for (name, maintenance) in names.collect::<Vec<_>>() {
             let host = self.random_operator_host(world);

@@ -73,8 +73,9 @@ pub fn builder() -> Result<ClientBuilder, String> {
     // Without any certificates, plain HTTP must still work.
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted_certificates());
-    let tls =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let tls = ClientConfig::builder_with_provider(Arc::new(
+        rustls::crypto::aws_lc_rs::default_provider(),
+    ));
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let proxies = proxies()
         .map_err(|error| format!("the address of the proxy: {}", describe_error(error)))?;

@@ -336,8 +336,7 @@ pub fn variables(group: &Group) -> Vec<VariableView> {
     let current_revision = settings.revision(settings.in_force);
     let views = settings.newest_with_build_only().variables.into_iter().map(|(name, variable)| {
         let build_only = settings.variable_scope(&name) == Some(VariableScope::Builds);
-        let applied =
-            current_revision.variables.get(&name) == Some(&variable).filter(|_| !build_only);
+        let applied = current_revision.variables.get(&name) == (!build_only).then_some(&variable);
         VariableView {
             name,
             set_at: variable.set_at.0,

@@ -180,8 +180,6 @@ pub fn read_service_file(source: &Path) -> Result<Option<String>, StoreError> {
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     fn temp() -> tempfile::TempDir {

@@ -55,8 +55,8 @@ fn lost_data(facts: &Facts, files: &[&StrayFile]) -> Problem {
     let (group, kind) = (&facts.group, facts.definition.layout.kind);
     let paths_where = |condition: &dyn Fn(&StrayFile) -> bool| {
         let paths = files.iter().filter(|file| condition(file)).map(|file| file.path.clone());
-        Some(list_paths(&Vec::from_iter(paths.collect_set())))
-            .filter(|_| files.iter().any(|it| condition(it)))
+        let paths = Vec::from_iter(paths.collect_set());
+        (!paths.is_empty()).then(|| list_paths(&paths))
     };
     let findings = [
         paths_where(&|file| file.kind == DataKind::Database)

@@ -95,28 +95,50 @@ fn is_name(text: &str) -> bool {
         && text.chars().all(allowed)
 }
 
-name!(/// Name of a mesh.
-    MeshName);
-name!(/// Name of a node, unique among the members of a mesh.
-    NodeName);
-name!(/// Name of a group: the nodes that run one service under one policy.
-    GroupName);
-name!(/// Name of a service, of which there are releases.
-    ServiceName);
-name!(/// Name of a failure domain: a rack, a data center or a region.
-    ZoneName);
-name!(/// Name of a task of a release, such as a migration.
-    TaskName);
-name!(/// Name of a scheduled job of a release.
-    JobName);
-name!(/// Name of a worker: a process of a release that gets no requests.
-    WorkerName);
-name!(/// Name of a gate: a check that a release must pass.
-    GateName);
-name!(/// Name of a signing key.
-    KeyName);
-name!(/// Version of a release, as people write it.
-    Version);
+name!(
+    /// Name of a mesh.
+    MeshName
+);
+name!(
+    /// Name of a node, unique among the members of a mesh.
+    NodeName
+);
+name!(
+    /// Name of a group: the nodes that run one service under one policy.
+    GroupName
+);
+name!(
+    /// Name of a service, of which there are releases.
+    ServiceName
+);
+name!(
+    /// Name of a failure domain: a rack, a data center or a region.
+    ZoneName
+);
+name!(
+    /// Name of a task of a release, such as a migration.
+    TaskName
+);
+name!(
+    /// Name of a scheduled job of a release.
+    JobName
+);
+name!(
+    /// Name of a worker: a process of a release that gets no requests.
+    WorkerName
+);
+name!(
+    /// Name of a gate: a check that a release must pass.
+    GateName
+);
+name!(
+    /// Name of a signing key.
+    KeyName
+);
+name!(
+    /// Version of a release, as people write it.
+    Version
+);
 
 impl Version {
     /// Whether `text` is the start of this version, as git abbreviates the id of a commit.
@@ -237,16 +259,26 @@ macro_rules! bytes32 {
     };
 }
 
-bytes32!(/// A node: its Ed25519 public key, which its connections prove.
-    NodeId);
-bytes32!(/// A mesh: the Ed25519 public key of its root.
-    MeshId);
-bytes32!(/// The Ed25519 public key of a signer or a token.
-    KeyId);
-bytes32!(/// The BLAKE3 hash of a chunk's bytes.
-    ChunkHash);
-bytes32!(/// A release: the BLAKE3 hash of its header's bytes, signatures not included.
-    ReleaseId);
+bytes32!(
+    /// A node: its Ed25519 public key, which its connections prove.
+    NodeId
+);
+bytes32!(
+    /// A mesh: the Ed25519 public key of its root.
+    MeshId
+);
+bytes32!(
+    /// The Ed25519 public key of a signer or a token.
+    KeyId
+);
+bytes32!(
+    /// The BLAKE3 hash of a chunk's bytes.
+    ChunkHash
+);
+bytes32!(
+    /// A release: the BLAKE3 hash of its header's bytes, signatures not included.
+    ReleaseId
+);
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident) => {
@@ -271,25 +303,43 @@ macro_rules! number {
     };
 }
 
-number!(/// Revision of a group's settings: the index of its entry in the log. 0 stands for no settings.
-    RevisionId);
-number!(/// The place of an entry in the log; the first is 1.
-    LogIndex);
-number!(/// A voter of the consensus. From a counter in the log: never given to a second node or disk.
-    VoterId);
-number!(/// One run of a node's daemon. The upper 32 bits count the starts. The lower ones are
+number!(
+    /// Revision of a group's settings: the index of its entry in the log. 0 stands for no settings.
+    RevisionId
+);
+number!(
+    /// The place of an entry in the log; the first is 1.
+    LogIndex
+);
+number!(
+    /// A voter of the consensus. From a counter in the log: never given to a second node or disk.
+    VoterId
+);
+number!(
+    /// One run of a node's daemon. The upper 32 bits count the starts. The lower ones are
     /// random, so that two daemons that start on copies of one disk differ.
-    Incarnation);
-number!(/// Generation of a group's rollout state. A new rollout names the generation that its author saw.
-    Generation);
-number!(/// A release's place among the releases of its service. A rollout forward needs a higher one.
-    Sequence);
-number!(/// Number of a node's request to begin a permit. It only grows within an incarnation of the node.
-    Nonce);
-number!(/// Term of the log. Each term has at most one leader.
-    Term);
-number!(/// Number of a user's request while it waits for its response.
-    RequestId);
+    Incarnation
+);
+number!(
+    /// Generation of a group's rollout state. A new rollout names the generation that its author saw.
+    Generation
+);
+number!(
+    /// A release's place among the releases of its service. A rollout forward needs a higher one.
+    Sequence
+);
+number!(
+    /// Number of a node's request to begin a permit. It only grows within an incarnation of the node.
+    Nonce
+);
+number!(
+    /// Term of the log. Each term has at most one leader.
+    Term
+);
+number!(
+    /// Number of a user's request while it waits for its response.
+    RequestId
+);
 
 /// Identifies one boot of a machine: the random number that its kernel generates for each boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

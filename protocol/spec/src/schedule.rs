@@ -1,16 +1,11 @@
 //! Cron schedules of jobs, evaluated in a time zone.
 
-use core::cmp::Ordering;
 use core::fmt;
 use core::str::FromStr;
 
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
-use croner::{
-    CivilDate, CivilDateTime, CivilTime, Cron, CronDateTime, CronError, Resolution, Weekday,
-};
-use jiff::civil::DateTime;
-use jiff::tz::AmbiguousOffset;
-use jiff::{SignedDuration, Timestamp, Zoned};
+use croner::{Cron, CronError};
+use jiff::ZonedDateTime;
 use serde::{Deserialize, Serialize};
 
 use crate::time_zone::TimeZone;
@@ -74,10 +69,9 @@ impl Schedule {
     pub fn times_after(&self, start: UnixTime, zone: &TimeZone) -> impl Iterator<Item = UnixTime> {
         let cron = self.cron().ok();
         let next_occurrence =
-            move |last: &LocalTime| cron.as_ref()?.find_next_occurrence(last, false).ok();
-        let times =
-            core::iter::successors(zone.zoned(start).map(LocalTime), next_occurrence).skip(1);
-        times.map(|time| UnixTime(time.0.timestamp().as_second().unsigned_abs()))
+            move |last: &ZonedDateTime| cron.as_ref()?.find_next_occurrence(last, false).ok();
+        let times = core::iter::successors(zone.zoned(start), next_occurrence).skip(1);
+        times.map(|time| UnixTime(time.timestamp().as_second().unsigned_abs()))
     }
 
     pub fn is_too_long(&self) -> bool {
@@ -95,59 +89,10 @@ impl Schedule {
     }
 }
 
-/// Time in a zone. croner has this adapter only for another major version of jiff.
-#[derive(Clone)]
-struct LocalTime(Zoned);
-
-impl CronDateTime for LocalTime {
-    fn to_civil(&self) -> CivilDateTime {
-        let time = self.0.datetime();
-        let [month, day, hour, minute, second] =
-            [time.month(), time.day(), time.hour(), time.minute(), time.second()]
-                .map(|part| u32::from(part.unsigned_abs()));
-        CivilDateTime::new(
-            CivilDate::from_parts_unchecked(time.year().into(), month, day),
-            CivilTime::from_parts_unchecked(hour, minute, second),
-        )
-    }
-
-    fn civil_weekday(&self) -> Weekday {
-        let days = self.0.weekday().to_sunday_zero_offset();
-        Weekday::from_days_from_sunday(days.unsigned_abs().into())
-    }
-
-    fn resolve_civil(&self, civil: CivilDateTime) -> Result<Resolution<Self>, CronError> {
-        let year = i16::try_from(civil.year()).map_err(|_| CronError::InvalidDate)?;
-        let [month, day, hour, minute, second] =
-            [civil.month(), civil.day(), civil.hour(), civil.minute(), civil.second()]
-                .map(|part| i8::try_from(part).unwrap_or(i8::MAX));
-        let time = DateTime::new(year, month, day, hour, minute, second, 0);
-        let time = self.0.time_zone().to_ambiguous_zoned(time.map_err(|_| CronError::InvalidDate)?);
-        let to_local_time =
-            |zoned: Result<Zoned, _>| zoned.map(Self).map_err(|_| CronError::InvalidTime);
-        Ok(match time.offset() {
-            AmbiguousOffset::Unambiguous { .. } => {
-                Resolution::Single(to_local_time(time.unambiguous())?)
-            }
-            AmbiguousOffset::Fold { .. } => Resolution::Ambiguous(
-                to_local_time(time.clone().earlier())?,
-                to_local_time(time.later())?,
-            ),
-            AmbiguousOffset::Gap { .. } => Resolution::Gap,
-        })
-    }
-
-    fn checked_add_seconds(&self, seconds: i64) -> Option<Self> {
-        self.0.checked_add(SignedDuration::from_secs(seconds)).ok().map(Self)
-    }
-
-    fn cmp_instant(&self, other: &Self) -> Ordering {
-        Timestamp::cmp(&self.0.timestamp(), &other.0.timestamp())
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
+
     use super::*;
 
     /// Returns the first times after `start` in Berlin, as UTC.

@@ -1,7 +1,7 @@
 //! The time zone in which schedules and freeze windows are interpreted.
 
 use jiff::civil::DateTime;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use serde::{Deserialize, Serialize};
 
 use baton_base::limits::NAME_BYTES_MAX;
@@ -38,9 +38,9 @@ impl TimeZone {
         formatted_time.unwrap_or_else(|| format!("{} s after 1970", time.0))
     }
 
-    pub(crate) fn zoned(&self, time: UnixTime) -> Option<Zoned> {
+    pub(crate) fn zoned(&self, time: UnixTime) -> Option<ZonedDateTime> {
         let time = Timestamp::from_second(time.0.try_into().ok()?).ok()?;
-        Some(time.to_zoned(jiff::tz::TimeZone::posix(&self.rule).ok()?))
+        Some(time.to_zoned_datetime(jiff::tz::TimeZone::posix(&self.rule).ok()?))
     }
 
     /// Returns the date and the time that the clocks of this zone show.

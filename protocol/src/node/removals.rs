@@ -136,7 +136,7 @@ impl Node {
             && cluster.check_author(self.wall_clock, envelope.by, operator, command).is_ok()
             && !self.removals.contains(envelope.by);
         let is_member = node != self.config.node && cluster.members().contains_key(&node);
-        Ok(Some(node).filter(|_| is_allowed && is_member))
+        Ok((is_allowed && is_member).then_some(node))
     }
 
     fn apply_removal(&mut self, node: NodeId, signed_command: SignedCommand) {

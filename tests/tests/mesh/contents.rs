@@ -35,7 +35,7 @@ fn files_in_git_lfs_are_fetched_or_refused() {
             .assert_code(2);
     assert!(rejection.stderr.contains("real files: logo.png. Run git lfs pull"), "{rejection:?}");
     shell(&mesh, "baton plan ./checkout -g web").assert_code(2);
-    let text = "cd checkout; mv logo.png pointer.txt; git add .; git commit -m Test; baton release seed . --version v3";
+    let text = "cd checkout; git rm -q theme; mv logo.png pointer.txt; git add .; git commit -m Test; baton release seed . --version v3";
     let warning = shell(&mesh, text).assert_code(0).stderr;
     assert!(warning.contains("pointers of Git LFS, and not their files: pointer.txt"), "{warning}");
 

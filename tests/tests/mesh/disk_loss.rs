@@ -197,8 +197,8 @@ fn recovery_key_lets_another_server_replace_a_lost_founder() {
     });
     let source = mesh.release("v2", "");
     mesh.cli(1, &["deploy", &source, "-g", "web", "--version", "v2"]).assert_code(0);
-    for index in 1..4 {
-        assert_eq!(probe(mesh.nodes[index].service_port).as_deref(), Some("v2"));
+    for node in &mesh.nodes[1..4] {
+        assert_eq!(probe(node.service_port).as_deref(), Some("v2"));
     }
     assert_new_server_gets_v2(&mut mesh, 1);
 }

@@ -15,6 +15,7 @@ fn site_switch_keeps_previous_assets_and_uploads() {
     }
     let shell =
         |script: &str| run(&mut mesh.shell(0, &format!("set -e; {script}"))).assert_code(0).stdout;
+    shell("baton group set site --separate-files");
     let deploy = |version: &str| {
         shell(&format!(
             "rm -rf site/assets; mkdir -p site/assets; printf {version} | tee site/index.html >site/assets/{version}.css

@@ -61,7 +61,7 @@ fn old_and_new_daemons_distribute_in_both_directions_and_take_uploads_from_a_new
         mesh.assert_version(version);
     };
     deploy_on_new_daemon(&mesh, "v1");
-    assert_eq!(saved_bytes(&mesh, "v1"), 0);
+    assert!(saved_bytes(&mesh, "v1") > 400_000);
 
     let mut job = Command::new(baton());
     job.env("BATON_KEY", new_key(&mesh, "ci", "web", "web")).args(["--remote", &address, "deploy"]);

@@ -13,8 +13,8 @@ const NEVER_STOP: &str = "daemon permissions membership quorum voters level vers
     release job permit rollout maintenance follower other rejected gate no-balancer memory unchecked";
 
 /// Kinds whose stop needs a setup of its own, each with the file of the test that lifts it.
-const ELSEWHERE: [(&str, &str); 8] = [
-    ("adoption", "tests/tests/servers/adopt"),
+const ELSEWHERE: [(&str, &str); 9] = [
+    ("adoption", "tests/tests/servers/applications/adopted.rs"),
     ("build-values", "tests/tests/servers/groups/stops.rs"),
     ("container-data", "tests/tests/servers/containers/volumes.rs"),
     ("debug-mode", "tests/tests/servers/first_tries/checks.rs"),
@@ -22,6 +22,7 @@ const ELSEWHERE: [(&str, &str); 8] = [
     ("proxy", "tests/tests/servers/groups/stops.rs"),
     ("rollback", "tests/tests/mesh/stops.rs"),
     ("uninspected-container", "node/src/checks/tests.rs"),
+    ("variables", "tests/tests/servers/applications/variables.rs"),
 ];
 
 /// How a stop is lifted.
@@ -53,7 +54,7 @@ const APP: &str = "./source-app -g web";
 const SITE: &str = "./site -g site";
 
 /// In this order, each begins where the one before it has ended.
-const STOPS: [Stop; 17] = [
+const STOPS: [Stop; 16] = [
     stop(
         "migration",
         "mkdir source-app/migrations; touch source-app/migrations/1.sql",
@@ -125,12 +126,6 @@ const STOPS: [Stop; 17] = [
         Lift::Edit("baton group set web --strategy rolling --stages 100"),
     ),
     stop(
-        "variables",
-        "printf 'KEY=s3cr\\351t' >env; echo 8 >blog/index.html",
-        "./blog -g blog",
-        Lift::Edit("echo KEY=s3cret >env"),
-    ),
-    stop(
         "setting",
         "printf 1 | baton env set A -g blog --no-restart; echo 9 >blog/index.html",
         "./blog -g blog",
@@ -169,14 +164,12 @@ fn each_kind_of_problem_is_lifted_by_a_test_or_never_stops() {
 #[test]
 fn each_stop_is_lifted_as_its_message_says() {
     let mut mesh = TestMesh::start(3, "1");
-    shell(&mesh, "touch env").assert_code(0);
     for index in 0..3 {
         let directory = |name: &str| mesh.dir().join(format!("{name}-{index}"));
         let groups = format!(
-            "[groups.site]\ndirectory = {:?}\npersist = ['uploads', 'site.db']\n[groups.blog]\ndirectory = {:?}\nenv_file = {:?}\ngroup_env = false\n[groups.models]\ndirectory = {:?}\n",
+            "[groups.site]\ndirectory = {:?}\npersist = ['uploads', 'site.db']\n[groups.blog]\ndirectory = {:?}\ngroup_env = false\n[groups.models]\ndirectory = {:?}\n",
             directory("www"),
             directory("old"),
-            mesh.dir().join("env"),
             directory("model")
         );
         let solo = format!(

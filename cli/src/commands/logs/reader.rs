@@ -298,7 +298,7 @@ impl LogReader {
     ) -> Vec<String> {
         let width = self.cursors.keys().map(String::len).max().unwrap_or_default();
         let time = time_of(line).map(|timestamp| {
-            timestamp.to_zoned(TimeZone::system()).strftime("%b %d %T ").to_string()
+            timestamp.to_zoned_datetime(TimeZone::system()).strftime("%b %d %T ").to_string()
         });
         let prefix = match line_format {
             LineFormat::Bare => single_line(&label(line)).into_owned(),

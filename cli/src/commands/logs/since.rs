@@ -1,19 +1,19 @@
 //! Parses the value of `--since`: a duration, a time of day, a date, or a timestamp.
 
 use jiff::civil::{DateTime, Time};
-use jiff::{Span, Timestamp, Zoned};
+use jiff::{Span, Timestamp, ZonedDateTime};
 
 use crate::options::value::parse_duration;
 
 /// Returns the time in seconds since the Unix epoch.
 pub fn parse(text: &str) -> Result<u64, String> {
-    let time = parse_relative_to(&Zoned::now(), text.trim()).ok_or(
+    let time = parse_relative_to(&ZonedDateTime::now(), text.trim()).ok_or(
         "write a duration or a time, such as 10m, 2h, today, 14:30, or '2026-03-01 14:30'",
     )?;
     Ok(u64::try_from(time.as_second()).unwrap_or_default())
 }
 
-fn parse_relative_to(now: &Zoned, text: &str) -> Option<Timestamp> {
+fn parse_relative_to(now: &ZonedDateTime, text: &str) -> Option<Timestamp> {
     let (lowercase, zone) = (text.to_lowercase(), now.time_zone().clone());
     let value = lowercase.trim_end_matches("ago").trim();
     let local_time = match value {
@@ -25,7 +25,7 @@ fn parse_relative_to(now: &Zoned, text: &str) -> Option<Timestamp> {
         _ if value.contains([':', '-']) => {
             match (text.parse::<Timestamp>(), text.parse::<DateTime>()) {
                 (Ok(timestamp), _) => return Some(timestamp),
-                (_, Ok(date_time)) => date_time.to_zoned(zone).ok()?,
+                (_, Ok(date_time)) => date_time.to_zoned_datetime(zone).ok()?,
                 _ => {
                     // A time of day means its last occurrence. The padding turns `9:30` into
                     // `09:30`.
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn ordinary_spellings_give_the_same_time() {
-        let now: Zoned = "2026-03-02T10:00+01:00[+01:00]".parse().unwrap();
+        let now: ZonedDateTime = "2026-03-02T10:00+01:00[+01:00]".parse().unwrap();
         let time = |text| parse_relative_to(&now, text).map(|it| it.to_string());
         for text in [
             "30m",

@@ -122,7 +122,7 @@ pub(super) async fn run(
         return roll_back(globals, (&server, permit_id), &replaced_backup, &reason).await;
     }
     if let Some(permit_id) = permit_id {
-        finish(globals, &mut signals, permit_id, &server).await?;
+        _ = finish(globals, &mut signals, permit_id, &server).await?;
     }
     let kept_package = if rotate_backup(globals, &server, (&replaced_backup, &previous_backup))? {
         "the old"

@@ -148,7 +148,7 @@ pub fn format_bytes(count: u64) -> String {
 /// Formats a Unix time, in seconds, in the local time zone.
 pub fn format_local_time(unix_seconds: u64) -> String {
     let moment = i64::try_from(unix_seconds).ok().and_then(|it| Timestamp::from_second(it).ok());
-    let local_time = moment.map(|it| it.to_zoned(TimeZone::system()));
+    let local_time = moment.map(|it| it.to_zoned_datetime(TimeZone::system()));
     local_time.map_or_else(|| unix_seconds.to_string(), |it| it.strftime("%F %T").to_string())
 }
 

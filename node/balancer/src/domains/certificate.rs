@@ -96,7 +96,7 @@ impl CertificateBundle {
             true => "the key has a password, with which nginx cannot start. To remove it: openssl pkey -in KEY -out NEW",
             false => "there is no private key in PEM. Name both files: --certificate fullchain.pem,privkey.pem",
         })?;
-        let key = rustls::crypto::ring::default_provider().key_provider.load_private_key(key);
+        let key = rustls::crypto::aws_lc_rs::default_provider().key_provider.load_private_key(key);
         let key = key.map_err(
             |_| "the key is neither RSA with 2048 to 4096 bits, nor ECDSA with P-256 or P-384",
         )?;
@@ -180,7 +180,7 @@ mod tests {
             names.iter().map(|it| (*it).to_owned()),
         ))
         .unwrap();
-        (made.cert.pem(), made.key_pair.serialize_pem())
+        (made.cert.pem(), made.signing_key.serialize_pem())
     }
 
     fn check(bundle: &CertificateBundle, domain: &str) -> Result<UnixTime, String> {

@@ -65,7 +65,7 @@ pub(super) async fn deploy(
         let submit_response: SubmitResponse =
             client.call(&BuildJobRequest::Submit(submission)).await?;
         // This command must not cancel the job of an earlier command.
-        cancelable_job = Some(submit_response.id).filter(|_| !submit_response.is_repeated);
+        cancelable_job = (!submit_response.is_repeated).then_some(submit_response.id);
         let mut release =
             SelectedRelease::named(&client.watch(submit_response, version.as_ref()).await?);
         (cancelable_job, release.traits) = (None, traits);

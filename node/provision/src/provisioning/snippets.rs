@@ -109,8 +109,8 @@ impl SnippetsChange {
     }
 
     fn pool_edit(&self, machine: &dyn Machine) -> Option<FileEdit> {
-        let local_file = Some(site::pool_file(&self.group))
-            .filter(|_| self.desired.targets.contains(&SnippetTarget::Php))?;
+        let has_php = self.desired.targets.contains(&SnippetTarget::Php);
+        let local_file = has_php.then(|| site::pool_file(&self.group))?;
         let before = machine.text(&local_file)?;
         let after =
             pool_with_include(&self.group, &before, self.desired.files.0.contains_key("php.conf"));

@@ -32,7 +32,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use zbus::Connection;
-use zbus::zvariant::{DynamicType, OwnedObjectPath, OwnedValue, Type};
+use zbus::{DynamicType, OwnedObjectPath, OwnedVariant, Type};
 
 const BUS_NAME: &str = "org.freedesktop.systemd1";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
@@ -53,9 +53,6 @@ pub const JOB_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub enum SystemdError {
     #[error("systemd: {0}")]
     Bus(#[from] zbus::Error),
-    /// A property has another type than expected.
-    #[error("systemd: {0}")]
-    Value(#[from] zbus::zvariant::Error),
     #[error("systemd did not answer within {CALL_TIMEOUT:?}")]
     Timeout,
     /// A file of a unit cannot be used.
@@ -185,7 +182,7 @@ impl Systemd {
     /// Returns whether a job, such as a restart, is queued or running for a unit.
     pub async fn has_job(&mut self, unit: &str) -> Result<bool, SystemdError> {
         let path = self.path(unit).await?;
-        let job: OwnedValue = self.property(&path, UNIT, "Job").await?;
+        let job: OwnedVariant = self.property(&path, UNIT, "Job").await?;
         let (job_id, _): (u32, OwnedObjectPath) = job.try_into()?;
         Ok(job_id != 0)
     }
@@ -271,7 +268,7 @@ impl Systemd {
         property: &str,
     ) -> Result<T, SystemdError>
     where
-        T: TryFrom<OwnedValue, Error = zbus::zvariant::Error>,
+        T: TryFrom<OwnedVariant, Error = zbus::Error>,
     {
         Ok(T::try_from(self.property(path, interface, property).await?)?)
     }
@@ -281,7 +278,7 @@ impl Systemd {
         path: &OwnedObjectPath,
         interface: &str,
         property: &str,
-    ) -> Result<OwnedValue, SystemdError> {
+    ) -> Result<OwnedVariant, SystemdError> {
         let args = (interface, property);
         self.call(path.as_str(), "org.freedesktop.DBus.Properties", "Get", &args).await
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use baton_base::id::GroupName;
 use baton_base::limits::JOB_STOP_TIMEOUT;
 use tokio::time::sleep;
-use zbus::zvariant::OwnedObjectPath;
+use zbus::OwnedObjectPath;
 
 use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
 use crate::launch::TaskTrigger;

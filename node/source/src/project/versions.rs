@@ -183,7 +183,7 @@ fn tool_info(
     tool: RuntimeTool,
 ) -> (&'static [VersionSource], &'static str, &'static [&'static str]) {
     match tool {
-        RuntimeTool::Node => (&NODE, "node|nodejs", &["24", "22", "26", "20", "18", "16"]),
+        RuntimeTool::Node => (&NODE, "node|nodejs", &["26", "24", "22", "20", "18", "16"]),
         RuntimeTool::Python => {
             (&PYTHON, "python", &["3.13", "3.12", "3.14", "3.11", "3.10", "3.9", "3.15"])
         }

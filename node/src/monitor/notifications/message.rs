@@ -64,7 +64,8 @@ impl NotificationMessage<'_> {
     /// Returns the e-mail with its headers.
     pub(super) fn email(&self, EmailConfig { to, from, .. }: &EmailConfig) -> String {
         let at = Timestamp::from_second(i64::try_from(self.event.at.0).unwrap_or_default());
-        let date = at.unwrap_or_default().to_zoned(TimeZone::UTC).strftime("%a, %d %b %Y %T %z");
+        let date =
+            at.unwrap_or_default().to_zoned_datetime(TimeZone::UTC).strftime("%a, %d %b %Y %T %z");
         let id = blake3::hash(format!("{}/{}", self.mesh, self.event.key).as_bytes()).to_hex();
         let domain = from.rsplit('@').next().unwrap_or_default();
         let detail = self.event.detail.as_ref().map(|it| format!("\n{it}\n")).unwrap_or_default();

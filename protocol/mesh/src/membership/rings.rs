@@ -128,8 +128,8 @@ fn ring_positions(node: NodeId) -> [RingPosition; ZONE_RINGS + MESH_RINGS] {
     let mut bytes = [0; 8 * (ZONE_RINGS + MESH_RINGS)];
     blake3::Hasher::new().update(&node.0).finalize_xof().fill(&mut bytes);
     let mut positions = [0; ZONE_RINGS + MESH_RINGS];
-    for (position, bytes) in positions.iter_mut().zip(bytes.chunks_exact(8)) {
-        *position = bytes.iter().fold(0, |position, byte| (position << 8) | u64::from(*byte));
+    for (position, bytes) in positions.iter_mut().zip(bytes.as_chunks().0) {
+        *position = u64::from_be_bytes(*bytes);
     }
     positions
 }

@@ -114,9 +114,9 @@ impl ClusterCommand {
                 RequiredRole::Operator(Some(&report.group))
             }
             // Otherwise an operator of one group could run code on the servers of all others.
-            Self::Settings(SettingsCommand::Define(request)) => RequiredRole::Operator(
-                Some(&request.group).filter(|_| !request.added.names_servers()),
-            ),
+            Self::Settings(SettingsCommand::Define(request)) => {
+                RequiredRole::Operator((!request.added.names_servers()).then_some(&request.group))
+            }
             Self::Prefetch(request) => RequiredRole::Operator(Some(&request.group)),
             Self::LimitRollback(request) => RequiredRole::Operator(Some(&request.group)),
             Self::RaiseLevel(LevelRaise { person: None, .. }) => RequiredRole::Voter,

@@ -85,6 +85,10 @@ fn an_adoption_without_show_release_leaves_its_directory_alone() {
     web.wait_for("curl -sf localhost:8000");
     web.output("baton adopt shop.service -g web && sed -i /show_release/d /etc/baton/node.toml");
     restart_daemon(web);
+    web.put_file("/srv/shop/pulled.txt", "");
+    let refusal = deploy(web, "v1", 2);
+    let (_, give_up) = refusal.trim_end().rsplit_once("To give them up: ").expect(&refusal);
+    web.output(give_up);
     deploy(web, "v1", 0);
     assert_eq!(web.output("curl -sf localhost:8000/VERSION && cat /srv/shop/VERSION"), "v1v0");
 

@@ -112,7 +112,7 @@ fn node_upgrade_rolls_out_and_back_and_the_runtime_is_fetched_and_sent_once() {
 
 #[test]
 fn workspace_members_deploy_from_their_directory_and_from_the_repository() {
-    let Some(lab) = start_without_node(&["nodejs=24"]) else { return };
+    let Some(lab) = start_without_node(&["nodejs=26"]) else { return };
     let laptop = &lab[LAPTOP];
     laptop.put_in_project("package.json", r#"{"workspaces": ["apps/*", "words"]}"#);
     laptop.put_in_project("words/package.json", r#"{"name": "words", "version": "1.0.0"}"#);

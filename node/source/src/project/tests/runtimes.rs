@@ -191,10 +191,10 @@ fn version_files_are_read_in_any_encoding_and_notation() {
     let cases: [(_, Vec<u8>, _, _); 8] = [
         (".nvmrc", "lts/iron # pinned\n".into(), "20", ""),
         (".nvmrc", utf16("v22.1.0\r\n"), "22", ""),
-        (".nvmrc", "system".into(), "24", "system in .nvmrc"),
-        (".tool-versions", "nodejs lts\npython 3.12.1".into(), "24", ""),
+        (".nvmrc", "system".into(), "26", "system in .nvmrc"),
+        (".tool-versions", "nodejs lts\npython 3.12.1".into(), "26", ""),
         (".tool-versions", "python 3.12.1\rnodejs 18.20.1 16\r".into(), "18", ""),
-        ("mise.toml", "[tools]\nnode = 'lts'\npnpm = '10'".into(), "24", ""),
+        ("mise.toml", "[tools]\nnode = 'lts'\npnpm = '10'".into(), "26", ""),
         ("mise.toml", "[env]\nnode = '8'\n[tools]\nnode = { version = '20' }".into(), "20", ""),
         (".node-version", "16".into(), "16", ">=18 in package.json"),
     ];

@@ -268,7 +268,7 @@ impl ServiceController {
         };
         match self.state {
             ServiceState::Preparing { is_slot_cleared: cleared, .. } => {
-                Some(&self.spare).filter(|_| cleared)
+                cleared.then_some(&self.spare)
             }
             ServiceState::Draining(_) | ServiceState::Stopping => None,
             _ if runs_permit_release(&&self.active) && !self.needs_restart() => Some(&self.active),

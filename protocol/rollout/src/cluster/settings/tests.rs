@@ -96,7 +96,7 @@ impl TestCluster {
                 command,
             ))
             .outcome;
-        self.rollout = self.cluster.groups()[&self.group].last_rollout().unwrap();
+        self.rollout = self.cluster.groups()[&self.group].last_rollout().unwrap_or(self.rollout);
         outcome.map(drop)
     }
 
@@ -438,7 +438,8 @@ fn undo_restores_the_variables_of_a_removed_group_for_its_servers_only() {
         unreachable!()
     };
     undo.restores = Some(mesh.cluster.restorable_variables(&group).unwrap().newest);
-    mesh.submit_ok(1, ClusterCommand::Settings(SettingsCommand::Change(undo)));
+    mesh.submit_with_rights(Rights::all(), ClusterCommand::Settings(SettingsCommand::Change(undo)))
+        .unwrap();
     assert_eq!([mesh.newest(&key(1)), mesh.newest(&key(2))], [Some("secret".to_owned()), None]);
     assert!(mesh.cluster.removed_variables(&group).is_none());
 }
