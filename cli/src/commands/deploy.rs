@@ -114,7 +114,11 @@ impl Arguments {
         let is_project = self.what.is_none() && image.image.is_none() && asset.asset.is_none();
         let needs_build =
             (is_project && current_project_has_build()?) || self.build || self.clean_build;
-        Input::parse(self.source(), asset, image, needs_build)
+        let mut input = Input::parse(self.source(), asset, image, needs_build)?;
+        if let Input::Files(files) = &mut input {
+            files.is_named = !is_project;
+        }
+        Ok(input)
     }
 
     /// Returns the service name that selects the default group. For files, it comes from their own

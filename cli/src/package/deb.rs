@@ -30,7 +30,7 @@ pub fn build(
     let control = format!(
         "Package: {NAME}\nVersion: {VERSION}-{revision}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
          Maintainer: The baton project\nInstalled-Size: {}\nDepends: default-dbus-system-bus | dbus-system-bus | dbus{}\n\
-         Recommends: git, ca-certificates\nDescription: {SUMMARY}\n {}\n",
+         Recommends: git, ca-certificates, nftables\nDescription: {SUMMARY}\n {}\n",
         files.iter().map(|it| it.bytes.len().div_ceil(1024)).sum::<usize>(),
         requirements.glibc.map(|it| format!(", libc6 (>= {it})")).unwrap_or_default(),
         DESCRIPTION.replace('\n', "\n "),

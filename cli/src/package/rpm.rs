@@ -42,6 +42,7 @@ fn build_bytes(contents: &PackageContents, compression: Compression) -> Result<V
         .requires(Dependency::any("systemd"))
         .recommends(Dependency::any("git-core"))
         .recommends(Dependency::any("ca-certificates"))
+        .recommends(Dependency::any("nftables"))
         .post_install_script(script(POST_INSTALL_SCRIPT))
         .pre_uninstall_script(script(include_str!("../../../packaging/rpm/preun")))
         .post_uninstall_script(script(include_str!("../../../packaging/rpm/postun")));

@@ -52,10 +52,11 @@ exec </dev/null
     pub fn install_script(self) -> String {
         let (parent, install) = match self {
             // Wait up to a minute for the dpkg lock, because other installations often run on new
-            // servers.
+            // servers. Without its lists, apt would leave out nftables, which closes the groups' ports.
             Self::Deb => (
                 "/tmp",
-                r#"DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --reinstall --allow-downgrades \
+                r#"[ -x /usr/sbin/nft ] || timeout 60 apt-get update --quiet >&2 || true
+DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --reinstall --allow-downgrades \
   -o DPkg::Lock::Timeout=60 -o Dpkg::Options::=--force-confold "$file""#,
             ),
             // The package depends only on what every server has, so dnf and its repositories are

@@ -29,6 +29,8 @@ pub struct FileInput {
     pub image: ImageOptions,
     /// Whether to run the `[build]` of a directory. A repository's `[build]` always runs.
     pub runs_build: bool,
+    /// Whether the command names the files, and does not mean the project that it runs in.
+    pub is_named: bool,
 }
 
 pub enum SourceLocation {
@@ -82,7 +84,7 @@ impl FileInput {
                 .ensure_no_asset(argument)
                 .map(|()| SourceLocation::Path(argument.to_owned()))?,
         };
-        Ok(Self { location, asset, image, runs_build })
+        Ok(Self { location, asset, image, runs_build, is_named: true })
     }
 
     /// Finds or fetches the files. On a server, an image without a `baton.toml` gets that of the
@@ -98,9 +100,9 @@ impl FileInput {
                 ReleaseSource::fetch(context, repository, &self.asset)?
             }
         };
-        source
-            .with_image(context, &self.image, group.filter(|_| context.client.remote().is_none()))
-            .await
+        let group = group.filter(|_| context.client.remote().is_none());
+        let source = source.with_image(context, &self.image, group).await?;
+        if self.runs_build { Ok(source) } else { source.find_ignored(self.is_named) }
     }
 
     /// Fetches and checks the files for an upload from this machine.

@@ -10,6 +10,7 @@
 //!
 //! The other modules are small helpers for `/proc`, systemd, users and builds.
 
+pub mod acl;
 pub mod build_caches;
 pub mod build_job;
 pub mod clock;

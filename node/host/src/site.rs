@@ -36,44 +36,8 @@ pub enum SiteEdition {
 /// an `index.php`.
 pub const PHP_ROOTS: [&str; 3] = ["public", "webroot", "web"];
 
-/// Patterns of files that a PHP site never serves: tool configuration, databases, logs, settings
-/// and backups.
-pub const DENIED_FILES: [&str; 34] = [
-    "*.db",
-    "*.db-*",
-    "*.sqlite*",
-    "*.sql",
-    "*.sql.*",
-    "*.inc",
-    "*.ini",
-    "*.log",
-    "error_log",
-    "*.env",
-    "*.bak",
-    "*.old",
-    "*.orig",
-    "*.swp",
-    "*~",
-    "*.dist",
-    "auth.json",
-    "composer.json",
-    "composer.lock",
-    "package.json",
-    "package-lock.json",
-    "yarn.lock",
-    "pnpm-lock.yaml",
-    "phpunit.xml",
-    "*.neon",
-    "Dockerfile",
-    "Dockerfile.*",
-    "docker-compose*ml",
-    "compose.y*ml",
-    "compose.*.y*ml",
-    "Makefile",
-    "Procfile",
-    "Jenkinsfile",
-    "Vagrantfile",
-];
+/// Users of nginx's workers, as Debian and Red Hat name them.
+pub const WEB_USERS: [&str; 2] = ["www-data", "nginx"];
 
 impl SiteEdition {
     /// Detects the edition of a group's site on this server. Does blocking I/O.
@@ -95,6 +59,11 @@ impl SiteEdition {
 /// Returns whether a text is an unedited PHP site that still believes the scheme of any client.
 pub fn believes_any_scheme(site: &str) -> bool {
     site.contains("(?:yes|unknown)/https/") && is_unchanged(site)
+}
+
+/// Returns whether the text of a PHP site refuses files by itself, whatever `open` says.
+pub fn has_own_list_of_private_files(site: &str) -> bool {
+    site.contains("|Vagrantfile)$")
 }
 
 /// Returns whether the text of a site has `port`.
@@ -122,7 +91,7 @@ pub fn include_path(group: &GroupName, extension: &str) -> PathBuf {
 /// Returns the message for a site that is too old to apply a release's rules.
 pub fn outdated_site_message(group: &str, kind: &str) -> String {
     format!(
-        "its site in nginx is from baton 0.5, and would ignore root, closed and fallback under [files]. To update it: {}",
+        "its site in nginx is from baton 0.5, and would ignore root, closed, open and fallback under [files]. To update it: {}",
         suggest(Fix::create_group(group).option("--kind", kind))
     )
 }
@@ -178,6 +147,14 @@ pub fn php_socket(group: &GroupName) -> PathBuf {
 /// has `www-data`, even without nginx.
 pub fn web_user() -> &'static str {
     if user::id("www-data").is_ok() { "www-data" } else { "nginx" }
+}
+
+/// Returns the web server's user, if a group's PHP-FPM still runs as that user. Its next start hands
+/// the data over to the group's own. Does blocking I/O.
+pub fn shared_php_user(group: &GroupName) -> Option<&'static str> {
+    let unit =
+        std::fs::read_to_string(format!("/etc/systemd/system/baton-{group}:php.service")).ok()?;
+    WEB_USERS.into_iter().find(|user| unit.contains(&format!("\nUser={user}\n")))
 }
 
 /// Returns the PHP-FPM executable. If several versions are installed, the newest is chosen.

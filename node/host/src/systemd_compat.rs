@@ -21,8 +21,12 @@ const LITERAL_COMMANDS_SINCE: u32 = 242;
 const CREDENTIALS_SINCE: u32 = 247;
 
 /// Sandboxing settings, each with the first systemd version whose `systemd-run` accepts it.
-const SANDBOX_SETTINGS_SINCE: [(&str, u32); 2] =
-    [("RestrictSUIDSGID=", 242), ("ProtectProc=", 247)];
+const SANDBOX_SETTINGS_SINCE: [(&str, u32); 4] = [
+    ("RestrictSUIDSGID=", 242),
+    ("ProtectHostname=", 242),
+    ("ProtectKernelLogs=", 244),
+    ("ProtectProc=", 247),
+];
 
 /// Returns whether this machine's systemd supports a sandboxing setting.
 pub fn supports(setting: &str) -> bool {

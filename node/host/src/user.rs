@@ -7,6 +7,9 @@ use std::str::FromStr as _;
 
 const NAME_BYTES_MAX: usize = 31;
 
+/// Ids that baton asks for. They are far above those of people, and exist in containers, too.
+const PREFERRED_IDS: std::ops::Range<u32> = 40_000..60_000;
+
 /// Returns the name of the user for the service of a group. No two groups share one.
 pub fn service_user(group: &str) -> String {
     user_name("baton-", group)
@@ -28,6 +31,14 @@ fn user_name(prefix: &str, group: &str) -> String {
     let mut hash = blake3::hash(group.as_bytes()).to_hex().to_string();
     hash.truncate(16);
     format!("{prefix}{hash}")
+}
+
+/// Returns the id that a new user gets if it is free. It depends only on the name, because storage
+/// that servers share knows owners by their ids.
+pub fn preferred_id(user: &str) -> u32 {
+    let [a, b, c, d, ..] = *blake3::hash(user.as_bytes()).as_bytes();
+    PREFERRED_IDS.start
+        + u32::from_le_bytes([a, b, c, d]) % (PREFERRED_IDS.end - PREFERRED_IDS.start)
 }
 
 /// Returns the UID of a user, from any user database that the system is configured for. Fails if
@@ -150,14 +161,16 @@ impl ProcessUser {
     }
 }
 
-/// Creates a system user with no home directory and no password, unless the user exists. An error
+/// Creates a user without a password, unless the user exists. Does not create its `home`. An error
 /// holds the message of `systemd-sysusers`.
-pub fn ensure(user: &str) -> io::Result<()> {
+pub fn ensure(user: &str, home: Option<&std::path::Path>) -> io::Result<()> {
     let mut command = Command::new("systemd-sysusers");
     command.arg("-").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     if let Some(mut input) = child.stdin.take() {
-        input.write_all(format!("u {user} - \"Runs what baton deploys\"\n").as_bytes())?;
+        let (id, home) = (preferred_id(user), home.unwrap_or("-".as_ref()).display());
+        input
+            .write_all(format!("u {user} {id} \"Runs what baton deploys\" {home}\n").as_bytes())?;
     }
     let output = child.wait_with_output()?;
     match output.status.success() {

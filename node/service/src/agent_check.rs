@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::check_clients::{self, CheckClients, ClientKind};
-use super::check_history::{CheckHistory, CheckKind};
+use super::check_history::{CheckHistory, CheckKind, RegularClients};
 use super::{check_request, http_check};
 use baton_host::connection_limit::ConnectionLimiter;
 
@@ -96,6 +96,7 @@ struct AgentData {
     releases: BTreeMap<InstanceName, ReleaseId>,
     history: CheckHistory,
     clients: CheckClients,
+    regular_clients: RegularClients,
     /// Whether the mesh has removed this server. Each check then fails.
     is_removed: bool,
 }
@@ -144,6 +145,11 @@ impl AgentCheck {
     /// Sets the release that an instance runs.
     pub fn set_release(&self, instance: InstanceName, release: ReleaseId) {
         lock(&self.data).releases.insert(instance, release);
+    }
+
+    /// Returns the addresses that check a group again and again.
+    pub(crate) fn regular_clients(&self, group: &GroupName) -> Vec<IpAddr> {
+        lock(&self.data).regular_clients.of(Instant::now(), group)
     }
 
     /// Returns whether balancers check a group only per server, and never per slot.
@@ -204,6 +210,7 @@ async fn respond(mut stream: TcpStream, peer: IpAddr, data: &SharedAgentData) ->
         lock(data).clients.record(peer, kind);
     }
     let line = line.unwrap_or_default();
+    lock(data).record_client(check_request::requested_group(&line).unwrap_or(&line), peer);
     let response = match check_request::requested_group(&line) {
         Some(path) => http_check::response(lock(data).health(path).as_ref()),
         None => {
@@ -269,6 +276,15 @@ fn state_for(line: &str, data: &SharedAgentData) -> Option<AgentState> {
 }
 
 impl AgentData {
+    /// Records a check of the group that `subject` begins with, or of all groups if it names none.
+    fn record_client(&mut self, subject: &str, client: IpAddr) {
+        let name = subject.split([':', '/', '?', ' ']).next().unwrap_or_default();
+        let groups = self.states.keys().filter(|it| it.slot == Slot::First).map(|it| &it.name);
+        for group in groups.filter(|group| name.is_empty() || group.as_str() == name) {
+            self.regular_clients.record(Instant::now(), group, client);
+        }
+    }
+
     /// Returns the state for a health path: that of one slot for `web:1` and `web:2`, and otherwise
     /// that of the whole server.
     fn health(&mut self, path: &str) -> Option<AgentState> {

@@ -2,6 +2,7 @@
 //! distinguishes the two slots (the two instances that a service can have on one server).
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
@@ -52,5 +53,41 @@ impl CheckHistory {
             && ![CheckKind::SecondSlot, CheckKind::Agent]
                 .into_iter()
                 .any(|it| self.is_repeated(now, group, it))
+    }
+}
+
+/// A balancer that has stopped checking no longer counts after this time.
+const CLIENT_TTL: Duration = Duration::from_secs(60);
+
+/// Checks after which a client counts as a balancer, and not as an admin with `curl`.
+const CLIENT_CHECKS_MIN: u32 = 3;
+
+const CLIENTS_MAX: usize = 1024;
+
+/// For each group and client, the number of its checks in a row, and the time of the last one.
+#[derive(Debug, Default)]
+pub(crate) struct RegularClients(BTreeMap<(GroupName, IpAddr), (u32, Instant)>);
+
+impl RegularClients {
+    pub(crate) fn record(&mut self, now: Instant, group: &GroupName, client: IpAddr) {
+        let key = (group.clone(), client.to_canonical());
+        let count = self
+            .0
+            .remove(&key)
+            .filter(|(_, at)| now - *at < CLIENT_TTL)
+            .map_or(0, |(count, _)| count);
+        if self.0.len() >= CLIENTS_MAX {
+            self.0.retain(|_, (_, at)| now - *at < CLIENT_TTL);
+        }
+        if self.0.len() < CLIENTS_MAX {
+            self.0.insert(key, (count.saturating_add(1), now));
+        }
+    }
+
+    pub(crate) fn of(&self, now: Instant, group: &GroupName) -> Vec<IpAddr> {
+        let clients = self.0.iter().filter(|((name, _), (count, at))| {
+            name == group && *count >= CLIENT_CHECKS_MIN && now - *at < CLIENT_TTL
+        });
+        clients.map(|((_, client), _)| *client).collect()
     }
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use baton_base::id::GroupName;
 
+use baton_files::access::FileAccess;
 use baton_host::config::{GroupConfig, UnitOrigin};
 use baton_host::user;
 
@@ -62,10 +63,23 @@ pub fn default_path(group: &GroupName) -> PathBuf {
     Path::new(HOMES_DIR).join(user::service_user(group.as_str()))
 }
 
+/// Creates a group's own user. PHP-FPM takes `HOME` from its entry in `passwd`.
+pub fn ensure_user(group: &GroupName) -> std::io::Result<()> {
+    user::ensure(&user::service_user(group.as_str()), Some(&default_path(group)))
+}
+
 /// Returns whether a path is in a home directory that baton has created. Only services write there,
 /// and nobody logs in.
 pub fn is_managed(path: &Path) -> bool {
     path.starts_with(HOMES_DIR)
+}
+
+/// Makes a directory below [`HOMES_DIR`] that only its owner can enter.
+pub(crate) fn make_private_directory(path: &Path, owner: user::Owner) -> std::io::Result<()> {
+    FileAccess::Private.ensure_directory(path)?;
+    FileAccess::Public.set_on_directory(Path::new(HOMES_DIR))?;
+    FileAccess::Private.set_on_directory(path)?;
+    std::os::unix::fs::lchown(path, Some(owner.user), Some(owner.group))
 }
 
 /// Returns the entries of a service's home that hold data. Does blocking I/O.

@@ -46,6 +46,7 @@ pub struct Launcher {
     pub(crate) view_draft: ViewDraft,
     pub(crate) mesh_settings: SharedMeshSettings,
     pub(crate) worker_limits: SharedWorkerLimits,
+    pub(crate) site_surveys: crate::site_files::SiteSurveys,
 }
 
 /// Clients that may reach an instance.

@@ -6,6 +6,8 @@
 //! - `supervisor`: process supervision, by [`systemd`] or by a [`shim`]
 //! - [`directory`]: the path at which other programs see the release; `provisioning`, `writable`:
 //!   the user and the paths that a release needs
+//! - `isolation`: who may read a group's data; [`ports`]: who may reach its ports; [`site_files`],
+//!   [`site_rules`]: what its site serves
 //! - [`adopted`]: services that ran before baton; [`container`]: releases that are images
 //! - [`probe`]: readiness probes; [`visit`]: checks of a service's pages; [`drain`]: its open
 //!   connections
@@ -42,6 +44,7 @@ pub mod home;
 pub(crate) mod hooks;
 mod http_check;
 pub mod instance;
+mod isolation;
 pub mod kind;
 mod lasting_pipe;
 pub(crate) mod launch;
@@ -51,6 +54,7 @@ pub mod logs;
 pub mod memory;
 pub mod mesh_settings;
 pub mod output;
+pub mod ports;
 pub mod preflight;
 pub mod probe;
 mod provisioning;
@@ -65,6 +69,7 @@ pub mod settings_support;
 pub mod shared_storage;
 pub mod shim;
 pub mod shutdown;
+pub mod site_files;
 pub mod site_rules;
 mod stale_files;
 pub mod supervisor;

@@ -10,6 +10,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{DecryptedRevision, ProcessSettings};
 use baton_rollout::cluster::closed_paths::InheritedClosedPaths;
+use baton_rollout::cluster::port_access::PortAccess;
 use baton_spec::service::ServiceSpec;
 use tokio::sync::watch;
 
@@ -53,6 +54,10 @@ impl SharedMeshSettings {
     /// Returns the hosts of each balancer.
     pub(crate) fn balancer_hosts(&self) -> Vec<Vec<String>> {
         self.get().proxies
+    }
+
+    pub(crate) fn port_access(&self) -> PortAccess {
+        self.0.borrow().port_access.clone()
     }
 
     pub(crate) fn needs_ipv6(&self) -> bool {

@@ -11,7 +11,7 @@ use baton_spec::service::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
 use super::container::volumes;
-use super::directory::persist;
+use super::directory::{GroupDirectory, persist};
 use super::env_files::{EnvFile, EnvFileConsumer, is_valid_name};
 use super::requirements::{detection, missing::supported_architectures};
 use super::settings_support::{LocalGroupSettings, ReleaseFeatures};
@@ -58,6 +58,11 @@ pub struct PreflightFacts {
     pub mount_points: Vec<PathBuf>,
     /// Set if the group's variables name a SQLite database.
     pub database_file: Option<DatabaseFile>,
+    /// Whether a path of `persist` has data here.
+    pub has_persisted_data: bool,
+    /// Why the group's data cannot be closed to other users.
+    pub isolation_blocker: Option<String>,
+    pub ports: crate::ports::PortFacts,
 }
 
 /// What a server tells of a SQLite database. Its path is part of a secret, and stays on the server.
@@ -155,6 +160,14 @@ impl PreflightFacts {
             database_file: settings
                 .zip(database)
                 .and_then(|(settings, it)| DatabaseFile::detect(settings, it)),
+            isolation_blocker: settings.and_then(|it| crate::isolation::blocker(group, it)),
+            has_persisted_data: settings.is_some_and(|GroupConfig { unit, .. }| {
+                let local_files = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
+                unit.persist
+                    .iter()
+                    .any(|path| crate::shared_storage::has_user_data(&local_files.join(path)))
+            }),
+            ports: Default::default(),
             variable_problems: Self::env_file_problems(config, group),
             local_settings: settings.map(|group_config| {
                 LocalGroupSettings::detect(group, group_config, config.sources.display_keys(group))

@@ -4,8 +4,6 @@
 //! The group's directory *shows* a release through a *view*, which is a tree of the release's files
 //! that other programs can read.
 
-use std::io;
-use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 
 use baton_api::fix::Fix;
@@ -14,10 +12,10 @@ use baton_base::id::{GroupName, ReleaseId};
 use baton_rollout::slot::Slot;
 
 use super::directory::{GroupDirectory, LinkMode, persist};
-use super::home::HOMES_DIR;
+use super::home::{HOMES_DIR, make_private_directory};
+use super::isolation::{HandoverPhase, scratch};
 use super::kind::StartMethod;
 use super::launch::{Launch, Launcher, slot_link};
-use baton_files::access::FileAccess;
 use baton_host::config::{GroupConfig, UnitOrigin};
 use baton_host::store::Placeholder;
 use baton_host::user::{self, Owner};
@@ -88,17 +86,21 @@ impl Launcher {
         (self.kind.start_method() == StartMethod::GeneratedUnit).then(|| {
             match &self.config.unit.origin {
                 UnitOrigin::Generated { user: Some(user) } => user.clone(),
-                _ => user::service_user(self.group.as_str()),
+                _ => (self.shared_php_user())
+                    .map_or_else(|| user::service_user(self.group.as_str()), str::to_owned),
             }
         })
     }
 
-    /// Returns the home directory that baton creates for the service's user. The users that baton
-    /// creates have none, and `www-data` does not own its home.
+    /// Returns the home directory that baton creates for the service's user. `www-data`, for
+    /// example, does not own its home.
     pub(crate) fn home(&self) -> Option<PathBuf> {
-        self.user()
-            .filter(|user| self.config.converted.is_none() && !user::owns_home(user))
-            .map(|user| Path::new(HOMES_DIR).join(user))
+        self.home_of(&self.user()?)
+    }
+
+    pub(crate) fn home_of(&self, user: &str) -> Option<PathBuf> {
+        let needs_home = self.config.converted.is_none() && !user::owns_home(user);
+        needs_home.then(|| Path::new(HOMES_DIR).join(user))
     }
 
     fn has_directory(&self) -> bool {
@@ -207,7 +209,7 @@ impl Launcher {
                 format!("has a directory that holds that of {other}: choose another one")
             }
             (UnitOrigin::Generated { user: None }, _)
-                if is_persist_missing && self.user().is_some() =>
+                if is_persist_missing && self.user().is_some() && config.site.is_none() =>
             {
                 format!(
                     "needs the user who writes the paths of `persist`, such as user = \"www-data\". Or let baton set up nginx: \
@@ -222,23 +224,33 @@ impl Launcher {
         ))
     }
 
+    /// Creates the user of the group's units, with its directories. Does blocking I/O.
+    pub(crate) fn provision_user(&self, user: &str) -> Result<Owner, String> {
+        let provision = || {
+            let is_own = user == user::service_user(self.group.as_str());
+            if is_own {
+                super::home::ensure_user(&self.group)?;
+            }
+            let owner = Owner::from_name(user)?;
+            if let Some(home) = self.home_of(user) {
+                make_private_directory(&home, owner)?;
+            }
+            if is_own {
+                scratch::create(user, owner, self.config.php_unit().is_some())?;
+            }
+            Ok(owner)
+        };
+        provision().map_err(|error: std::io::Error| format!("the user {user}: {error}"))
+    }
+
     /// Creates the user, its home, and the missing paths of `persist`. An adopted unit already has
     /// them. Does blocking I/O.
     pub(crate) fn provision(&self, launch: &Launch) -> Result<(), String> {
         let user = self.user();
-        let user_error =
-            |error| format!("the user {}: {error}", user.as_deref().unwrap_or_default());
-        if let (Some(user), UnitOrigin::Generated { user: None }) =
-            (&user, &self.config.unit.origin)
-        {
-            user::ensure(user).map_err(user_error)?;
-        }
-        let owner = user.as_deref().map(Owner::from_name).transpose().map_err(user_error)?;
+        let owner = user.as_deref().map(|user| self.provision_user(user)).transpose()?;
         let manifest = self.store.manifest(launch.release).map_err(|it| it.to_string())?;
         persist::create_missing(&self.directory(), &launch.tree, &manifest, owner)?;
-        if let Some((home, owner)) = self.home().zip(owner) {
-            make_home(&home, owner).map_err(|error| format!("{}: {error}", home.display()))?;
-        }
+        self.isolate_data(launch, HandoverPhase::Upkeep)?;
         self.provision_writable(launch, user.as_deref())?;
         user.map_or(Ok(()), |user| self.chown_private_files(launch, &user))
     }
@@ -345,6 +357,7 @@ impl Launcher {
             // reports any other error.
             let _ = self.mountable_tree(&launch);
         }
+        self.survey_site(&launch)?;
         if !self.shows_releases(&launch) {
             return Ok(());
         }
@@ -387,11 +400,4 @@ impl Launcher {
 
 fn link_mode_for(launch: &Launch) -> LinkMode {
     if launch.kind.has_process() { LinkMode::Entries } else { LinkMode::Whole }
-}
-
-fn make_home(home: &Path, owner: Owner) -> io::Result<()> {
-    FileAccess::Private.ensure_directory(home)?;
-    FileAccess::Public.set_on_directory(Path::new(HOMES_DIR))?;
-    FileAccess::Private.set_on_directory(home)?;
-    lchown(home, Some(owner.user), Some(owner.group))
 }

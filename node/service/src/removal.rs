@@ -43,6 +43,7 @@ impl Removal<'_> {
         runs.iter().for_each(|run| leftovers::forget(run));
         if systemd::runs_this_process() {
             remove_units(self.group).await?;
+            crate::ports::open_all_except(|group| group != self.group);
             if let Err(error) = build_caches::remove(self.group) {
                 tracing::warn!(%error, group = %self.group, "cannot remove the caches of builds");
             }

@@ -43,6 +43,8 @@ use super::tasks::{self, TaskRunner};
 use super::worker_limits::{SharedWorkerLimits, WorkerLimiter};
 use super::{instance, logs, systemd};
 use crate::agent_check::AgentCheck;
+use crate::ports::{self, PortFacts};
+use crate::site_files::SiteSurveys;
 use baton_files::error::StoreError;
 use baton_host::config::{Config, GroupConfig, UnitConfig};
 use baton_host::modified_files::ModifiedFiles;
@@ -81,6 +83,7 @@ pub struct Services {
     drafts: BTreeMap<GroupName, ViewDraft>,
     mesh_settings: BTreeMap<GroupName, SharedMeshSettings>,
     limits: BTreeMap<GroupName, SharedWorkerLimits>,
+    site_surveys: BTreeMap<GroupName, SiteSurveys>,
     /// Signal that stops all services when the machine shuts down.
     pub shutdown: Shutdown,
 }
@@ -97,6 +100,7 @@ impl Services {
     ) -> Self {
         if systemd::runs_this_process() {
             systemd::env_file_copy::remove_unused();
+            ports::open_all_except(|group| groups.contains_key(group));
         }
         Self {
             notes: groups.keys().map(|name| (name.clone(), DeployNotes::default())).collect_map(),
@@ -108,6 +112,10 @@ impl Services {
             limits: groups
                 .keys()
                 .map(|name| (name.clone(), SharedWorkerLimits::default()))
+                .collect_map(),
+            site_surveys: groups
+                .keys()
+                .map(|name| (name.clone(), SiteSurveys::default()))
                 .collect_map(),
             groups,
             node: config.name.clone(),
@@ -277,6 +285,14 @@ impl Services {
         ServiceRemains::Nothing
     }
 
+    /// Returns what stands in the way of closing a group's ports.
+    pub async fn port_facts(&self, group: &GroupName) -> PortFacts {
+        let Some(launcher) = self.launcher(&Slot::First.with_name(group)) else {
+            return PortFacts::default();
+        };
+        launcher.port_facts(self.agent_check.as_deref()).await
+    }
+
     /// Verifies the files that the groups' directories show. Calls `pace` with the size of each
     /// read. Does blocking I/O.
     pub fn scrub_directories(
@@ -369,6 +385,7 @@ impl Services {
         let draft = self.drafts.get(&group)?.clone();
         let mesh_settings = self.mesh_settings.get(&group)?.clone();
         let limits = self.limits.get(&group)?.clone();
+        let site_surveys = self.site_surveys.get(&group)?.clone();
         Some(Launcher {
             group,
             slot,
@@ -381,6 +398,7 @@ impl Services {
             view_draft: draft,
             mesh_settings,
             worker_limits: limits,
+            site_surveys,
         })
     }
 }

@@ -175,9 +175,18 @@ impl StorageMarker {
         else {
             return;
         };
+        // The owner may have no right to pass the directories above, so it gets an open one.
         let mut command = Command::new(program);
-        command.args(options).arg(marker_dir.join(self.name())).uid(owner.uid()).gid(owner.gid());
-        if let Err(error) = command.stdin(Stdio::null()).stderr(Stdio::null()).status() {
+        command
+            .args(options)
+            .arg(format!("/proc/self/fd/0/{}", self.name()))
+            .uid(owner.uid())
+            .gid(owner.gid());
+        let directory =
+            marker_dir.canonicalize().and_then(|it| baton_host::kernel::open_entry(&it));
+        if let Err(error) =
+            directory.and_then(|it| command.stdin(it).stderr(Stdio::null()).status())
+        {
             tracing::warn!(%error, directory = %marker_dir.display(), "cannot check whether other servers share a directory");
         }
     }

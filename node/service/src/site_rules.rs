@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
-use baton_host::nginx::maintenance;
+use baton_host::nginx::{maintenance, private_files};
 use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_spec::private_files::PrivateFile;
 use baton_spec::site::SiteRules;
 
 use crate::launch::{Launch, Launcher};
@@ -39,7 +40,55 @@ pub fn persist_conflict(rules: &SiteRules, persist: &[PathBuf]) -> Option<String
     })
 }
 
+/// Why the include files are written.
+enum Occasion {
+    /// A release is about to replace this one.
+    Switch(Option<Launch>),
+    Upkeep,
+}
+
 impl Launcher {
+    /// Returns the effective rules, with the downloads among the open paths. Does blocking I/O.
+    fn served_rules(&self, launch: &Launch) -> Result<SiteRules, String> {
+        let mut rules = self.effective_rules(launch);
+        rules.open.extend(self.survey_site(launch)?.downloads.iter().cloned());
+        Ok(rules)
+    }
+
+    /// Returns the paths at which a request reaches what users have uploaded. Does blocking I/O.
+    fn upload_paths(&self, launch: &Launch) -> Result<Vec<String>, String> {
+        let written = [self.config.unit.persist.clone(), self.writable_paths(launch)].concat();
+        let survey = self.survey_site(launch)?;
+        let links =
+            survey.links.iter().filter(|(_, to)| written.iter().any(|it| to.starts_with(it)));
+        let paths = written.iter().map(|path| path.display().to_string());
+        Ok(paths.chain(links.map(|(link, _)| link.clone())).collect())
+    }
+
+    /// Names the private files of a release, unless they were the same under the `previous` one.
+    fn note_private_files(&self, launch: &Launch, previous: Option<&Launch>) -> Result<(), String> {
+        let known = previous.and_then(|it| self.survey_site(it).ok()).unwrap_or_default();
+        let survey = self.survey_site(launch)?;
+        let paths = Vec::from_iter(survey.refused.difference(&known.refused).map(PathBuf::from));
+        if !paths.is_empty() {
+            self.notes.add(format!(
+                "the site does not serve these private files: {}. If visitors need one, add it to `open` under [files] in baton.toml",
+                baton_api::text::list_paths(&paths)
+            ));
+        }
+        let downloads = survey.downloads.difference(&known.downloads);
+        let downloads =
+            downloads.filter(|it| PrivateFile::classify(it) == Some(PrivateFile::Secret));
+        let paths = Vec::from_iter(downloads.map(PathBuf::from));
+        if !paths.is_empty() {
+            let paths = baton_api::text::list_paths(&paths);
+            self.notes.add(format!(
+                "the site serves these files as downloads, because its pages link to them: {paths}"
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns the rules of a release, plus the paths that later releases have closed.
     fn effective_rules(&self, launch: &Launch) -> SiteRules {
         let mut rules = launch.spec.site.clone();
@@ -72,15 +121,9 @@ impl Launcher {
         {
             return Err(site::outdated_site_message(self.group.as_str(), kind.name()));
         }
-        let previous = previous
-            .and_then(|release| Some((release, self.effective_rules(&self.load(release).ok()?))));
-        self.write_site(
-            dir,
-            self.effective_rules(launch),
-            previous,
-            self.balancer_addresses().await,
-        )
-        .await
+        let previous = previous.and_then(|release| self.load(release).ok());
+        self.write_site(dir, launch, Occasion::Switch(previous), self.balancer_addresses().await)
+            .await
     }
 
     /// Returns whether the site may serve files of the `previous` release under the rules of
@@ -89,8 +132,7 @@ impl Launcher {
         let previous = previous.and_then(|release| self.load(release).ok());
         // If its rules name no root, a PHP site uses one of these directories.
         let php_roots = |launch: &Launch| {
-            ["web", "webroot", "public"]
-                .map(|root| launch.tree.join(root).join("index.php").exists())
+            site::PHP_ROOTS.map(|root| launch.tree.join(root).join("index.php").exists())
         };
         self.config.site.is_some()
             && previous.is_some_and(|previous| {
@@ -111,7 +153,7 @@ impl Launcher {
         if balancers.iter().any(Vec::is_empty) {
             return Ok(());
         }
-        self.write_site(dir, self.effective_rules(launch), None, balancers).await
+        self.write_site(dir, launch, Occasion::Upkeep, balancers).await
     }
 
     /// Waits until nginx has started or stopped serving the maintenance page, as `limits`
@@ -149,8 +191,8 @@ impl Launcher {
     async fn write_site(
         &self,
         dir: &Path,
-        rules: SiteRules,
-        previous: Option<(ReleaseId, SiteRules)>,
+        launch: &Launch,
+        occasion: Occasion,
         balancers: Vec<Vec<IpAddr>>,
     ) -> Result<(), String> {
         let Some(kind) = self.config.site else { return Ok(()) };
@@ -159,20 +201,32 @@ impl Launcher {
             .then(|| balancers.concat().into_iter().chain(loopback).collect_set());
         let (group, dir, pending_marker) =
             (self.group.clone(), dir.to_owned(), dir.join(RELOAD_PENDING_FILE));
-        let marker = pending_marker.clone();
+        let (marker, launcher, launch) = (pending_marker.clone(), self.clone(), launch.clone());
         let pid_file = blocking(move || {
             if SiteEdition::detect(&group) != SiteEdition::Second {
                 return Ok(None);
             }
-            let (snippets, previous) = (
-                &CustomDirectives::read(&site::snippets_directory(&group)),
-                previous.as_ref().map(|(id, rules)| (*id, rules)),
-            );
+            let snippets = &CustomDirectives::read(&site::snippets_directory(&group));
+            // A site begins to refuse private files at a switch, where an admin sees which they are.
+            let has_private_rule = binary::read(&site::include_path(&group, "rules"))?
+                .is_none_or(|text| private_files::is_in(&text));
+            let (previous, is_switch) = match &occasion {
+                Occasion::Switch(previous) => (previous.as_ref(), true),
+                Occasion::Upkeep => (None, false),
+            };
+            if is_switch {
+                launcher.note_private_files(&launch, previous.filter(|_| has_private_rule))?;
+            }
+            let previous =
+                previous.and_then(|it| Some((it.release, launcher.served_rules(it).ok()?)));
+            let (rules, uploads) =
+                (launcher.served_rules(&launch)?, launcher.upload_paths(&launch)?);
             let files = SiteIncludes {
                 group: &group,
                 kind,
                 rules: &rules,
-                previous_release: previous,
+                previous_release: previous.as_ref().map(|(id, rules)| (*id, rules)),
+                uploads: (has_private_rule || is_switch).then_some(&uploads),
                 proxies: proxies.as_ref(),
                 is_in_maintenance: crate::worker_limits::is_site_closed(&dir),
                 custom: snippets,

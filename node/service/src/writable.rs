@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use super::directory::DirPermissions;
 use super::directory::writable::{self, PREFIX};
 use super::kind::StartMethod;
 use super::launch::{Launch, Launcher};
@@ -49,7 +50,7 @@ impl Launcher {
                 "needs a daemon that systemd has started: systemctl start baton".to_owned()
             }
             (_, StartMethod::GeneratedUnit, UnitOrigin::Generated { user: None })
-                if !launch.kind.has_process() =>
+                if !launch.kind.has_process() && self.config.site.is_none() =>
             {
                 format!(
                     "needs the user who writes there, such as user = \"www-data\" in [groups.{}] of this server's node.toml",
@@ -72,6 +73,7 @@ impl Launcher {
             return Ok(());
         }
         let manifest = self.store.manifest(launch.release).map_err(|it| it.to_string())?;
+        let served_paths = self.served_writable_paths(launch)?;
         let create_dirs = || {
             if !launch.kind.has_process() {
                 self.directory().create_views_dir()?;
@@ -81,13 +83,24 @@ impl Launcher {
             // another user than PHP.
             let directory_permissions =
                 self.directory().permissions().filter(|_| !launch.kind.has_process());
-            writable::create_backing_dirs(
-                &backing_root,
-                &paths,
-                (&launch.tree, &manifest),
-                owner,
-                directory_permissions,
-            )
+            let permissions_for = |path: &PathBuf| match &served_paths {
+                Some(served) => directory_permissions.map(|it| DirPermissions {
+                    mode: if served.contains(path) { 0o755 } else { 0o700 },
+                    ..it
+                }),
+                None => directory_permissions,
+            };
+            paths.iter().try_for_each(|path| {
+                let (paths, release) =
+                    (std::slice::from_ref(path), (launch.tree.as_path(), &*manifest));
+                writable::create_backing_dirs(
+                    &backing_root,
+                    paths,
+                    release,
+                    owner,
+                    permissions_for(path),
+                )
+            })
         };
         create_dirs().map_err(|error| format!("{}: {error}", self.config.unit.directory.display()))
     }

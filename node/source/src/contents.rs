@@ -4,6 +4,7 @@
 //! A pointer is the small text file that git checks out in place of a large file when Git LFS has
 //! not fetched it.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -133,7 +134,7 @@ pub(crate) fn is_lfs_pointer(file: &Path) -> bool {
 }
 
 /// Recognizes `.env`, `.env.production` and `production.env`.
-fn is_env_file(path: &Path) -> bool {
+pub(crate) fn is_env_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     (name.ends_with(".env") || name.starts_with(".env."))
         && !name.split('.').any(|part| TEMPLATE_SUFFIXES.contains(&part))
@@ -157,9 +158,13 @@ fn is_vendored(path: &Path) -> bool {
     path.iter().any(|part| VENDOR_DIRECTORIES.iter().any(|it| part == *it))
 }
 
-/// Returns the problems of a directory that is released without a build.
-pub fn check(directory: &Path) -> Vec<Problem> {
-    let contents = DirectoryScan::new(directory);
+/// Returns the problems of a directory that is released without a build, and without the `ignored`
+/// paths.
+pub fn check(directory: &Path, ignored: &BTreeSet<PathBuf>) -> Vec<Problem> {
+    let mut contents = DirectoryScan::new(directory);
+    for paths in [&mut contents.files, &mut contents.env_files, &mut contents.nested_git_dirs] {
+        paths.retain(|path| !path.ancestors().any(|it| ignored.contains(it)));
+    }
     if contents.is_too_large {
         let error = StoreError::source(directory, SourceError::TooManyEntries(ENTRIES_MAX));
         return vec![ProblemKind::Source.blocker(error)];
@@ -223,7 +228,9 @@ mod tests {
         let warnings = |value: &str| {
             let line = format!("//npm.example/:_authToken={value}");
             fs::write(directory.path().join(".npmrc"), line).unwrap();
-            String::from_iter(check(directory.path()).into_iter().map(|it| it.problem))
+            String::from_iter(
+                check(directory.path(), &BTreeSet::new()).into_iter().map(|it| it.problem),
+            )
         };
         assert_eq!(warnings("${NPM_TOKEN}"), "");
         assert!(warnings("npm_secret").starts_with("the release contains .npmrc"));

@@ -17,6 +17,7 @@ pub mod dockerfile;
 pub mod git;
 pub mod github;
 pub mod htaccess;
+mod ignored;
 pub mod image;
 mod macos;
 pub mod migrations;
@@ -25,6 +26,7 @@ mod plain;
 pub mod project;
 pub(crate) mod working_copy;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use asset::AssetOptions;
@@ -59,6 +61,8 @@ pub struct ReleaseSource {
     pub is_commit: bool,
     /// Whether the directory has no `baton.toml`, and is released as plain files.
     pub is_plain: bool,
+    /// Paths of a project that stay out because git ignores them.
+    ignored: BTreeSet<PathBuf>,
     /// Keeps the temporary directory alive until the release is packed.
     _checkout: Option<CheckoutDir>,
 }
@@ -73,7 +77,15 @@ impl ReleaseSource {
             path = typed_path;
         }
         let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
-        Ok(Self { path, origin, version: None, is_commit: false, is_plain: false, _checkout: None })
+        Ok(Self {
+            path,
+            origin,
+            version: None,
+            is_commit: false,
+            is_plain: false,
+            ignored: BTreeSet::new(),
+            _checkout: None,
+        })
     }
 
     /// Returns a source whose `path` lies in a temporary directory, which is deleted with it.
@@ -84,6 +96,7 @@ impl ReleaseSource {
             version: None,
             is_commit: false,
             is_plain: false,
+            ignored: BTreeSet::new(),
             _checkout: Some(checkout),
         }
     }
@@ -104,6 +117,7 @@ impl ReleaseSource {
             version,
             is_commit: true,
             is_plain: false,
+            ignored: BTreeSet::new(),
             _checkout: Some(checkout),
         })
     }
@@ -151,6 +165,7 @@ impl ReleaseSource {
             version,
             is_commit: false,
             is_plain: false,
+            ignored: BTreeSet::new(),
             _checkout: Some(directory),
         })
     }
@@ -172,7 +187,8 @@ impl ReleaseSource {
         } else if !self.path.is_dir() {
             return Vec::from_iter(artifact::check_file(&self.path));
         }
-        let mut problems = contents::check(&self.path);
+        let mut problems = contents::check(&self.path, &self.ignored);
+        problems.extend(self.needed_but_ignored());
         if self.is_directory_without_definition() {
             problems.extend(artifact::check_writers(&self.path));
         }
@@ -225,7 +241,7 @@ impl ReleaseSource {
                 {
                     context.print_progress(|| "the [build] of baton.toml is skipped, and the files are taken as they are. To run it, add --build".to_owned());
                 }
-                Ok(self)
+                self.without_ignored(context)
             }
         }
     }
@@ -343,6 +359,7 @@ impl ReleaseSource {
             version,
             is_commit: false,
             is_plain: false,
+            ignored: BTreeSet::new(),
             _checkout: Some(directory),
         })
     }
@@ -364,6 +381,7 @@ impl ReleaseSource {
             version,
             is_commit: true,
             is_plain: false,
+            ignored: BTreeSet::new(),
             _checkout: Some(checkout),
         })
     }

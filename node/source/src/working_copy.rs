@@ -104,6 +104,20 @@ impl<'a> WorkingCopy<'a> {
         Ok(paths.into_iter().collect())
     }
 
+    /// Returns the paths inside the directory to which its included links lead.
+    pub(crate) fn link_targets(&self) -> io::Result<Vec<PathBuf>> {
+        let mut targets = Vec::new();
+        self.walk(|path, kind, is_included| {
+            let target = (is_included && kind.is_symlink())
+                .then(|| self.directory.join(path).canonicalize());
+            targets.extend(
+                target.and_then(|it| Some(it.ok()?.strip_prefix(self.directory).ok()?.to_owned())),
+            );
+            Ok(())
+        })?;
+        Ok(targets)
+    }
+
     /// Copies the files into the new directory `to`, where the file `definition` becomes
     /// `baton.toml`.
     ///

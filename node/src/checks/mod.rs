@@ -5,6 +5,7 @@
 
 mod artifact;
 mod containers;
+mod isolation;
 pub(crate) mod persist;
 pub(crate) mod settings;
 pub(crate) mod split_data;
@@ -21,11 +22,12 @@ use crate::facts::{ChangeKind, Facts};
 
 type Check = fn(&Facts) -> Vec<Problem>;
 
-const CHECKS: [Check; 13] = [
+const CHECKS: [Check; 14] = [
     unchecked_servers,
     start::server_fits,
     start::env_files,
     |facts| start::requirements(&facts.requirements, &facts.starting),
+    isolation::closable,
     artifact::empty_files,
     settings::build_values,
     settings::overridden_variables,

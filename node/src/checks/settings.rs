@@ -88,7 +88,7 @@ fn without_effect_on(facts: &Facts, server: &LocalGroupSettings) -> Vec<Problem>
         problems.push(warning(text).with_fix(provision()));
     }
     if let Some(rules) = release.map(|it| &it.site).filter(|_| !server.is_site()) {
-        let text = "root, closed and fallback under [files] have no effect, because baton has not set up the web server. Write these rules into your own site";
+        let text = "root, closed, open and fallback under [files] have no effect, because baton has not set up the web server. Write these rules into your own site";
         if !rules.closed.is_empty() {
             let problem = ProblemKind::PublicFiles.blocker(text).with_topic("own-site");
             problems.extend(

@@ -19,7 +19,9 @@ pub(crate) fn unshared_paths(facts: &Facts) -> Vec<Problem> {
     if facts.has_separate_files() || facts.release.is_plain {
         return Vec::new();
     }
-    let one_server = Fix::set_group(&facts.group).option("--servers", first_server);
+    let with_data = facts.servers.iter().find(|(_, server)| server.has_persisted_data);
+    let one_server = Fix::set_group(&facts.group)
+        .option("--servers", with_data.map_or(first_server, |(name, _)| name));
     let findings = [unshared_directories(facts), unshared_database(facts), unshared_home(facts)];
     let problems = findings.into_iter().flatten().map(|(topic, text)| {
         ProblemKind::SplitData.blocker(text).with_topic(topic).with_fixes([

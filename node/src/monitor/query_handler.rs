@@ -88,8 +88,19 @@ pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHa
                     variables.iter().map(|(name, value)| (name.as_str(), value.0.as_str()));
                 let database =
                     DatabaseAddress::find(variables).map(|(name, it)| (name.to_owned(), it));
-                reply_blocking(&query_permits, move || {
-                    PreflightFacts::detect(&config, &group, database)
+                let services = state.services.get().and_then(std::sync::Weak::upgrade);
+                reply_async(&query_permits, async move {
+                    let ports = match services {
+                        Some(services) => services.port_facts(&group).await,
+                        None => Default::default(),
+                    };
+                    let detect = move || {
+                        json(&PreflightFacts {
+                            ports,
+                            ..PreflightFacts::detect(&config, &group, database)
+                        })
+                    };
+                    tokio::task::spawn_blocking(detect).await.unwrap_or_default()
                 })
             }
             NodeQuery::Health => {

@@ -11,6 +11,7 @@ pub mod http_probe;
 pub mod intended;
 pub mod job;
 mod parser;
+pub mod private_files;
 pub mod route;
 pub mod runtime;
 pub mod schedule;

@@ -1,5 +1,6 @@
-//! Rules for serving a files-only release: `root`, `closed` and `fallback` under `[files]`.
-//! `closed` lists the paths that the web server must not serve.
+//! Rules for serving a files-only release: `root`, `closed`, `open` and `fallback` under
+//! `[files]`. `closed` lists paths that the web server must not serve, and `open` lists
+//! [private files](crate::private_files) that it may serve.
 //!
 //! The rules are plain values, never nginx config snippets. A manifest from another node can hold
 //! any text, so each node validates them.
@@ -8,6 +9,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use baton_base::codec::Field;
 use baton_base::path::SafePath;
 
 /// Maximum number of entries in `closed`. The log holds them for each release.
@@ -33,6 +35,9 @@ pub struct SiteRules {
     pub closed: Vec<String>,
     /// Page below the root that is served for the routes of a single-page application.
     pub fallback: Option<String>,
+    /// Paths that are served although their names are those of private files. `closed` wins.
+    #[serde(default, with = "Field::<8>")]
+    pub open: Vec<String>,
 }
 
 /// Why a value under `[files]` is rejected.
@@ -103,6 +108,10 @@ fn check_plain_path(path: &str) -> Result<(), SiteRuleFault> {
 
 /// Checks that `closed` is not too long, and that each entry is a valid pattern inside a release.
 pub fn check_closed(entries: &[String]) -> Result<(), SiteRuleError> {
+    check_patterns("closed", entries)
+}
+
+fn check_patterns(key: &'static str, entries: &[String]) -> Result<(), SiteRuleError> {
     for (position, entry) in entries.iter().enumerate() {
         let path = entry.strip_prefix(ANY_DIRECTORY).unwrap_or(entry);
         let is_unsupported_pattern = path.contains("**")
@@ -116,7 +125,7 @@ pub fn check_closed(entries: &[String]) -> Result<(), SiteRuleError> {
             check_path(path).err()
         };
         if let Some(fault) = fault {
-            return Err(SiteRuleError { key: "closed", path: entry.clone(), fault });
+            return Err(SiteRuleError { key, path: entry.clone(), fault });
         }
     }
     Ok(())
@@ -124,7 +133,10 @@ pub fn check_closed(entries: &[String]) -> Result<(), SiteRuleError> {
 
 /// Returns whether a name matches a pattern in which `*` stands for any text. Case is ignored.
 pub fn matches_glob(pattern: &str, name: &str) -> bool {
-    let (pattern, name) = (pattern.to_ascii_lowercase(), name.to_ascii_lowercase());
+    matches_lowercase(&pattern.to_ascii_lowercase(), &name.to_ascii_lowercase())
+}
+
+pub(crate) fn matches_lowercase(pattern: &str, name: &str) -> bool {
     let Some((prefix, after_first_star)) = pattern.split_once('*') else { return pattern == name };
     let (middle, suffix) = after_first_star.rsplit_once('*').unwrap_or(("", after_first_star));
     let between = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
@@ -146,11 +158,16 @@ pub fn blocks(entry: &str, path: &str) -> bool {
 impl SiteRules {
     /// Creates the rules from the values as users write them. Without a root, the fallback is at
     /// the top of the release.
-    pub(super) fn from_raw(root: Option<&str>, closed: &[String], fallback: Option<&str>) -> Self {
+    pub(super) fn from_raw(
+        root: Option<&str>,
+        [closed, open]: [&[String]; 2],
+        fallback: Option<&str>,
+    ) -> Self {
         Self {
             root: root.map(normalize).or_else(|| fallback.map(|_| String::new())),
             closed: closed.iter().map(|entry| normalize(entry)).collect(),
             fallback: fallback.map(normalize),
+            open: open.iter().map(|entry| normalize(entry)).collect(),
         }
     }
 
@@ -172,6 +189,7 @@ impl SiteRules {
     /// paths.
     pub(super) fn check(&self, writable: &[SafePath]) -> Result<(), SiteRuleError> {
         check_closed(&self.closed)?;
+        check_patterns("open", &self.open)?;
         for (key, path) in self.root_and_fallback() {
             let rule_error = |fault| SiteRuleError { key, path: path.clone(), fault };
             check_plain_path(&path).map_err(rule_error)?;
@@ -235,6 +253,7 @@ mod tests {
             ("fallback = '.secret/a.html'", SiteRuleFault::NoPage),
             ("closed = ['/']", SiteRuleFault::Outside),
             ("closed = ['a/**/b']", SiteRuleFault::Pattern),
+            ("open = ['../a']", SiteRuleFault::Outside),
             ("closed = ['!a']", SiteRuleFault::Pattern),
             ("closed = [\"a\\nb\"]", SiteRuleFault::Outside),
             ("root = 'public'\nclosed = ['pub*']", SiteRuleFault::ClosesAll),

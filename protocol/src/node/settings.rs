@@ -21,6 +21,7 @@ use baton_rollout::agent::server_list::host_of;
 use baton_rollout::cluster::closed_paths::InheritedClosedPaths;
 use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::event::CommandRejection;
+use baton_rollout::cluster::port_access::PortAccess;
 use baton_rollout::cluster::settings::edit::SettingsEdit;
 use baton_rollout::cluster::settings::keys::Secret;
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
@@ -59,6 +60,7 @@ pub struct ProcessSettings {
     pub keeps_volumes: bool,
     /// Hosts of each balancer whose headers the service may trust.
     pub proxies: Vec<Vec<String>>,
+    pub port_access: PortAccess,
     /// Whether a balancer can connect to the service only by IPv6.
     pub needs_ipv6: bool,
     /// Main domain of the group.
@@ -85,6 +87,7 @@ struct SettingsFingerprint {
     lacks_keys: bool,
     keeps_volumes: bool,
     proxies: Vec<Vec<String>>,
+    port_access: PortAccess,
     needs_ipv6: bool,
     domain: Option<Domain>,
     inherited_closed_paths: Option<InheritedClosedPaths>,
@@ -129,6 +132,7 @@ impl Node {
             current: decrypt_revision(desired.in_force),
             keeps_volumes: self.keeps_volumes(),
             proxies: self.cluster().trusted_proxies(group, self.config.node),
+            port_access: self.cluster().port_access(group),
             needs_ipv6: self.needs_ipv6(group),
             domain: self.main_domain(group),
             inherited_closed_paths: self.inherited_closed_paths(group),
@@ -164,6 +168,7 @@ impl Node {
                 lacks_keys: !is_readable,
                 keeps_volumes: self.keeps_volumes(),
                 proxies: self.cluster().trusted_proxies(&name, self.config.node),
+                port_access: self.cluster().port_access(&name),
                 needs_ipv6: self.needs_ipv6(&name),
                 domain: self.main_domain(&name),
                 inherited_closed_paths: self.inherited_closed_paths(&name),

@@ -17,16 +17,16 @@ const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables
                         python3-redis,redis-server,nginx-light,python3-venv,certbot,pebble,keepalived,libarchive-tools";
 
 /// Packages of the servers for the applications of the guide. Only `./check full` needs them.
-const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,haproxy,openssh-server,sudo,\
+const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,git,haproxy,openssh-server,sudo,\
                             nginx-light,php-fpm,php-sqlite3,dokuwiki,sqlite3-doc,python3-venv,redis-server,nodejs,puma,\
                             ruby-sinatra,default-jdk-headless,tomcat10,libtomcat10-embed-java,apache2,libapache2-mod-php,\
                             mariadb-server,wordpress,wordpress-theme-twentytwentythree,php-laravel-framework";
 
 /// Packages of the servers that test baton's packaging.
-const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,openssh-server,sudo,busybox-static,rpm,python3-apt,needrestart";
+const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,openssh-server,sudo,busybox-static,rpm,python3-apt,needrestart";
 
 /// Packages of the servers on which benchmarks compare baton with other tools.
-const BENCHMARKS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy,openssh-server,rsync,ansible,sudo,git,postgresql";
+const BENCHMARKS: &str = "systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,haproxy,openssh-server,rsync,ansible,sudo,git,postgresql";
 
 /// Packages of a fresh server from a hosting provider.
 const BARE: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-server,sudo";

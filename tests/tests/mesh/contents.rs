@@ -58,16 +58,22 @@ fn seed_omits_nested_git_dirs_and_warns_about_untracked_env_files() {
     let mesh = TestMesh::start(1, "1");
     mesh.release("shop", "");
     let copy = "cd source-shop; git init; echo .env >.gitignore; touch .env .env.test; git add .; git commit -m First
-        git commit --allow-empty -m Second; git init themes/blue; touch themes/blue/style.css .env.example";
+        touch .env.local; git commit --allow-empty -m Second; git init themes/blue; touch themes/blue/style.css .env.example";
     shell(&mesh, copy).assert_code(0);
-    let stderr = shell(&mesh, "baton release seed source-shop --version v1").assert_code(0).stderr;
-    assert!(stderr.contains("the release contains .env, which git does not track"), "{stderr}");
+    let output = shell(&mesh, "baton release seed source-shop --version v1").assert_code(0);
+    assert!(output.stdout.contains("left out, because git ignores them: .env\n"), "{output:?}");
+    let stderr = output.stderr;
+    assert!(
+        stderr.contains("the release contains .env.local, which git does not track"),
+        "{stderr}"
+    );
     assert!(stderr.contains("themes/blue/.git"), "{stderr}");
     let files = shell(&mesh, "baton release get web@v1 --to files >&2; ls -A files/themes/blue")
         .assert_code(0);
     assert_eq!(files.stdout, "style.css\n");
+    shell(&mesh, "test -e files/.env.test && test ! -e files/.env").assert_code(0);
     let plan = shell(&mesh, "baton plan ./source-shop -g web || true").stdout;
-    assert!(plan.contains("warning: the release contains .env,"), "{plan}");
+    assert!(plan.contains("warning: the release contains .env.local,"), "{plan}");
 
     let earlier = "cd source-shop; baton release seed . --version $(git rev-parse --short HEAD~)";
     let stderr = shell(&mesh, earlier).assert_code(2).stderr;

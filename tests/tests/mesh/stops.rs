@@ -13,12 +13,15 @@ const NEVER_STOP: &str = "daemon permissions membership quorum voters level vers
     release job permit rollout maintenance follower other rejected gate no-balancer memory unchecked";
 
 /// Kinds whose stop needs a setup of its own, each with the file of the test that lifts it.
-const ELSEWHERE: [(&str, &str); 9] = [
+const ELSEWHERE: [(&str, &str); 12] = [
     ("adoption", "tests/tests/servers/applications/adopted.rs"),
     ("build-values", "tests/tests/servers/groups/stops.rs"),
     ("container-data", "tests/tests/servers/containers/volumes.rs"),
     ("debug-mode", "tests/tests/servers/first_tries/checks.rs"),
     ("deleted-release", "tests/tests/mesh/rollouts.rs"),
+    ("dropped-files", "tests/tests/servers/groups/stops.rs"),
+    ("hidden-files", "tests/tests/servers/groups/stops.rs"),
+    ("open-port", "tests/tests/servers/closed/ports.rs"),
     ("proxy", "tests/tests/servers/groups/stops.rs"),
     ("rollback", "tests/tests/mesh/stops.rs"),
     ("uninspected-container", "node/src/checks/tests.rs"),
@@ -54,7 +57,7 @@ const APP: &str = "./source-app -g web";
 const SITE: &str = "./site -g site";
 
 /// In this order, each begins where the one before it has ended.
-const STOPS: [Stop; 16] = [
+const STOPS: [Stop; 14] = [
     stop(
         "migration",
         "mkdir source-app/migrations; touch source-app/migrations/1.sql",
@@ -98,19 +101,12 @@ const STOPS: [Stop; 16] = [
         APP,
         Lift::Printed,
     ),
-    stop("split-data", "baton group set site --intended dropped-files:$PWD/www-0", SITE, Lift::Printed),
-    stop("hidden-files", "mkdir site/uploads; echo logo >site/uploads/logo.png", SITE, Lift::Printed),
+    stop("split-data", "true", SITE, Lift::Printed),
     stop("public-files", "echo 'closed = [\"private\"]' >>site/baton.toml", SITE, Lift::Printed),
     stop(
         "single-task",
         "printf '[[task]]\\nname = \"migrate\"\\ncommand = [\"true\"]\\n' >>site/baton.toml",
         SITE,
-        Lift::Printed,
-    ),
-    stop(
-        "dropped-files",
-        "mkdir -p blog old-0; echo old >old-0/cat.jpg; echo new >blog/index.html; printf 'service = \"blog\"\\n[files]\\n' >blog/baton.toml",
-        "./blog -g blog",
         Lift::Printed,
     ),
     stop(
@@ -121,13 +117,13 @@ const STOPS: [Stop; 16] = [
     ),
     stop(
         "canary",
-        "baton group set web --strategy canary --stages 5,100; echo 7 >source-app/page",
+        "baton group set web --strategy canary --stages 5,100 --soak 1s; echo 7 >source-app/page",
         APP,
-        Lift::Edit("baton group set web --strategy rolling --stages 100"),
+        Lift::Edit("baton group set web --strategy rolling --stages 100 --soak 0s"),
     ),
     stop(
         "setting",
-        "printf 1 | baton env set A -g blog --no-restart; echo 9 >blog/index.html",
+        "mkdir blog; echo 9 >blog/index.html; printf 'service = \"blog\"\\n[files]\\n' >blog/baton.toml; printf 1 | baton env set A -g blog --no-restart",
         "./blog -g blog",
         Lift::Edit("baton env unset A -g blog --no-restart"),
     ),
@@ -182,7 +178,8 @@ fn each_stop_is_lifted_as_its_message_says() {
     wait("the groups", || (mesh.json(0, "group show models")?["members"] == 3).then_some(()));
     mesh.settle();
     mesh.release("app", "");
-    let setup = "for group in site blog models solo; do baton group set $group --min-healthy 100ms; done
+    let setup = "for server in n1 n2 n3; do for group in web blog; do baton server allow $server --group $group; done; done
+        for group in site blog models solo; do baton group set $group --min-healthy 100ms; done
         mkdir site; echo shop >site/index.html; printf 'service = \"site\"\\n[files]\\n' >site/baton.toml";
     shell(&mesh, setup).assert_code(0);
     for Stop { kind, cause, arguments, lift } in &STOPS {

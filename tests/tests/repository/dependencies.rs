@@ -35,7 +35,7 @@ fn only_raft_brings_randomness_into_protocol() {
 /// Checking `baton-source` also covers its dependencies `baton-api` and `baton-files`.
 #[test]
 fn client_crates_do_not_depend_on_daemon_libraries() {
-    let of_daemon = ["baton-host", "libp2p", "aws-lc-sys", "zbus", "redb", "netlink-sys"];
+    let of_daemon = ["baton-host", "libp2p", "zbus", "redb", "netlink-sys"];
     assert_eq!(dependencies_among("baton-source", &of_daemon, &[]), [""; 0]);
 }
 

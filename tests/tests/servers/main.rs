@@ -9,6 +9,7 @@ mod applications;
 mod bad_days;
 mod balancers;
 mod churn;
+mod closed;
 mod cloud;
 mod containers;
 mod contract;

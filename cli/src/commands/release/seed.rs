@@ -86,7 +86,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
                     .await;
             }
             let source = files.fetch(&context, None).await?;
-            source.check(&context, version.as_ref()).map(|()| source)?
+            source.check(&context, version.as_ref())?;
+            source.without_ignored(&context)?
         }
     };
     build::reject_if_build_needed(&source)?;

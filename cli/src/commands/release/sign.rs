@@ -66,11 +66,13 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     let context = globals.client_context();
     let source = ReleaseSource::from_local_path(&directory.to_string_lossy())?
         .with_image(&context, &image.into(), None)
-        .await?;
+        .await?
+        .find_ignored(true)?;
     source.check(&context, Some(&version))?;
+    check_outside_source(&source.path, output_dir)?;
+    let source = source.without_ignored(&context)?;
     source.warn_about_macos_files(&context);
     let (directory, origin) = (source.path.clone(), source.origin.clone());
-    check_outside_source(&directory, output_dir)?;
     let new_release = NewRelease { directory, service, version, origin, is_plain: false };
     let release = SignedRelease::make(&signer, new_release)?;
     let header = &release.header;

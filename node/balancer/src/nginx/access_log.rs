@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use baton_files::access::FileAccess;
 use baton_rollout::agent::request_counts::{Details, RequestCount};
 use baton_rollout::agent::routes::{self, RequestOutcome};
 use rustix::fs::{Mode, OFlags};
@@ -46,6 +47,7 @@ impl AccessLogReader {
     ) -> io::Result<BTreeMap<SocketAddr, FinishedRequests>> {
         let mut file = open(path)?;
         let metadata = file.metadata()?;
+        close_to_others(&file, path)?;
         let start = match self.position {
             None => metadata.len(),
             Some((inode, counted_bytes))
@@ -64,6 +66,25 @@ impl AccessLogReader {
         self.position = Some((metadata.ino(), if is_emptied { 0 } else { end }));
         Ok(count_lines(&String::from_utf8_lossy(&bytes), upstream))
     }
+}
+
+/// Creates the log before nginx does, which would let every user read it.
+pub(super) fn create(path: &Path) -> io::Result<()> {
+    FileAccess::Public.ensure_directory(path.with_file_name(""))?;
+    match FileAccess::Public.create_new_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        file => close_to_others(&file?, path),
+    }
+}
+
+/// The log has the path of each request. As with Debian's logs, only the group of the directory may
+/// read it.
+fn close_to_others(file: &File, path: &Path) -> io::Result<()> {
+    if file.metadata()?.mode() & 0o007 == 0 {
+        return Ok(());
+    }
+    std::os::unix::fs::fchown(file, None, Some(path.with_file_name("").metadata()?.gid()))?;
+    baton_host::acl::grant(file, &[], baton_host::acl::OtherUsers::Close)
 }
 
 pub(super) fn open(path: &Path) -> io::Result<File> {

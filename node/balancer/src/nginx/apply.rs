@@ -32,7 +32,6 @@ use crate::haproxy_config::{
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 use baton_api::view::{BalancerView, NodeView};
-use baton_files::access::FileAccess;
 use baton_host::config::{self, BalancerKind};
 use baton_host::nginx::custom_directives::CustomDirectives;
 
@@ -109,8 +108,7 @@ pub async fn apply(
     let workers = workers.map_err(|reason| {
         CommandError::refused(format!("{reason}, and baton does not start it. {outcome_text}"))
     })?;
-    FileAccess::Public
-        .ensure_directory(paths.log.with_file_name(""))
+    super::access_log::create(&paths.log)
         .map_err(|error| CommandError::error(format!("{}: {error}", paths.log.display())))?;
     let check_file_is_loaded = |texts: &ConfigFiles| {
         match texts.iter().any(|(file, _)| *file == paths.http) {

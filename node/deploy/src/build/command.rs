@@ -86,7 +86,7 @@ impl<'a> BuildSandbox<'a> {
     ) -> Result<Self, CommandError> {
         let runtimes = runtime::wrapper(context, tools, directory, &job.read_variables()?).await?;
         let user = user::build_user(job.group.as_str());
-        user::ensure(&user)
+        user::ensure(&user, None)
             .map_err(|error| CommandError::error(format!("the user {user}: {error}")))?;
         build_caches::take_over_home(job.group).map_err(|error| {
             CommandError::error(format!("{}: {error}", build_caches::home(job.group).display()))

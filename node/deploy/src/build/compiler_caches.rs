@@ -166,8 +166,8 @@ impl CompilerCaches {
                 paths = paths.iter().flat_map(matches).collect();
             }
             // Other tools write their results below `target`, too.
-            if pattern.starts_with("target/") {
-                paths.retain(|path| root.join(path).with_file_name(".fingerprint").exists());
+            if pattern.starts_with("target/") && root == self.checkout {
+                paths.retain(|path| root.join(path).with_file_name(".cargo-lock").exists());
             }
             caches.extend(paths);
         }
@@ -265,11 +265,14 @@ mod tests {
                 r#"mkdir src; printf '[package]\nname = "shop"\nedition = "2021"\n' >Cargo.toml
                 echo 'fn main() {{ println!("{text}") }}' >src/main.rs; touch -d yesterday src/main.rs"#
             );
-            let command = "test ! -e target/debug/deps || echo cached
+            let command = "test ! -e target/debug/build || echo cached
                 env -u RUSTC_WORKSPACE_WRAPPER cargo run -q --offline --target-dir target";
             let [output, files] = build(root.path(), "", &sources, command);
             assert_eq!(output, format!("{cached}{text}"));
-            assert!(files.contains("./target/debug/shop ") && !files.contains("deps"), "{files}");
+            assert!(
+                files.contains("./target/debug/shop ") && !files.contains("/build/"),
+                "{files}"
+            );
         }
     }
 }

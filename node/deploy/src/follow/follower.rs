@@ -365,6 +365,7 @@ impl<'a> FollowDriver<'a> {
                     asset: self.source.asset(),
                     image: Default::default(),
                     runs_build: false,
+                    is_named: true,
                 };
                 (repository_name, Input::Files(files), version, RolloutDirection::Once)
             }

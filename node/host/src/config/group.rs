@@ -14,7 +14,7 @@ use super::container::ContainerConfig;
 use super::hooks::HooksConfig;
 use super::unit::{UnitConfig, UnitEnvironment, UnitOrigin, generated_unit_name};
 use super::values;
-use crate::site::SiteKind;
+use crate::site::{SiteKind, WEB_USERS};
 
 /// Settings of one node for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +87,13 @@ impl GroupConfig {
             self.container.is_some() || self.unit.persist.iter().any(|it| path.starts_with(it))
         };
         self.mesh_persist_paths.iter().filter(|it| !is_persisted(it)).cloned().collect()
+    }
+
+    /// Whether the group's processes run as a user that baton makes for the group alone.
+    pub fn has_own_user(&self) -> bool {
+        self.unit.origin == UnitOrigin::Generated { user: None }
+            && self.container.is_none()
+            && self.converted.is_none()
     }
 
     /// Returns the adopted units of the workers.
@@ -317,9 +324,11 @@ impl RawGroupConfig {
         let default_directory = || baton_files::paths::current_link(data_dir, group);
         let second_slot = self.second_slot().unwrap_or_default(); // `check` has refused errors
         let mut units = self.units.into_iter();
+        // With the user of nginx, a site could read and change the data of every other site.
+        let user = self.user.filter(|it| self.site.is_none() || !WEB_USERS.contains(&it.as_str()));
         let (name, origin) = match units.next() {
             Some(name) => (name, UnitOrigin::Adopted),
-            None => (generated_unit_name(group), UnitOrigin::Generated { user: self.user }),
+            None => (generated_unit_name(group), UnitOrigin::Generated { user }),
         };
         let has_custom_directory = self.directory.is_some() && !self.is_directory_from_mesh;
         let unit = UnitConfig {

@@ -6,12 +6,15 @@
 //! - [`syntax`]: the config parser
 //! - [`custom_directives`]: the admin's config snippets, which override baton's defaults
 //! - [`forwarded`]: the headers that describe the client
-//! - [`site_rules`]: the include files of a site that serves files
+//! - [`site_rules`]: the include files of a site that serves files; [`private_files`]: what it refuses
+//! - [`limits`]: the limits for connections and open files
 
 pub mod binary;
 pub mod custom_directives;
 pub mod forwarded;
+pub mod limits;
 pub mod maintenance;
+pub mod private_files;
 pub mod site_rules;
 pub mod site_settings;
 pub mod syntax;

@@ -85,6 +85,8 @@ pub struct SiteIncludes<'a> {
     pub rules: &'a SiteRules,
     /// Release that is about to be replaced, with its rules.
     pub previous_release: Option<(ReleaseId, &'a SiteRules)>,
+    /// Paths in which users' archives are public; `None` to leave the rule for private files out.
+    pub uploads: Option<&'a [String]>,
     /// Proxies that are trusted to report the client's address. `None` if baton knows no balancer
     /// for the group.
     pub proxies: Option<&'a BTreeSet<IpAddr>>,
@@ -224,6 +226,11 @@ impl SiteIncludes<'_> {
                      if ($request_method !~ ^(GET|HEAD|POST)$) { set $baton_index $request_filename/index.php; }\n\
                      if (-f $baton_index) { rewrite /$ ${uri}index.php; }\n";
         }
+        if let Some(uploads) = self.uploads {
+            let open =
+                Vec::from_iter(releases.clone().map(|(name, rules)| (name, &rules.open[..])));
+            text += &super::private_files::directives(self.kind, uploads, &open);
+        }
         let closed_paths =
             releases.flat_map(|(name, rules)| rules.closed.iter().map(move |entry| (name, entry)));
         for (position, (name, entry)) in closed_paths.enumerate() {
@@ -236,7 +243,7 @@ impl SiteIncludes<'_> {
             let _ = writeln!(
                 text,
                 "if ($baton_path ~* \"^{name}/{}(/|$)\") {{ return 403; }}",
-                closed_path_regex(entry)
+                path_regex(entry)
             );
         }
         text
@@ -275,9 +282,9 @@ impl SiteIncludes<'_> {
     }
 }
 
-/// Returns the regular expression for an entry of `closed`. Special characters are escaped, so an
+/// Returns the regular expression for an entry of `closed` or `open`. Special characters are escaped, so an
 /// entry cannot inject nginx syntax.
-fn closed_path_regex(entry: &str) -> String {
+pub(super) fn path_regex(entry: &str) -> String {
     let (prefix_regex, path) =
         entry.strip_prefix(ANY_DIRECTORY).map_or(("", entry), |rest| ("(?s:.*/)?", rest));
     let escaped = path.bytes().map(|byte| match byte {
@@ -298,7 +305,7 @@ mod tests {
     #[test]
     fn closed_path_cannot_inject_directives() {
         assert_eq!(
-            closed_path_regex("**/a\") { root /; $*.b"),
+            path_regex("**/a\") { root /; $*.b"),
             r"(?s:.*/)?a\x22\x29\x20\x7b\x20root\x20/\x3b\x20\x24[^/]*\.b"
         );
     }

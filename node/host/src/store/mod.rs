@@ -20,7 +20,6 @@
 //! - [`copy_release`]: copy a release's files out of the store
 //! - [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
 
-mod acl;
 mod assets;
 mod check;
 mod chunk_finder;

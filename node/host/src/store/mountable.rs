@@ -161,7 +161,7 @@ fn mirror(from: &Path, to: &Path, hashes: &HashCache) -> io::Result<()> {
     dirs_without_permissions.iter().flatten().rev().try_for_each(|(from, to, source)| {
         lchown(to, Some(source.uid()), Some(source.gid()))?;
         fs::set_permissions(to, source.permissions())?;
-        super::acl::copy(from, to)
+        crate::acl::copy(from, to)
     })
 }
 

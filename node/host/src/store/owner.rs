@@ -6,8 +6,8 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use baton_base::id::{GroupName, ReleaseId};
 use baton_release::manifest::{EntryKind, ManifestEntry};
 
-use super::{Store, acl};
-use crate::user;
+use super::Store;
+use crate::{acl, user};
 use baton_files::error::StoreError;
 use baton_files::error::{IoContext, path_in_tree};
 use baton_files::walk::RELEASE_MODE_BITS;

@@ -14,7 +14,8 @@ use baton_rollout::agent::releases::CheckScope;
 use rustix::fs::{FileType, Stat};
 
 use super::owner::is_restricted;
-use super::{Store, acl, disk};
+use super::{Store, disk};
+use crate::acl;
 use crate::dir_handle::DirHandle;
 
 impl Store {

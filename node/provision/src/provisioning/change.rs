@@ -20,6 +20,7 @@ use baton_files::file::{AtomicWriter, replace};
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::nginx::custom_directives::CustomDirectives;
 use baton_host::nginx::site_rules::SiteIncludes;
+use baton_host::nginx::{binary, limits, private_files};
 use baton_host::processes;
 use baton_host::site::{self, SiteEdition, SiteKind};
 use baton_spec::site::SiteRules;
@@ -52,6 +53,7 @@ pub(super) struct NewFile {
 pub(super) enum PlanStep {
     /// Removal of the site that comes with the package.
     DropDefaultSite,
+    RaiseNginxLimits,
     Run(Vec<String>),
     /// Start of a unit, now and at each boot.
     Start(&'static str),
@@ -93,6 +95,7 @@ impl PlanStep {
         matches!(
             self,
             Self::DropDefaultSite
+                | Self::RaiseNginxLimits
                 | Self::Snippets(..)
                 | Self::Settings(..)
                 | Self::Site { .. }
@@ -104,7 +107,11 @@ impl PlanStep {
     /// their paths, and the daemon never gets a group that cannot run.
     pub(super) fn phase(&self) -> u8 {
         match self {
-            Self::DropDefaultSite | Self::Run(_) | Self::Directory(..) | Self::File(_) => 0,
+            Self::DropDefaultSite
+            | Self::RaiseNginxLimits
+            | Self::Run(_)
+            | Self::Directory(..)
+            | Self::File(_) => 0,
             Self::Snippets(..) | Self::Settings(..) => 1,
             Self::Start(_) | Self::Site { .. } | Self::ReloadNginx => 2,
             Self::Replace { .. } | Self::Configure { .. } => 3,
@@ -126,6 +133,9 @@ impl PlanStep {
             Self::Snippets(_, description) | Self::Settings(_, description) => description.clone(),
             Self::ReloadNginx => "let nginx read its files".to_owned(),
             Self::DropDefaultSite => "turn off the welcome page of nginx".to_owned(),
+            Self::RaiseNginxLimits => {
+                format!("raise the limits for connections and open files in {}", limits::MAIN_FILE)
+            }
             Self::Run(args) => format!("run {}", args.join(" ")),
             Self::Directory(path, ownership) => {
                 format!("make the directory {} ({})", path.display(), ownership.describe())
@@ -171,6 +181,17 @@ impl PlanStep {
             Self::DropDefaultSite => {
                 fs::remove_file(DEFAULT_SITE).map_err(path_error(Path::new(DEFAULT_SITE)))
             }
+            Self::RaiseNginxLimits => {
+                let path = Path::new(limits::MAIN_FILE);
+                let text = binary::read(path)?.unwrap_or_default();
+                let Some(raised) = limits::raise(&text, site::web_user(), limits::open_files_max())
+                else {
+                    return Ok(());
+                };
+                baton_files::file::follow_links(path)
+                    .and_then(|file| replace(&file, &raised))
+                    .map_err(path_error(path))
+            }
             Self::Run(args) => run_command(args).map(drop),
             Self::Directory(path, ownership) => {
                 make_directory(path, ownership).map_err(path_error(path))
@@ -193,6 +214,7 @@ impl PlanStep {
                     kind: *kind,
                     rules,
                     previous_release: None,
+                    uploads: Some(&[]),
                     proxies: None,
                     custom: custom_directives,
                     is_in_maintenance: false,
@@ -206,6 +228,13 @@ impl PlanStep {
                             .and_then(|()| replace(&path, &text))
                             .map_err(path_error(&path))?;
                     }
+                }
+                // The site that is replaced may have closed private files by itself.
+                let rules_file = site::include_path(group, "rules");
+                let rules = fs::read_to_string(&rules_file).map_err(path_error(&rules_file))?;
+                if !private_files::is_in(&rules) {
+                    replace(&rules_file, &(rules + &private_files::directives(*kind, &[], &[])))
+                        .map_err(path_error(&rules_file))?;
                 }
                 let old_text = fs::read_to_string(path).ok();
                 replace(path, text).map_err(path_error(path))?;

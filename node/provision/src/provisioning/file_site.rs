@@ -41,7 +41,6 @@ impl FileSite<'_> {
             .replace("@FORWARDED@", &forwarded_parameters())
             .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
             .replace("@INCLUDE@.", &site::include_path(group, "").to_string_lossy())
-            .replace("@TOOLS@", &tool_files_regex())
             .replace("@LINES@", &site::snippets_directory(group).to_string_lossy())
             .replace("@DIRECTORY@", &self.directory.to_string_lossy());
         site::with_checksum(&text)
@@ -56,10 +55,4 @@ fn forwarded_parameters() -> String {
         format!("fastcgi_param HTTP_{name} {value} if_not_empty;")
     });
     Vec::from_iter(parameters).join("\n        ")
-}
-
-/// Returns the regular expression for the files that a PHP site never serves.
-fn tool_files_regex() -> String {
-    let names = site::DENIED_FILES.map(|name| name.replace('.', "\\.").replace('*', "[^/]*"));
-    format!("/({})$", names.join("|"))
 }

@@ -1,5 +1,4 @@
-//! Warns about ports that an active ufw blocks, and about container ports that it does not protect.
-//! baton never changes a firewall.
+//! Warns about ports that an active ufw blocks. baton never changes the rules of an admin's firewall.
 
 use baton_host::config::{Config, ContainerConfig};
 use baton_rollout::cluster::settings::definition::GroupKind;
@@ -22,31 +21,10 @@ fn notes_for(status: &str, request: &ProvisionRequest, config: &Config) -> Vec<S
         && !request.only_builds
         && !container.is_some_and(ContainerConfig::has_host_network);
     let published_port = request.port.filter(|_| is_published);
+    // The rules of ufw for incoming connections do not apply to a container's published port.
     let mut rules = request.ingress.clone();
     rules.retain(|rule| Some(rule.port) != published_port);
-    let unprotected_port = published_port.filter(|_| {
-        status.starts_with("Status: active")
-            && !container.is_some_and(binds_only_specific_addresses)
-    });
-    let warning = unprotected_port.map(|port| {
-        format!(
-            "warning: ufw does not protect port {port}, because its rules for incoming connections do not apply to a container's published \
-             port. To limit the addresses, set `ports` under [groups.{}.container] in node.toml, such as [\"127.0.0.1:${{port}}:80\", \
-             \"10.0.0.1:${{port}}:80\"], or use your provider's firewall",
-            request.group
-        )
-    });
-    closed_ports_note(status, &rules).into_iter().chain(warning).collect()
-}
-
-fn binds_only_specific_addresses(container: &ContainerConfig) -> bool {
-    let is_limited = |port_mapping: &String| {
-        port_mapping
-            .rsplitn(3, ':')
-            .nth(2)
-            .is_some_and(|address| !matches!(address, "" | "0.0.0.0" | "[::]"))
-    };
-    !container.ports.is_empty() && container.ports.iter().all(is_limited)
+    closed_ports_note(status, &rules).into_iter().collect()
 }
 
 /// Returns a note if ufw blocks some of these ports.
@@ -105,18 +83,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn published_port_is_reported_as_unprotected_and_not_as_closed() {
+    fn published_port_is_not_reported_as_closed() {
         let notes = |kind: &str, table: &str| {
             let request = serde_json::json!({"group": "web", "port": 8000, "kind": kind, "ingress": [{"port": 8000, "source": "Balancers"}]});
             let request = serde_json::from_value(request).unwrap();
             notes_for("Status: active\n", &request, &super::super::parse_config(table).unwrap())
                 .join("\n")
         };
-        let open = notes("docker", "");
-        assert!(open.contains("does not protect port 8000") && !open.contains("closes"), "{open}");
+        assert_eq!(notes("docker", ""), "");
         assert!(notes("php", "").contains("closes what the group needs"));
         let table = "[groups.web.container]\nengine = \"docker\"\n";
-        assert_eq!(notes("docker", &format!("{table}ports = [\"10.0.0.1:8000:80\"]")), "");
         assert!(notes("docker", &format!("{table}network = \"host\"")).contains("closes"));
     }
 

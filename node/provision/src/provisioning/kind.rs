@@ -14,7 +14,7 @@ use baton_api::shell::suggest;
 use baton_files::engine::ContainerEngine;
 use baton_files::paths::{DATA_DIR, current_link};
 use baton_host::config::GroupConfig;
-use baton_host::nginx::upload_limit;
+use baton_host::nginx::{limits, upload_limit};
 use baton_host::site::{self, SiteEdition, SiteKind};
 use baton_host::snippet_files::SITE_UPLOAD_LIMIT;
 use baton_service::settings_support::provisioned_kind;
@@ -36,9 +36,9 @@ const PHP_PACKAGES: [&str; 11] = [
 ];
 
 /// Returns the group's table for `node.toml`.
-pub(super) fn config_table(group: &GroupName, kind: GroupKind, web_user: &str) -> String {
+pub(super) fn config_table(group: &GroupName, kind: GroupKind) -> String {
     match kind.is_site() {
-        true => format!("[groups.{group}]\nsite = \"{}\"\nuser = \"{}\"\n", kind.name(), web_user),
+        true => format!("[groups.{group}]\nsite = \"{}\"\n", kind.name()),
         false => format!("[groups.{group}.container]\nengine = \"{}\"\n", kind.name()),
     }
 }
@@ -97,6 +97,12 @@ pub(super) fn add_nginx(
     add_packages(plan, is_new.then_some("nginx").into_iter().chain(extra_packages).collect())?;
     if is_new && !plan.drops_welcome_page() {
         plan.changes.push(PlanStep::DropDefaultSite);
+    }
+    let has_low_limits = (plan.machine.text(Path::new(limits::MAIN_FILE))).map_or(is_new, |text| {
+        limits::raise(&text, plan.machine.web_user(), plan.machine.open_files_max()).is_some()
+    });
+    if has_low_limits && !plan.changes.iter().any(|it| matches!(it, PlanStep::RaiseNginxLimits)) {
+        plan.changes.push(PlanStep::RaiseNginxLimits);
     }
     Ok(())
 }

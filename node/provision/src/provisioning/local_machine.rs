@@ -136,6 +136,10 @@ impl Machine for LocalMachine {
         site::php_fpm().is_some()
     }
 
+    fn open_files_max(&self) -> u64 {
+        baton_host::nginx::limits::open_files_max()
+    }
+
     fn web_user(&self) -> &'static str {
         site::web_user()
     }

@@ -65,6 +65,7 @@ pub(super) trait Machine {
     fn has_php_fpm(&self) -> bool;
     /// Returns the user of nginx's workers.
     fn web_user(&self) -> &'static str;
+    fn open_files_max(&self) -> u64;
     fn survey_nginx(&self, group: &GroupName, domains: &[Domain]) -> Result<NginxSurvey, String>;
     /// Returns all files that nginx reads, each after a line with its name, as `nginx -T` does.
     fn nginx_config(&self) -> Result<String, String>;

@@ -62,9 +62,7 @@ impl<'a> ProvisioningPlan<'a> {
         let served_kind = request.kind.filter(|_| !request.only_builds);
         let tables = request.template.iter().map(|it| it.table.clone());
         let mut config_after = config_before.clone();
-        for table in
-            tables.chain(served_kind.map(|it| kind::config_table(group, it, machine.web_user())))
-        {
+        for table in tables.chain(served_kind.map(|it| kind::config_table(group, it))) {
             config_after =
                 edit::with_missing_keys(&config_after, group, &table).map_err(to_config_error)?;
         }
@@ -177,8 +175,8 @@ impl<'a> ProvisioningPlan<'a> {
         let Some(desired) = request.snippets.clone() else { return Ok(()) };
         desired.files.check()?;
         let php_user = match settings.map(|settings| &settings.unit.origin) {
-            Some(UnitOrigin::Generated { user: Some(user) }) => user.clone(),
-            _ => self.machine.web_user().to_owned(),
+            Some(UnitOrigin::Generated { user: Some(user) }) => Some(user.clone()),
+            _ => None,
         };
         let change = SnippetsChange { group: request.group.clone(), desired, php_user };
         let (description, changes_files) = change.differences(self.machine)?;

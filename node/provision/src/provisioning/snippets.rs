@@ -63,8 +63,8 @@ impl FileEdit {
 pub(super) struct SnippetsChange {
     pub(super) group: GroupName,
     pub(super) desired: DesiredSnippets,
-    /// User of the group's PHP-FPM.
-    pub(super) php_user: String,
+    /// User of the group's PHP-FPM, if an admin has named one.
+    pub(super) php_user: Option<String>,
 }
 
 impl SnippetsChange {
@@ -266,7 +266,7 @@ impl SnippetsChange {
                 return baton_files::file::replace(local_file, text)
                     .map_err(path_error(local_file));
             }
-            Some((SnippetTarget::Php, _)) => self.php_user.as_str(),
+            Some((SnippetTarget::Php, _)) => &self.ensure_php_user()?,
             Some(_) => site::web_user(),
         };
         let default_ownership = FileOwnership {
@@ -282,6 +282,16 @@ impl SnippetsChange {
         }
         .replace()
         .map_err(path_error(local_file))
+    }
+
+    fn ensure_php_user(&self) -> Result<String, String> {
+        if let Some(user) = self.php_user.as_deref().or(site::shared_php_user(&self.group)) {
+            return Ok(user.to_owned());
+        }
+        let user = baton_host::user::service_user(self.group.as_str());
+        baton_service::home::ensure_user(&self.group)
+            .map_err(|error| format!("the user {user}: {error}"))?;
+        Ok(user)
     }
 
     fn test_config(&self) -> Result<(), String> {

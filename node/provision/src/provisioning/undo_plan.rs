@@ -273,10 +273,10 @@ impl<'a> UndoPlan<'a> {
         }
         let table = edit::extract_group(&before, group).map_err(to_error)?;
         if let Some(table) = table.filter(|_| !remaining.service) {
-            let is_generated = |kind| {
-                kind::config_table(group, kind, machine.web_user()).parse::<toml::Table>()
-                    == table.parse()
-            };
+            // The web server's user has no effect in a site's table.
+            let table = table.replace(&format!("user = \"{}\"\n", machine.web_user()), "");
+            let is_generated =
+                |kind| kind::config_table(group, kind).parse::<toml::Table>() == table.parse();
             let kinds = [GroupKind::Static, GroupKind::Php, GroupKind::Docker, GroupKind::Podman];
             if activation::has_only_activation(&before, group)
                 || kinds.into_iter().any(is_generated)

@@ -41,7 +41,7 @@ pub(super) fn belongs_to(name: &OsStr, persisted_path: &OsStr) -> bool {
         .any(|suffix| with_suffix(persisted_path, suffix) == name)
 }
 
-pub(super) fn directory_of(persisted_path: &Path) -> PathBuf {
+pub(crate) fn directory_of(persisted_path: &Path) -> PathBuf {
     with_suffix(persisted_path, DIRECTORY_SUFFIX).into()
 }
 

@@ -182,6 +182,10 @@ impl GroupDirectory {
             .any(|it| it.join(persisted_path).exists())
     }
 
+    pub(crate) fn views(&self) -> &Path {
+        &self.views
+    }
+
     /// Returns the user data directory, such as `/srv/shop.baton-data`.
     pub fn user_data_path(&self) -> &Path {
         &self.user_data
@@ -209,7 +213,7 @@ impl GroupDirectory {
     }
 
     /// Returns the `persist` paths that are not inside another one.
-    fn outermost_persist_paths(&self) -> impl Iterator<Item = &PathBuf> {
+    pub(crate) fn outermost_persist_paths(&self) -> impl Iterator<Item = &PathBuf> {
         let is_inner = |persisted_path: &Path| {
             self.persist.iter().any(|other_path| {
                 other_path != persisted_path && persisted_path.starts_with(other_path)

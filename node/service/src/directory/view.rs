@@ -3,6 +3,7 @@
 //! Browsers and PHP's opcache detect changes by modification time. So a file that differs from the
 //! served one gets a newer time, even in a rollback, and every other file keeps its time.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
@@ -20,6 +21,8 @@ use super::locked::{LockedDirectory, View};
 use super::record::{EntryContent, ViewRecord, record_key, walk};
 use super::{LOCAL_FILES, LinkMode, NEW, fs_step, writable};
 use baton_files::access::FileAccess;
+use baton_host::acl::{self, OtherUsers};
+use baton_release::manifest::EntryKind;
 
 /// Minimum disk space assumed for a view. Besides the release, a view has a record, and may have
 /// static files of other releases.
@@ -51,10 +54,16 @@ impl LockedDirectory<'_> {
     fn fill_view(&self, view: View, tree: &Path, link_mode: LinkMode) -> io::Result<()> {
         let (directory, served_dir, view_root) =
             (self.directory, self.open_served()?, self.views.join(NEW));
-        let permissions = match directory.is_link() && self.current().is_some() {
+        let mut permissions = match directory.is_link() && self.current().is_some() {
             true => served_dir.permissions()?,
             false => self.open_local_files()?.permissions()?.read_only(),
         };
+        // If the directory above decides who gets in, the view must not keep any of them out.
+        let is_fenced = self.views.permissions()?.mode & 0o007 == 0;
+        let readers = if is_fenced { acl::readers(&directory.views) } else { BTreeSet::new() };
+        if !readers.is_empty() {
+            permissions.mode |= 0o055;
+        }
         let CopiedEntries { directories, files: release_entries } =
             self.copy_release(view.release, tree, link_mode, &|| false)?;
         let mut record = ViewRecord {
@@ -90,6 +99,9 @@ impl LockedDirectory<'_> {
             // The view's root is still private, so nobody can have planted a symlink on this path.
             DirHandle::open(&view_root.join(path))?.set_permissions(*permissions)?;
         }
+        if link_mode == LinkMode::Whole && !readers.is_empty() {
+            self.share_restricted(&new_view, &readers)?;
+        }
         new_view.set_permissions(permissions)?;
         // Without a record, the view would look like one from an older baton.
         self.write_record(view, &record)?;
@@ -97,6 +109,31 @@ impl LockedDirectory<'_> {
         fs_step::symlink(view.name(), &self.views.join(view.link_name()))?;
         new_view.sync()?;
         fs_step::rename(&view_root, &self.views.join(view.name()))
+    }
+
+    /// Lets both nginx and PHP read the entries that only their owner could.
+    fn share_restricted(&self, view: &DirHandle, readers: &BTreeSet<u32>) -> io::Result<()> {
+        for entry in self.directory.manifest.iter().flat_map(|manifest| manifest.entries()) {
+            let (EntryKind::File { mode, .. } | EntryKind::Dir { mode }) = entry.kind else {
+                continue;
+            };
+            let (path, rights) = (
+                Path::new(entry.path.as_str()),
+                acl::read_rights(matches!(entry.kind, EntryKind::Dir { .. })),
+            );
+            if mode & rights == rights {
+                continue;
+            }
+            // The view lacks the entries at the paths of `persist` and `writable`.
+            let parent = view.open_subdir(path.parent().unwrap_or(path));
+            if let Ok(file) =
+                parent.and_then(|it| it.open_file(path.file_name().unwrap_or_default()))
+            {
+                let users = Vec::from_iter(readers.iter().map(|user| (*user, rights)));
+                acl::grant(&file, &users, OtherUsers::Keep)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether the disk certainly fits another view, and leaves as much again for the

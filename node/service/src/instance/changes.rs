@@ -7,11 +7,12 @@ use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::cluster::trusted_proxies;
 
 use super::InstanceTask;
+use crate::isolation::HandoverPhase;
 use crate::launch::Launch;
 use crate::memory;
 use crate::mesh_settings::{last_start_revision, record_start};
 use crate::settings_hashes::{SETTINGS_FILE, SettingsHashes};
-use crate::supervisor::Supervisor;
+use crate::supervisor::{Supervisor, blocking};
 use crate::unadopt_marker::UnadoptMarker;
 
 impl<S: Supervisor> InstanceTask<S> {
@@ -114,6 +115,34 @@ impl<S: Supervisor> InstanceTask<S> {
             && let Err(error) = launcher.sync_site(&self.context.dir, launch).await
         {
             tracing::warn!(group = %self.context.group, error, "the site in nginx is not up to date");
+        }
+    }
+
+    pub(super) async fn close_ports(&self) -> Result<(), String> {
+        let result = self.context.launcher.close_ports(self.context.agent_check.as_deref()).await;
+        result.map_err(|reason| {
+            format!("the ports cannot be closed to all but the balancers: {reason}")
+        })
+    }
+
+    pub(super) async fn update_ports(&self) {
+        if let Err(error) = self.context.launcher.update_ports(false).await {
+            tracing::warn!(group = %self.context.group, error, "the filter of the group's ports is not up to date");
+        }
+    }
+
+    /// Lets in a web server that has begun to serve the group's files. Data is first closed by a start.
+    pub(super) async fn isolate_data(&self) {
+        let launcher = self.context.launcher.clone();
+        let Some(launch) =
+            self.running_launch.clone().filter(|_| self.is_in_use() && launcher.is_isolated())
+        else {
+            return;
+        };
+        if let Err(error) =
+            blocking(move || launcher.isolate_data(&launch, HandoverPhase::Upkeep)).await
+        {
+            tracing::warn!(group = %self.context.group, error, "the rights to the group's data are not up to date");
         }
     }
 

@@ -193,8 +193,8 @@ async fn run<S: Supervisor>(
                 service.next_probe_at = Instant::now() + service.start_probe();
             }
             _ = count_timer.tick(), if service.drain_activity.is_some() => service.count_connections().await,
-            Ok(()) = settings_changes.changed() => { service.compare_settings().await; service.sync_site().await; }
-            _ = settings_timer.tick() => { service.compare_settings().await; service.check_overrides().await; service.check_memory().await; service.check_unadopt().await; service.sync_site().await; }
+            Ok(()) = settings_changes.changed() => { service.update_ports().await; service.compare_settings().await; service.sync_site().await; }
+            _ = settings_timer.tick() => { service.compare_settings().await; service.check_overrides().await; service.check_memory().await; service.check_unadopt().await; service.sync_site().await; service.update_ports().await; service.isolate_data().await; }
         }
     }
 }
@@ -444,6 +444,7 @@ impl<S: Supervisor> InstanceTask<S> {
         self.context.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         self.context.launcher.warn_of_data_risks(&launch).await;
         self.context.launcher.provision_volumes(&launch, VolumeUser::Service).await?;
+        self.close_ports().await?;
         self.context.launcher.record_proxies(&self.context.dir, &launch).await?;
         let proxies = self.context.launcher.proxies_variable(&self.context.dir, &launch);
         let link = self.context.launcher.link_name();
@@ -639,6 +640,7 @@ mod tests {
             view_draft: Default::default(),
             mesh_settings: Default::default(),
             worker_limits: Default::default(),
+            site_surveys: Default::default(),
         };
         let context = InstanceContext {
             group: group.clone(),

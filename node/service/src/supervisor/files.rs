@@ -161,6 +161,8 @@ impl<S: Supervisor> FilesSupervisor<S> {
         self.launcher.directory_for(&launch).delete_old_views_later(&launch.tree);
         self.set_published(release);
         self.inner.on_files_switched(&launch).await?;
+        // PHP may have another user now.
+        self.set_published(release);
         for unit in &self.launcher.config.reload {
             reload(unit).await?;
         }
@@ -250,6 +252,16 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
         // `baton unadopt` stops the workers permanently.
         if self.published.is_some() && UnadoptMarker::exists(&self.dir) {
             return WorkerState::Running;
+        }
+        if self.published.is_some()
+            && self.launcher.is_handover_overdue()
+            && self.launcher.can_hand_over()
+        {
+            if let Err(reason) = self.inner.on_files_switched(launch).await {
+                return WorkerState::Failed(reason);
+            }
+            self.set_published(launch.release);
+            self.inner.request_worker_restart();
         }
         self.inner.reconcile_workers(launch, is_in_use, lease).await
     }

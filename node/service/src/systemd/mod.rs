@@ -18,6 +18,7 @@ pub mod environment;
 pub mod inherited;
 pub mod journal;
 pub mod mounts;
+mod sandbox;
 pub mod socket;
 pub(crate) mod stderr;
 pub mod stop;

@@ -18,10 +18,10 @@ use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically_with;
 
-/// Directory with links to the units that systemd starts at boot.
 /// Soft and hard limit on the open files of a service.
 pub(crate) const OPEN_FILES: [u64; 2] = [65_536, 524_288];
 
+/// Directory with links to the units that systemd starts at boot.
 const WANTED_BY: &str = "multi-user.target.wants";
 
 /// Everything that a unit needs to run a release.
@@ -32,6 +32,8 @@ pub struct UnitSpec<'a> {
     pub tree: &'a Path,
     /// Lines that mount the paths of `writable`.
     pub writable_mounts: String,
+    /// Lines with the protections of systemd.
+    pub sandbox_lines: String,
     /// Lines from the unit that the service had before its conversion.
     pub inherited_lines: String,
     /// Additional path at which the release is mounted, with its paths of `persist` and `writable`.
@@ -139,6 +141,7 @@ pub fn settings(unit: &UnitConfig, spec: &UnitSpec<'_>) -> String {
         tree,
         writable_mounts: writable,
         inherited_lines,
+        sandbox_lines,
         user,
         data_dir,
         variables,
@@ -159,6 +162,7 @@ pub fn settings(unit: &UnitConfig, spec: &UnitSpec<'_>) -> String {
     format!(
         "{inherited_lines}User={user}\n\
          NoNewPrivileges=yes\n\
+         {sandbox_lines}\
          WorkingDirectory={directory}\n\
          TemporaryFileSystem={data_dir}:ro\n\
          {mounts}\
@@ -299,6 +303,7 @@ mod tests {
             tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
             run: &ProcessSpec { stop_timeout: Duration::from_millis(1500), ..run },
             writable_mounts: String::new(),
+            sandbox_lines: String::new(),
             inherited_lines: String::new(),
             former_directory: None,
             user: "baton-web",

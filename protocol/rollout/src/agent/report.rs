@@ -473,6 +473,9 @@ mod tests {
             ("LostVoter", HealthReport { lost_voter: Some(VoterId(9)), ..HealthReport::default() }),
         ]
         .map(|(name, report)| (name, codec::encode(&report)));
+        let rules =
+            baton_spec::site::SiteRules { open: vec!["a".to_owned()], ..Default::default() };
+        let values = Vec::from_iter(values.into_iter().chain([("Open", codec::encode(&rules))]));
         assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::EIGHTH));
         crate::golden::assert_matches(
             "eighth.txt",

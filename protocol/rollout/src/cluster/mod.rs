@@ -53,6 +53,7 @@ pub mod permit;
 pub mod permit_lifecycle;
 mod plain_release;
 pub mod policy;
+pub mod port_access;
 pub mod prefetch;
 pub mod release;
 pub mod repeated_command;

@@ -216,6 +216,8 @@ kinds! {
     DroppedFiles => "plan", Warning, Neither;
     /// A site would publish files that the project closes.
     PublicFiles => "plan", Warning, Neither;
+    /// A balancer that baton does not know would no longer reach the group's port.
+    OpenPort => "plan", Warning, Neither;
     /// A framework would show its debug pages to users.
     DebugMode => "plan", Warning, Neither;
     /// A framework would refuse requests that come through the balancer.
@@ -239,13 +241,14 @@ impl Display for Severity {
 
 impl ProblemKind {
     /// Kinds that an admin can declare as intended.
-    pub const INTENDABLE: [Self; 11] = [
+    pub const INTENDABLE: [Self; 12] = [
         Self::BuildValues,
         Self::DebugMode,
         Self::DroppedFiles,
         Self::EmptyFile,
         Self::HiddenFiles,
         Self::LostCommit,
+        Self::OpenPort,
         Self::Proxy,
         Self::PublicFiles,
         Self::Rollback,

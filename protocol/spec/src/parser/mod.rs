@@ -132,6 +132,8 @@ struct RawFiles {
     root: Option<String>,
     #[serde(default, deserialize_with = "values::paths")]
     closed: Vec<String>,
+    #[serde(default, deserialize_with = "values::paths")]
+    open: Vec<String>,
     fallback: Option<String>,
 }
 
@@ -393,7 +395,11 @@ fn parse_spec(raw: RawFile) -> Result<ServiceSpec, SpecError> {
     }
     let mut run = raw.run.map_or(Ok(ProcessSpec::for_custom_unit()), parse_run)?;
     let site = raw.files.as_ref().map(|files| {
-        SiteRules::from_raw(files.root.as_deref(), &files.closed, files.fallback.as_deref())
+        SiteRules::from_raw(
+            files.root.as_deref(),
+            [&files.closed, &files.open],
+            files.fallback.as_deref(),
+        )
     });
     run.env.extend(raw.files.into_iter().flat_map(|files| files.env));
     let assets =

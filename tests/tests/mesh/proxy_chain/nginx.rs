@@ -205,6 +205,7 @@ fn service_files(group: &GroupName, chain: &ProxyChain, front: Front, root: &Pat
         .filter(|(path, _)| path.starts_with(baton_host::site::snippets_directory(group)));
     let proxies = BTreeSet::from([BALANCER, "127.0.0.1"].map(|it| it.parse::<IpAddr>().unwrap()));
     let includes = SiteIncludes {
+        uploads: Some(&[]),
         group,
         kind,
         rules: &SiteRules::default(),

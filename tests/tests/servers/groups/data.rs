@@ -230,7 +230,7 @@ fn second_server_starts_with_separate_files_or_when_the_first_is_lost() {
 fn changed_file_below_persist_is_reported_with_a_working_fix() {
     let Some(lab) = start(&["web1"], "--persist db") else { return };
     let web = &lab["web1"];
-    web.put_file("/root/shop/baton.toml", SERVICE);
+    web.put_file("/root/shop/baton.toml", format!("migrations = false\n{SERVICE}"));
     let deploy = |version: &str, migration: &str| {
         web.put_file("/root/shop/db/migrate/001.rb", migration);
         web.put_file("/root/shop/VERSION", version);

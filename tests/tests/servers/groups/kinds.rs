@@ -44,7 +44,7 @@ fn two_slots_behind_nginx_get_vars_paths_and_secrets_without_a_failed_request() 
     assert!(run_logged(web1, create, 0).contains("include /etc/nginx/baton/web.conf;"));
     lb1.put_file("/etc/nginx/sites-enabled/default", SITE);
     lb1.output("systemctl reload nginx");
-    run_logged(web1, "baton group set web --min-healthy 2s", 0);
+    run_logged(web1, "baton group set web --min-healthy 2s --separate-files", 0);
     exact_steps::<2>(GROUPS_GUIDE, "Change a group").iter().for_each(|step| step.follow(&lab, 0));
     command(ENV_GUIDE, "baton env set NPM_TOKEN").run_with_input(&lab, "npm-s3cr3t").assert_code(0);
     run_logged(web1, "printf first-key | baton env set STRIPE_KEY", 0);

@@ -1,7 +1,7 @@
-//! Stops that need a build or a domain, each lifted by the command that it prints.
+//! Stops that need a build, a domain or a booted server, each lifted by the command that it prints.
 
-use baton_tests::lab::LabImage;
 use baton_tests::lab::laptop::LAPTOP;
+use baton_tests::lab::{Lab, LabImage};
 
 use super::{run_on_laptop, start_with_laptop};
 
@@ -37,4 +37,29 @@ fn promotion_and_astro_stop_until_the_printed_command_has_run() {
         lab["lb1"].output("curl -sfk --resolve shop.example:443:127.0.0.1 https://shop.example"),
         "web"
     );
+}
+
+#[test]
+fn dropped_and_hidden_files_stop_until_the_printed_command_has_run() {
+    let Some(lab) = Lab::start(["web1"]) else { return };
+    let web1 = &lab["web1"];
+    lab.install_baton();
+    web1.put_file(
+        "/etc/baton/node.toml",
+        "[groups.web]\ndirectory = '/srv/shop'\nuser = 'www-data'\npersist = ['uploads']\n",
+    );
+    web1.put_file("/root/shop/baton.toml", "service = 'shop'\n[files]\n");
+    web1.put_file("/root/shop/index.html", "shop");
+    lab.form_mesh();
+    web1.wait_for("baton group set web --min-healthy 1s");
+    for (file, cause) in [
+        ("/srv/shop/cat.jpg", "would no longer be served"),
+        ("/root/shop/uploads/logo.png", "hides these files"),
+    ] {
+        web1.put_file(file, "picture");
+        let refusal = web1.shell("baton deploy ./shop").assert_code(2).stderr;
+        assert!(refusal.contains(cause), "{refusal}");
+        let (_, fix) = refusal.trim_end().rsplit_once(": baton ").unwrap();
+        web1.output(&format!("baton {fix} && baton deploy ./shop"));
+    }
 }

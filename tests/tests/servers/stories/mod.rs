@@ -6,6 +6,7 @@ mod backup;
 mod bad_evening;
 mod frozen;
 mod growth;
+mod handover;
 mod levels;
 mod nginx;
 mod upgrade;

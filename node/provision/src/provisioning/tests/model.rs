@@ -183,6 +183,14 @@ impl ModelMachine {
     fn change(&self, group: &GroupName, change: &PlanStep) -> Vec<Effect> {
         match change {
             PlanStep::DropDefaultSite => vec![write(Path::new(DEFAULT_SITE), None)],
+            PlanStep::RaiseNginxLimits => {
+                let path = Path::new(baton_host::nginx::limits::MAIN_FILE);
+                let raised = self
+                    .files
+                    .get(path)
+                    .and_then(|it| baton_host::nginx::limits::raise(it, "www-data", u64::MAX));
+                Vec::from_iter(raised.map(|text| write(path, Some(&text))))
+            }
             PlanStep::Start(unit) => vec![start(unit)],
             PlanStep::ReloadNginx => {
                 vec![Box::new(|machine| {
@@ -301,6 +309,10 @@ impl Machine for ModelMachine {
 
     fn has_php_fpm(&self) -> bool {
         self.has_binary("php-fpm")
+    }
+
+    fn open_files_max(&self) -> u64 {
+        u64::MAX
     }
 
     fn web_user(&self) -> &'static str {

@@ -118,6 +118,7 @@ impl UnitSupervisor {
         let variables_path = &self.variables_file(launch, variables);
         self.write_variables(launch, run, variables_path)?;
         let title = format!("{} {}", self.launcher.group, launch.version);
+        let user = &self.launcher.user().unwrap_or_default();
         let unit_spec = unit_file::UnitSpec {
             title,
             tree: &self.launcher.mountable_tree(launch)?,
@@ -125,7 +126,8 @@ impl UnitSupervisor {
             inherited_lines: self.launcher.inherited_lines(unit)?,
             former_directory: self.launcher.config.former_directory.as_deref(),
             run,
-            user: &self.launcher.user().unwrap_or_default(),
+            user,
+            sandbox_lines: self.launcher.sandbox_lines(launch, user),
             home: self.launcher.home(),
             data_dir: &self.data_dir,
             variables: variables_path,

@@ -218,6 +218,7 @@ impl UnitSupervisor {
         let launch = launch.ok_or("no release is installed on this server yet")?;
         let variables = self.dir.join(variables);
         self.write_variables(launch, &launch.spec.run, &variables)?;
+        let user = &self.launcher.user().unwrap_or_default();
         let unit_spec = unit_file::UnitSpec {
             title: String::new(),
             tree: &self.launcher.mountable_tree(launch)?,
@@ -225,7 +226,8 @@ impl UnitSupervisor {
             inherited_lines: self.launcher.inherited_lines(&unit)?,
             former_directory: self.launcher.config.former_directory.as_deref(),
             run: &launch.spec.run,
-            user: &self.launcher.user().unwrap_or_default(),
+            user,
+            sandbox_lines: self.launcher.sandbox_lines(launch, user),
             home: self.launcher.home(),
             data_dir: &self.data_dir,
             variables: &variables,

@@ -19,7 +19,7 @@ fn the_runtime_has_the_version_that_the_project_declares() {
     let cases: [(&[_], _); 9] = [
         (&[("package.json", range.as_str())], "node = \"22\"\n"),
         (&[("package.json", &range), (".nvmrc", "v20.19.1\r\n")], "node = \"20\"\n"),
-        (&[("package.json", &pinned), ("pnpm-lock.yaml", "")], "node = \"24\"\npnpm = \"9.1.2\"\n"),
+        (&[("package.json", &pinned), ("pnpm-lock.yaml", "")], "node = \"26\"\npnpm = \"9.1.2\"\n"),
         (
             &[flask, ("pyproject.toml", "[project]\nrequires-python = '>=3.9,<3.12'")],
             "python = \"3.11\"\n",

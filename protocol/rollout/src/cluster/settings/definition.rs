@@ -256,7 +256,10 @@ impl GroupDefinition {
             ));
         }
         match self.intended.iter().all(is_valid) {
-            true => Ok(()),
+            true => self
+                .intended
+                .iter()
+                .try_for_each(|fact| crate::cluster::port_access::check_fact(fact)),
             false => Err(format!(
                 "--intended takes KIND:SUBJECT of up to {PATH_COMPONENT_BYTES_MAX} bytes, as a refusal prints it. The kinds are {}",
                 kinds.join(", ")
