@@ -81,10 +81,12 @@ async fn unshared_files_hints(globals: &GlobalOptions, groups: &[GroupView]) -> 
         requests.push(async move {
             let text =
                 format!("{}: {}", group.name, client.effects(&group.name).await.ok()?.unshared?);
-            Some(StatusMessage { level: MessageLevel::Advice, text })
+            Some(text)
         });
     }
-    futures::future::join_all(requests).await.into_iter().flatten().collect()
+    let texts = futures::future::join_all(requests).await;
+    let lines = texts.iter().flatten().flat_map(|text| text.lines());
+    lines.map(|line| StatusMessage { level: MessageLevel::Advice, text: line.to_owned() }).collect()
 }
 
 /// If the daemon is down and this machine's `node.toml` is invalid, reports the error in the file

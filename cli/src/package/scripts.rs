@@ -52,10 +52,12 @@ exec </dev/null
     pub fn install_script(self) -> String {
         let (parent, install) = match self {
             // Wait up to a minute for the dpkg lock, because other installations often run on new
-            // servers. Without its lists, apt would leave out nftables, which closes the groups' ports.
+            // servers. apt leaves out nftables, which closes the groups' ports, if it has no lists or skips
+            // recommended packages. A server that cannot get it stops a deployment that needs it.
             Self::Deb => (
                 "/tmp",
-                r#"[ -x /usr/sbin/nft ] || timeout 60 apt-get update --quiet >&2 || true
+                r#"[ -x /usr/sbin/nft ] || { timeout 60 apt-get update --quiet && DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes \
+  -o DPkg::Lock::Timeout=60 nftables; } >&2 || true
 DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --reinstall --allow-downgrades \
   -o DPkg::Lock::Timeout=60 -o Dpkg::Options::=--force-confold "$file""#,
             ),

@@ -25,6 +25,8 @@ impl Lab {
     #[track_caller]
     pub fn start_apt_mirror(&self, host: &LabServer, installations: &[&str]) {
         let bare = debian::root(LabImage::Bare).unwrap();
+        // baton's package recommends this.
+        let installations = &[installations, &["nftables"]].concat();
         // A system that was built anew may need newer packages.
         let built_at = bare.metadata().unwrap().modified().unwrap();
         let files = cached("apt", (&bare, built_at, installations), |directory| {

@@ -73,12 +73,14 @@ fn directory_shows_the_current_release_and_keeps_persistent_files() {
 
     web.put_file("/root/build/storage/new", "");
     web.put_file("/root/build/storage/views/terms", "other terms");
+    let refusal = deploy(web, "v2", 2);
+    assert!(
+        refusal.contains("hides these files of the release, which this server lacks: storage/new."),
+        "{refusal}"
+    );
+    web.output("baton group set web --intended hidden-files:storage");
     let output = deploy(web, "v2", 0);
     assert!(output.contains("has changed: storage/new, storage/views/terms."), "{output}");
-    assert!(
-        output.contains("hides these files of the release, which this server lacks: storage/new."),
-        "{output}"
-    );
     assert_eq!(seen(), "v2terms");
 
     web.put_file("/root/build/baton.toml", FILES_RELEASE);
@@ -151,6 +153,10 @@ fn next_server_copies_the_release_while_the_previous_waits_for_min_healthy() {
     first.put_file("/root/build/VERSION", "v2");
     first.output("baton deploy ./build -g web --version v2 --no-wait");
 
+    // The first server's draft exists only for a moment, before the rollout reaches it.
+    baton_tests::mesh::wait("the first switch", || {
+        lab.servers().iter().find(|it| it.shell("grep -x v2 /srv/shop/VERSION").code == 0)
+    });
     let has_draft = "grep -x v1 /srv/shop/VERSION && grep -x v2 /srv/.shop.baton/new/VERSION";
     let next = baton_tests::mesh::wait("a server has a draft", || {
         lab.servers().iter().find(|it| it.shell(has_draft).code == 0)

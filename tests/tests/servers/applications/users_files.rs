@@ -111,8 +111,8 @@ fn site_owner_cannot_redirect_root_with_a_symlink() {
     web.output("useradd --create-home shop && mkdir -p /srv/other /home/shop/site/photos && touch /home/shop/site/photos/cat.jpg");
     allow_quick_restarts(web);
     web.put_file("/root/build/baton.toml", FILES_RELEASE);
+    web.output("baton group set web --intended dropped-files:/home/shop/site");
     let output = deploy(web, "v1", 0);
-    assert!(output.contains("will no longer be served: photos/cat.jpg"), "{output}");
     assert!(output.contains("backups follow: they need /home/shop/site.baton-data"), "{output}");
 
     web.output(

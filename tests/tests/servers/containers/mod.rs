@@ -30,7 +30,7 @@ fn web_servers(lab: &Lab) -> impl Iterator<Item = &LabServer> {
 fn assert_version(lab: &Lab, version: &str) {
     for server in web_servers(lab) {
         assert_eq!(
-            lab["web1"].output(&format!("curl -sf -m 30 {}:8000", server.address)),
+            server.output(&format!("curl -sf -m 30 {}:8000", server.address)),
             version,
             "{}",
             server.name

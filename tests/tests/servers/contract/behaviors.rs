@@ -218,6 +218,7 @@ fn crashing_request_is_not_retried_and_custom_snippets_override_defaults() {
     let Some(lab) = start(LabImage::Standard, &["web1", "web2", "lb1"]) else { return };
     let (web1, client, lb1) = (&lab["web1"], &lab["web2"], &lab["lb1"]);
     create_domain(&lab);
+    web1.output("baton group set web --intended open-port:any");
     client.wait_for("curl -sf https://shop.example");
 
     // While the balancer's daemon is stopped, nginx keeps a server that refuses connections, and

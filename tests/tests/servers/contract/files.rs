@@ -33,14 +33,14 @@ fn static_site_follows_its_release_rules_after_rollback_and_on_a_new_server() {
         ),
     );
     web1.output(CREATE_FILES);
-    assert!(deploy(web1, "", 0).contains("become public, and look private: deploy.key"));
+    assert!(deploy(web1, "", 0).contains("does not serve these private files: deploy.key"));
+    assert_eq!(statuses(lb1, "web1:8000", "/deploy.key"), "403");
     assert_eq!(get("web1:8000/"), "top");
 
-    let output = deploy(web1, "root = 'dist'\nclosed = ['drafts']", 0);
     assert!(
-        output.contains("Write \"dist/drafts\"") && !output.contains("look private"),
-        "{output}"
+        deploy(web1, "root = 'dist'\nclosed = ['drafts']", 2).contains("Write \"dist/drafts\"")
     );
+    assert!(!deploy(web1, "root = 'dist'", 0).contains("private files"));
     lb1.wait_for("curl -sf https://shop.example | grep home");
     for site in
         ["http://web1:8000", "--http1.1 https://shop.example", "--http2 https://shop.example"]

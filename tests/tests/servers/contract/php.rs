@@ -25,7 +25,7 @@ fn roundcube_private_directories_stay_closed_even_on_an_added_server() {
         "--kind php --servers web1 --port 8000 --persist public_html/uploads --separate-files",
     );
     let output = run_logged(web1, "baton deploy ./mail", 0);
-    assert!(!output.contains("anybody can read") && !output.contains("look private"), "{output}");
+    assert!(!output.contains("anybody can read"), "{output}");
     run_logged(web1, "baton group create web --servers web2 --yes", 0);
 
     // Each path that names no file leads to index.php.
@@ -47,7 +47,9 @@ fn roundcube_private_directories_stay_closed_even_on_an_added_server() {
     // If the whole project is the document root, only `closed` and the site's built-in rules
     // protect the files.
     web1.output("cd mail && sed -i '/^root/s/public_html/./; s|/up.txt|/public_html&|' baton.toml && touch dump.sql.gz index.php.bak docker-compose.yml a.PHP a.phtml");
-    run_logged(web1, "baton deploy ./mail", 0);
+    let refusal = run_logged(web1, "baton deploy ./mail", 2);
+    let (_, fix) = refusal.trim_end().rsplit_once(": baton ").unwrap();
+    run_logged(web1, &format!("baton {fix} && baton deploy ./mail"), 0);
     assert_closed();
     let paths = "/temp/attachment /bin/update.sh /vendor/autoload.php /dump.sql.gz /index.php.bak /docker-compose.yml /a.PHP /a.phtml";
     assert_eq!(statuses(client, "web2:8000", paths), ["403"; 8].join(" "));

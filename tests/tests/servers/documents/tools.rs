@@ -40,7 +40,8 @@ fn check_tool_converges(converge: impl Fn(&AnsibleController<'_>, &str) -> bool)
     run_on_laptop(&lab, "rm * && echo hello >index.html && baton new && baton deploy", 0);
     let grown = document(r#""web1", "web2""#);
     assert!(converge(&controller, &grown));
-    assert_eq!(lab[LAPTOP].output("curl -sSf https://shop.example/ web2:8000"), "hello\nhello");
+    assert_eq!(lab[LAPTOP].output("curl -sSf https://shop.example/"), "hello");
+    assert_eq!(lab["lb1"].output("curl -sSf web2:8000"), "hello");
     assert!(!converge(&controller, &grown), "the second run changes something");
     assert_healthy(&lab);
 }

@@ -63,6 +63,8 @@ impl GalleryApp {
         if self.is_drained {
             web1.output("baton group set web --min-healthy 2s");
         }
+        // The tests read each server's own uploads and database.
+        web1.output("baton group set web --separate-files");
         let [deploy, _] = exact_steps(self.guide, "Deploy");
         let output = deploy.run(lab).assert_code(0);
         lab.start_balancer();

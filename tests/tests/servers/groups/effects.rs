@@ -150,6 +150,12 @@ fn run_case(server: &LabServer, case: &ServiceCase, port: u16) -> [BTreeSet<&'st
         0,
     );
     run_logged(server, &format!("baton group set {name} --allow-downtime --min-healthy 1s"), 0);
+    // Data that would be lost stops a deployment, and so does a secret that a process would lack.
+    let mut refusals = String::new();
+    if case.ineffective.contains(&"--persist") {
+        refusals += &run_logged(server, &format!("{deploy} --version v1"), 2);
+        run_logged(server, &format!("baton group set {name} --unset-persist data"), 0);
+    }
     run_logged(server, &format!("{deploy} --version v1"), 0);
     output += &run_logged(server, &format!("baton group set {name} --var colour=red"), 0);
     output += &run_logged(server, &format!("printf secret | baton env set KEY -g {name}"), 0);
@@ -157,7 +163,11 @@ fn run_case(server: &LabServer, case: &ServiceCase, port: u16) -> [BTreeSet<&'st
     show(port);
     server
         .shell(&format!("[ {name} = static ] && echo kept=2 >/var/lib/baton-groups/static/data/n"));
-    let deployed = run_logged(server, &format!("{deploy} --version v2"), 0);
+    if name == "adopted" {
+        refusals += &run_logged(server, &format!("{deploy} --version v2"), 2);
+        run_logged(server, &format!("baton env unset KEY -g {name}"), 0);
+    }
+    let deployed = refusals + &run_logged(server, &format!("{deploy} --version v2"), 0);
     let (seen, first) = (show(port), server.shell(&format!("curl -s localhost:{port}/")).stdout);
     let second =
         server.shell(&format!("baton group set {name} --second-port {} 2>&1", port + 1)).stdout;

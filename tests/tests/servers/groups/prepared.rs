@@ -51,7 +51,12 @@ fn static_site_grows_and_rolls_back_and_a_signed_command_alone_provisions_nothin
     assert!(run_on_laptop(&lab, "baton new", 0).contains("--kind static"));
     lab["laptop"].put_in_project("drafts/.htaccess", "Require all denied\n");
     assert!(
-        run_on_laptop(&lab, "baton deploy --version v1", 0).contains("anybody can read drafts")
+        run_on_laptop(&lab, "baton deploy --version v1", 2).contains("anybody can read drafts")
+    );
+    run_on_laptop(
+        &lab,
+        "baton group set web --intended public-files:drafts && baton deploy --version v1",
+        0,
     );
     let users = LoadClient::browse((lab["lb1"].address, 80).into(), 20);
     lab["laptop"].put_in_project("index.html", "v2");

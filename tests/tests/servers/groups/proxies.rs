@@ -45,7 +45,7 @@ fn gunicorn_trusts_only_its_balancers_and_a_new_one_after_a_rolling_restart() {
     );
     run_logged(
         web1,
-        "baton group create web --servers web1,web2 --port 8000 --balancer lb1 && baton group set web --min-healthy 1s",
+        "baton group create web --servers web1,web2 --port 8000 --balancer lb1 && baton group set web --min-healthy 1s --intended open-port:any",
         0,
     );
     lab["lb1"].output("echo 'server { listen 80; location / { include /etc/nginx/baton/web.conf; } }' >/etc/nginx/sites-enabled/default && systemctl reload nginx");
@@ -87,7 +87,7 @@ fn check_container_trusts_balancer_and_loopback(engine: &str) {
         ),
         0,
     );
-    run_logged(web1, "baton group set web --min-healthy 1s", 0);
+    run_logged(web1, "baton group set web --min-healthy 1s --intended open-port:any", 0);
     let deploy = |tag: &str| {
         run_logged(
             web1,

@@ -35,7 +35,7 @@ fn start(options: &str, more: &[&str]) -> Option<Lab> {
 #[test]
 fn the_same_deployment_works_after_a_corrected_persist() {
     let Some(lab) = start("", &[]) else { return };
-    run_on_laptop(&lab, "baton group set web --on-failure pause", 0);
+    run_on_laptop(&lab, "baton group set web --on-failure pause --separate-files", 0);
     // First without a permit, and then under one.
     for name in ["first.db", "second.db"] {
         assert!(

@@ -125,7 +125,7 @@ impl Journey {
                 refusal.stderr.contains(&format!("Mount shared storage at {path} ")),
                 "{refusal:?}"
             );
-            // The user of the service can have another id on each server. NFS would map them to one.
+            // An admin would give the directory to the service's user, which a first start creates.
             for server in ["web1", "web2"] {
                 lab[server].output(&format!(
                     "chmod 777 /mnt/shared && mkdir -p {path} && mount --bind /mnt/shared {path}"

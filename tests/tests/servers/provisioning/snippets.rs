@@ -53,6 +53,11 @@ fn password_snippet_applies_on_an_added_server_and_on_a_replaced_balancer() {
         1,
     );
     assert!(rejected.contains("the lines are not kept"), "{rejected}");
+    run_on_laptop(
+        &lab,
+        &format!("baton group set shop --intended open-port:{}", laptop.address),
+        0,
+    );
     let rejected = run_on_laptop(&lab, "rm -r ~/lines; baton server add dev@web3 --yes", 2);
     let accept = rejected[rejected.find("--accept-lines").expect(&rejected)..].trim();
     // Without a login, the server joins the group, and waits.

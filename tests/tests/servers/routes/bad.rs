@@ -121,5 +121,7 @@ fn an_aborted_change_of_a_variable_is_a_problem_until_it_is_undone() {
     assert!(status.contains("env undo") && !status.contains("restart -g"), "{status}");
     assert!(shop.run_on_laptop("baton rollback", 2).contains("env undo"));
     shop.run_on_laptop("baton env undo", 0);
-    shop.run_on_laptop("curl -sfd x web1:8000/cart && curl -sfd x web2:8000/cart", 0);
+    for server in ["web1", "web2"] {
+        shop.0[server].output("curl -sfd x localhost:8000/cart");
+    }
 }

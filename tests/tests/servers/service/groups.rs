@@ -25,7 +25,7 @@ fn start_and_promote() -> Option<Lab> {
     }
     lab["web1"].wait_for("baton group list | grep -E '^staging .*/2 '");
     jobs_off.follow(&lab, 0);
-    baton(&lab, "group set staging --min-healthy 1s", 0);
+    baton(&lab, "group set staging --min-healthy 1s --separate-files", 0);
     build(&lab, "v42", WORKER);
     lab["web1"].output("cp -r build shop");
     to_staging.follow(&lab, 0);

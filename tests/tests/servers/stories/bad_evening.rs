@@ -324,7 +324,8 @@ fn guide_recovers_from_losing_servers_one_after_the_other() {
             wait("the replacement", || Some(replace.run(&lab)).filter(|it| it.code == 0)).stdout;
         let token = advice.split_whitespace().find(|word| word.starts_with("btn1.")).unwrap();
         join.run_with_input(&lab, token).assert_code(0);
-        lab["web1"].wait_for("baton status | grep 'v1 on web1, web2, web3' && curl -sf web2:8000");
+        lab["web1"].wait_for("baton status | grep 'v1 on web1, web2, web3'");
+        lab["web2"].wait_for("curl -sf localhost:8000");
         has_three_voters();
     }
     lab["web1"].cut_power();

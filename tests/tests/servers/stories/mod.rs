@@ -96,7 +96,7 @@ fn team_moves_from_its_own_scripts_to_baton_grows_and_uninstalls_it() {
     lab["web3"].put_file("/etc/baton/node.toml", web.output("cat /etc/baton/node.toml"));
     for step in steps(OPERATION, "Add a server") {
         step.follow(&lab, 0);
-        web.wait_for("curl -sf web3:8000");
+        lab["web3"].wait_for("curl -sf localhost:8000");
     }
     assert_eq!(web.output("curl -sf 'web[1-3]:8000'"), "v2v2v2");
     web.output("baton deploy ./build -g web --version v3");
@@ -167,7 +167,7 @@ fn two_groups_follow_one_branch_one_after_the_other_behind_one_balancer() {
     );
     steps(OPERATION, "Add a server").iter().for_each(|step| step.follow(&lab, 0));
     balancer.output("baton lb haproxy -g api --apply /etc/haproxy/haproxy.cfg");
-    web.wait_for("[ $(curl -sf lb1:80 lb1:81 web3:8000) = v1v1v1 ]");
+    balancer.wait_for("[ $(curl -sf lb1:80 lb1:81 web3:8000) = v1v1v1 ]");
     web.output("mv shop gone");
     balancer.wait_for("baton doctor | grep 'web1: cannot deploy what it follows for web'");
     assert!(web.output("baton logs -g web --server web3").contains("Started"));
